@@ -33,7 +33,7 @@ class VerifyRequest:
     base: Path
     variants: Mapping[str, Path]
     labels: Mapping[str, str] = field(default_factory=dict)
-    truth: Path | None = None
+    gt: Path | None = None
     again: Path | None = None
     margins: Mapping[str, float] = field(default_factory=dict)
     margin_option: str = "--margin"
@@ -68,7 +68,7 @@ def compare_variants(request: VerifyRequest) -> "list[Comparison]":
     videos = request.of_videos
     inputs = request.inputs
     score_files, against = _score_videos(request) if videos else (request.score_files, "truth")
-    judged = videos or bool(request.margins) or len(inputs) > 2 or any(path.is_dir() for path in inputs.values())
+    needs_verdict = videos or bool(request.margins) or len(inputs) > 2 or any(path.is_dir() for path in inputs.values())
     labels = {name: request.labels.get(name, str(path)) for name, path in inputs.items()}
     return [
         verdict.compare_score_files(
@@ -79,7 +79,7 @@ def compare_variants(request: VerifyRequest) -> "list[Comparison]":
             margins=request.margins,
             against=against,
             ours=videos,
-            judged=judged,
+            judged=needs_verdict,
             arms=len(request.variants),
         )
         for name in request.variants
@@ -91,7 +91,7 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
     from oasis.data import clips
     from oasis.score.variants import default_metrics, score_variants
 
-    has_gt = request.truth is not None
+    has_gt = request.gt is not None
     compared = registry.parse_names(custom_metrics.resolve(request.metrics or default_metrics(has_gt=has_gt))[0])
     for name in request.margins:
         if not any(name in (metric, metric.partition("@")[0]) for metric in compared):
@@ -105,15 +105,15 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
         against = "repeat"
         inputs["base"] = inputs.pop("again")
     variants = list(request.variants.values())
-    made_of = list(filter(None, (request.base, *variants, request.truth)))
+    sources = list(filter(None, (request.base, *variants, request.gt)))
     score_files = score_variants(
         inputs,
-        request.truth or request.base,
+        request.gt or request.base,
         has_gt=has_gt,
         metrics=request.metrics,
         functions=request.functions,
         align=request.align,
-        out=request.out or default_folder(f"verify-{clips.clip_name(variants[0].resolve())}", made_of),
+        out=request.out or default_folder(f"verify-{clips.clip_name(variants[0].resolve())}", sources),
         workers=request.workers,
         device=choose_device(request.device),
         names_of_outputs=request.names,
@@ -200,7 +200,7 @@ def verify(
     from oasis.score.equivalence import parse_margins
 
     text, functions = parse_metrics(metrics, workers)
-    stated = margin if isinstance(margin, str) else ",".join(f"{name}={size}" for name, size in margin.items())
+    margin_text = margin if isinstance(margin, str) else ",".join(f"{name}={size}" for name, size in margin.items())
     inputs = {"base": base, "fast": fast, "truth": truth, "again": again}
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
@@ -209,9 +209,9 @@ def verify(
             base=paths["base"],
             variants={"fast": paths["fast"]},
             labels={role: role for role, path in paths.items() if path == scratch / role},
-            truth=paths.get("truth"),
+            gt=paths.get("truth"),
             again=paths.get("again"),
-            margins=parse_margins(stated, "margin"),
+            margins=parse_margins(margin_text, "margin"),
             margin_option="margin",
             metrics=text,
             functions=functions,

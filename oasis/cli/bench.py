@@ -117,8 +117,8 @@ def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[s
     if model_options(args) and (not texts or len(texts) > max(len(args.method), 1)):
         raise UserError("--weights and the calling convention must follow a model, as in --method mine=net.py:Net")
     return tuple(
-        (name, ModelSpec(what, **options) if (options := model_options(args, number)) else what)
-        for number, (name, what) in enumerate(map(_name_and_method, texts))
+        (name, ModelSpec(source, **options) if (options := model_options(args, number)) else source)
+        for number, (name, source) in enumerate(map(_name_and_method, texts))
     )
 
 

@@ -50,15 +50,15 @@ def _compare(args: argparse.Namespace) -> None:
     """Compare upscalers on an excerpt of a video, and estimate their run time for all of it."""
     names = args.models or _available_models()
     paths = _parse_pairs("--with", getattr(args, "with"), existing_path)
-    took = _parse_pairs("--took", args.took, parse_time)
+    durations = _parse_pairs("--took", args.took, parse_time)
 
     from oasis.extras.compare import excerpt, external_outputs, page, upscalers
     from oasis.upscale.network import load_network
     from oasis.video.random_access import describe_video, frame_at
 
-    _check_names(paths, took, taken=(*names, page.GT_LABEL))
+    _check_names(paths, durations, taken=(*names, page.GT_LABEL))
     source = describe_video(args.film)
-    others = [external_outputs.describe_output(name, path, source, took.get(name)) for name, path in paths.items()]
+    others = [external_outputs.describe_output(name, path, source, durations.get(name)) for name, path in paths.items()]
     out = args.out or _default_folder(args.film)
     inputs = [path for path in (args.film, args.gt, *paths.values()) if path]
     files.check_overwrite([out], inputs, may_replace=excerpt.is_comparison_folder)
@@ -68,21 +68,21 @@ def _compare(args: argparse.Namespace) -> None:
     gt = None if args.gt is None else excerpt.describe_ground_truth(source, args.gt)
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
     previews = excerpt.read_previews(source)
-    first_frame, placed = external_outputs.align_outputs(source, others, previews, first_frame)
-    within = external_outputs.common_region(source, [placement for _, placement in placed])
+    first_frame, aligned = external_outputs.align_outputs(source, others, previews, first_frame)
+    region = external_outputs.common_region(source, [placement for _, placement in aligned])
     with files.locked_folder(out):
-        clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, _print_note, within)
-        theirs = [external_outputs.crop_output(output, placement, clip) for output, placement in placed]
-        for output in theirs:
+        clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, _print_note, region)
+        external = [external_outputs.crop_output(output, placement, clip) for output, placement in aligned]
+        for output in external:
             _print_note(f"{output.name}: {output.origin}")
-        times = _plan_times(loaded, clip, may_leave_out=not args.models)
-        ours = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
-        outputs = [*ours, *(upscalers.with_scores(output, clip) for output in theirs)]
+        times = _plan_times(loaded, clip, may_skip=not args.models)
+        upscaled = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
+        outputs = [*upscaled, *(upscalers.with_scores(output, clip) for output in external)]
         answer, best = upscalers.recommend(outputs)
         answer += _bad_frames_note(source, previews)
         path = page.write_page(clip, outputs, answer, best)
     print(f"{path}  (open it in a browser) {answer}")
-    print(_next_command(args.film, ours))
+    print(_next_command(args.film, upscaled))
 
 
 def _parse_pairs(option: str, texts: Sequence[str], parse: Callable[[str], T]) -> dict[str, T]:
@@ -109,7 +109,7 @@ def _check_names(external: Collection[str], timed: Collection[str], taken: Colle
             )
 
 
-def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_leave_out: bool) -> dict[str, float]:
+def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_skip: bool) -> dict[str, float]:
     """Choose the models to run, print the plan, and return the estimated seconds of each."""
     from oasis.extras.compare import upscalers
 
@@ -117,7 +117,7 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
         name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(network.model, clip)
         for name, network in loaded.items()
     }
-    if may_leave_out and (slow_models := _slowest_models(times)):
+    if may_skip and (slow_models := _slowest_models(times)):
         listed = ", ".join(f"{name} ({format_duration(seconds)})" for name, seconds in slow_models.items())
         _print_note(f"skipped because they are slow on this machine: {listed}; name them in --models to include them")
         times = {name: seconds for name, seconds in times.items() if name not in slow_models}
@@ -127,12 +127,12 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
     return times
 
 
-def _next_command(path: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
+def _next_command(path: Path, upscaled: "Sequence[UpscaledExcerpt]") -> str:
     """Return the command that upscales the whole video with the best compared model, or the recommended one."""
     from oasis.extras.compare import page, upscalers
     from oasis.upscale.defaults import RECOMMENDED
 
-    _, best = upscalers.recommend(ours)
+    _, best = upscalers.recommend(upscaled)
     command = page.upscale_command(path, best or RECOMMENDED)
     is_available = best or weights.weights_state(RECOMMENDED) == "here"
     return command if is_available else f"oasis fetch {RECOMMENDED} && {command}"
@@ -145,9 +145,9 @@ def _default_folder(path: Path) -> Path:
     if not os.access("runs" if Path("runs").is_dir() else ".", os.W_OK):
         raise UserError(f"{Path('runs').absolute()}: this folder is not writable; choose another with --out")
     name = f"compare-{path.absolute().stem}"
-    holder = compared_video(default_folder(name, [path], claim=False))
-    if holder not in (None, path.resolve()):  # written via --out or by an older version, so it has no marker
-        default_folder(name, [str(holder)])
+    previous_video = compared_video(default_folder(name, [path], claim=False))
+    if previous_video not in (None, path.resolve()):  # written via --out or by an older version, so it has no marker
+        default_folder(name, [str(previous_video)])
     return default_folder(name, [path])
 
 
@@ -158,8 +158,8 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
     """
     from oasis.upscale.defaults import BUILT_IN, RECOMMENDED
 
-    staying = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
-    optional = sorted((seconds, name) for name, seconds in times.items() if name not in staying)
+    required = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
+    optional = sorted((seconds, name) for name, seconds in times.items() if name not in required)
     slowest = {}
     total = sum(times.values())
     while total > MAX_SECONDS and optional and optional[-1][0] > 0:  # cached outputs cost nothing

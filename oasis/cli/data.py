@@ -178,8 +178,10 @@ def _degrade(args: argparse.Namespace) -> int:
         print(f"{args.input}: the images are not the frames of one video, so each is degraded as a photograph")
     outputs_by_source = outputs.assign_output_paths([*sources, args.output], DEGRADED_OUTPUTS)
     jobs = [PrepareJob(source=path, out=out, recipe=recipe, seed=args.seed) for path, out in outputs_by_source.items()]
-    if album := next(filter(clips.holds_unrelated_images, outputs_by_source), None):
-        warnings.warn(f"{album} is not one video. If it holds photographs, pass that folder as IN.", stacklevel=2)
+    if photo_folder := next(filter(clips.holds_unrelated_images, outputs_by_source), None):
+        warnings.warn(
+            f"{photo_folder} is not one video. If it holds photographs, pass that folder as IN.", stacklevel=2
+        )
     batch = ClipBatch([job.source for job in jobs])
     if args.sheet and (args.sheet.suffix != ".png" or not args.sheet.parent.is_dir()):
         raise UserError(f"--sheet is {args.sheet}; it must be a .png file in an existing folder")
@@ -261,15 +263,15 @@ def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
     recipe = result.record["recipe"]
     cropped = result.record["cropped_from"]
     size = f"{recipe['width'] // 4}x{recipe['height'] // 4}"
-    facts = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
+    details = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
     if cropped:
         cropped_size = f"{recipe['width']}x{recipe['height']}"
-        facts.append(f"cropped from {cropped[1]}x{cropped[0]} to {cropped_size} at the right and bottom")
+        details.append(f"cropped from {cropped[1]}x{cropped[0]} to {cropped_size} at the right and bottom")
     if not result.new:
-        facts.append("already done")
+        details.append("already done")
     elif copy_before:
-        facts.append(f"replaces the output made with {copy_before}")
-    return f"{result.job.out}  {'; '.join(facts)}; {result.job.record}"
+        details.append(f"replaces the output made with {copy_before}")
+    return f"{result.job.out}  {'; '.join(details)}; {result.job.record}"
 
 
 def _draw_contact_sheet(path: Path, result: "PreparedClip") -> None:

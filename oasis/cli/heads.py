@@ -133,13 +133,13 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
         time=args.time or kind_of(args.model) != "oasis",
     )
     model = model_text(args).removeprefix(PREFIX)
-    made_of = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
-    out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", made_of)
+    inputs = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
+    out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", inputs)
     check_folder_command(out, "profile")
     check_result_folder(out, "profiles.csv")
-    several = args.workers > 1 and not Path(args.data).is_file()
+    is_parallel = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
-    with ThreadPoolExecutor(args.workers) if several else nullcontext() as pool:
+    with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
         return profiling.profile(profile_request, out, pool, rendered), out
 
 
@@ -239,8 +239,8 @@ def _report_replaced_routing(out: Path, table: RoutingTable) -> None:
     """Print a note if `out` holds a different routing, and how to update the HTML page that shows it."""
     if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
         return
-    is_drawn = out.name == "routing.json" and out.with_name("profiles.csv").exists()
-    advice = f"; run `oasis plot {out.parent}` to update the HTML page" if is_drawn else ""
+    has_page = out.name == "routing.json" and out.with_name("profiles.csv").exists()
+    advice = f"; run `oasis plot {out.parent}` to update the HTML page" if has_page else ""
     origin = f"model {before.model}, rule {before.rule.get('name')}"
     print(f"{out}: replacing a different routing ({origin}){advice}", file=sys.stderr)
 

@@ -82,9 +82,11 @@ def multiplies_in_bfloat16(args: argparse.Namespace) -> bool | None:
     return None if args.dtype is None else bool(args.dtype == "bfloat16")
 
 
-def crop_size(args: argparse.Namespace, ours: str, theirs: str) -> tuple[int, int]:
-    """Return --crop as (height, width), by default `ours` for OASIS models and `theirs` for diffusers' models."""
-    return parse_sizes("--crop", args.crop or (theirs if args.model.startswith("diffusers:") else ours), 2)
+def crop_size(args: argparse.Namespace, default: str, diffusers_default: str) -> tuple[int, int]:
+    """Return --crop as (height, width), or else `default`, or `diffusers_default` for a diffusers model."""
+    return parse_sizes(
+        "--crop", args.crop or (diffusers_default if args.model.startswith("diffusers:") else default), 2
+    )
 
 
 def clip_selection(args: argparse.Namespace, gt: str | None = None) -> "ClipSelection":

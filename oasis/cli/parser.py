@@ -78,9 +78,9 @@ class Parser(argparse.ArgumentParser):
         """
         entries: list[list[str]] = []
         for line in filter(None, map(str.strip, text.splitlines())):
-            usage, separator, meaning = line.partition("  ")
+            usage, separator, help_text = line.partition("  ")
             if separator or line.startswith("["):
-                entries.append([usage, meaning.strip()])
+                entries.append([usage, help_text.strip()])
             else:
                 entries[-1].append(line)
         group: argparse._ActionsContainer = self

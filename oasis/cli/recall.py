@@ -71,8 +71,8 @@ def _recall(args: argparse.Namespace) -> int:
             f"--blocks is {args.blocks!r}; expected a number of tokens such as 64, queries x keys such as 128x64, or "
             "a cube such as 4x4x4"
         )
-    share = 0.9 if args.at_least is None else args.at_least
-    if not 0 < share <= 1:
+    min_mass = 0.9 if args.at_least is None else args.at_least
+    if not 0 < min_mass <= 1:
         raise UserError(f"--at-least is {args.at_least}; it must be greater than 0 and at most 1")
     if args.max_error is not None and not args.max_error >= 0:
         raise UserError(f"--max-error is {args.max_error}; it must be a non-negative relative error, such as 0.05")
@@ -88,12 +88,12 @@ def _recall(args: argparse.Namespace) -> int:
         tokens=parse_tokens(args.tokens) if args.tokens else None,
         cut=None if args.paths else clip_selection(args),  # saved tensors need no PyAV
         blocks=sizes,
-        share=share,
+        share=min_mass,
         diffusers=diffusers_options(args),
     )
     summary = measure.measure(request, out)
     print(summary.line)
     print(out / "index.html" if (out / "index.html").exists() else out / "recall.csv")
-    keeps_too_little = args.at_least is not None and summary.kept < share - 1e-6
-    errs_too_much = args.max_error is not None and summary.error > args.max_error
-    return int(keeps_too_little or errs_too_much or math.isinf(summary.error))
+    mass_too_low = args.at_least is not None and summary.kept < min_mass - 1e-6
+    error_too_high = args.max_error is not None and summary.error > args.max_error
+    return int(mass_too_low or error_too_high or math.isinf(summary.error))

@@ -154,8 +154,8 @@ def _sections(args: argparse.Namespace, folder: Path) -> dict[str, str]:
 
 
 def _result_folder(args: argparse.Namespace) -> Path:
-    made_of = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
-    out = args.out or args.folder or default_folder(f"redundancy-{model_name(args.model)}", made_of)
+    inputs = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
+    out = args.out or args.folder or default_folder(f"redundancy-{model_name(args.model)}", inputs)
     check_folder_command(out, "redundancy")
     if Path(args.model).resolve().is_relative_to(out.resolve() / "reduced"):
         raise UserError(f"--out {out} would replace the model {args.model}; name another folder")

@@ -20,7 +20,7 @@ from oasis.runs.default_folders import default_folder
 
 FIGURE = "changed.png"
 """The file in the folder of results that shows where changes begin."""
-OTHERS = ("lead", "second", "gt", "again", "arm", "margin", "plan", "align", "names")
+INCOMPATIBLE_ARGUMENTS = ("lead", "second", "gt", "again", "arm", "margin", "plan", "align", "names")
 """Arguments of `oasis verify` that cannot be combined with --references."""
 
 
@@ -28,7 +28,7 @@ def verify_references(args: argparse.Namespace) -> int:
     """Print the result for each prompt and the overall answer, and return the exit status."""
     if args.first is None and not args.faults:
         raise UserError("the new videos are missing; run: oasis verify --references REFERENCES NEW")
-    for name in OTHERS:
+    for name in INCOMPATIBLE_ARGUMENTS:
         if getattr(args, name):
             option = f"a second path ({args.second})" if name == "second" else f"--{name}"
             raise UserError(f"--references compares new videos only with known-good runs; leave out {option}")
@@ -122,8 +122,10 @@ def _write_figure(
 ) -> Path | None:
     """Write the image of what changed, and return its path; None if nothing did."""
     rows = [
-        figure.Row(finding.prompt, finding.location, (prompt.references[0], read.references[0]), (prompt.new, read.new))
-        for prompt, read, finding in zip(prompts, sketched, report.findings, strict=True)
+        figure.Row(
+            finding.prompt, finding.location, (prompt.references[0], checked.references[0]), (prompt.new, checked.new)
+        )
+        for prompt, checked, finding in zip(prompts, sketched, report.findings, strict=True)
         if finding.location
     ]
     if not rows:

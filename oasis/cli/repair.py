@@ -114,15 +114,15 @@ def _repair_video(
     _check_numbers(source, selection)
     for note in source.notes:
         print(f"{path}: {note}", file=sys.stderr)
-    bad, left = _choose_frames(source, survey.bad, missing, selection)
-    if left:
+    bad, skipped = _choose_frames(source, survey.bad, missing, selection)
+    if skipped:
         advice = (
             f"runs of more than {LONGEST_DEFECT} degraded frames are left unchanged; select them with --frames to "
             "repair them"
         )
-        print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, left), advice]))
+        print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, skipped), advice]))
     if not bad and not selection.always:
-        which = "other degraded frames" if left or selection.excluded else "degraded frames"
+        which = "other degraded frames" if skipped or selection.excluded else "degraded frames"
         print(
             f"{path}: no {which} were found, so nothing was written; use --frames to select frames, or --always to "
             "write the output anyway"
@@ -167,17 +167,17 @@ def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
     from oasis.extras.repair.run import finished_repair, repair_video
 
     page = RepairPage(job)
-    is_there = finished_repair(loaded, job) is not None
-    if not is_there:
+    is_finished = finished_repair(loaded, job) is not None
+    if not is_finished:
         with tqdm(desc=job.source.path.name, unit="frame", total=len(job.bad), disable=None, dynamic_ncols=True) as bar:
             log = functools.partial(bar.write, file=sys.stderr)
             repair_video(loaded, job, progress=bar.update, log=log, show=page.add)
-    if not is_there or not job.page.exists():
+    if not is_finished or not job.page.exists():
         page.write()
     others = "all others are unchanged"
     if not job.target.lossless:
         others = "all frames were re-encoded (a .mkv output would leave the others unchanged)"
-    state = "; already done" if is_there else ""
+    state = "; already done" if is_finished else ""
     link = f"; see {job.page}" if job.bad else ""
     print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames restored, {others}{state}{link}")
 

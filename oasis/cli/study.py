@@ -233,7 +233,7 @@ def _frontier(args: argparse.Namespace) -> None:
 
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else tuple(harm_record["crop"])
     selection = ClipSelection(frames=harm_record["frames"], crop=crop, clips=args.clips, truth=args.gt)
-    ratios = args.ratios or frontier.LADDER
+    ratios = args.ratios or frontier.DEFAULT_RATIOS
     study_request = dataclass_from_arguments(
         frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=selection, ratios=ratios
     )

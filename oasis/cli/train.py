@@ -137,14 +137,14 @@ def _shards(args: argparse.Namespace) -> None:
     from oasis.train.dataset import hashes_of_videos, training_clips
     from oasis.train.encoder import encoder_config, read_encoder
 
-    preset, where = stages.PRESETS[args.preset], choose_device(args.device)
+    preset, device = stages.PRESETS[args.preset], choose_device(args.device)
     out = check_result_folder(_output_folder(args), shards.INDEX)
     plan = stages.read_stages(args.stages) if args.stages else (*preset.stages, *preset.routed)
     sizes = stages.sizes_of(plan)
-    usual = preset.crops if preset.crops and not args.stages else CROPS
-    counts = shards.count_crops(sizes, usual if args.crops is None else _parse_crops(args.crops))
-    encoder = read_encoder(vae, encoder_config(preset.config)).to(where).encode_frames if vae else None
-    clips = training_clips(args.videos, preset.family, moving=stages.need_motion(plan), device=where, sizes=sizes)
+    default_crops = preset.crops if preset.crops and not args.stages else CROPS
+    counts = shards.count_crops(sizes, default_crops if args.crops is None else _parse_crops(args.crops))
+    encoder = read_encoder(vae, encoder_config(preset.config)).to(device).encode_frames if vae else None
+    clips = training_clips(args.videos, preset.family, moving=stages.need_motion(plan), device=device, sizes=sizes)
     shards.write_shards(
         out,
         clips,
@@ -178,9 +178,9 @@ def _train(args: argparse.Namespace) -> int | None:
     bf16 = multiplies_in_bfloat16(args)
     settings = dataclass_from_arguments(TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial)
     if args.dry_run:
-        lines, lacking = forecast_run(settings, out)
-        print(*lines, *(f"insufficient resources: {sentence}" for sentence in lacking), sep="\n")
-        return 1 if lacking else 0
+        lines, shortages = forecast_run(settings, out)
+        print(*lines, *(f"insufficient resources: {sentence}" for sentence in shortages), sep="\n")
+        return 1 if shortages else 0
     if args.check:  # check now, not after hours of training
         warn_of_trained_videos(args.check, settings)
     _train_and_publish(args, settings, out)
@@ -198,14 +198,14 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
     model = run_training(settings, out)
     if os.environ.get("RANK", "0") != "0":
         return
-    where = torch.device(settings.device)
+    device = torch.device(settings.device)
     if not model.config.dit.layers:
         assert settings.encoder is not None  # this preset requires an encoder
-        print(publish.publish_decoder(model, out, args.check, read_encoder(settings.encoder).to(where)))
+        print(publish.publish_decoder(model, out, args.check, read_encoder(settings.encoder).to(device)))
         return
     rule = stages.PRESETS[args.preset].rule
     folder = publish.publish(
-        model, out, args.check, rule=rule, routing=args.routing, device=where.type, shards=args.shards
+        model, out, args.check, rule=rule, routing=args.routing, device=device.type, shards=args.shards
     )
     print(folder)
     if args.preset == "tiny" and args.start is None and args.stages is None:
@@ -215,7 +215,7 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
             print(f"To continue training with routed attention, run: oasis train --out {routed} {start} ...")
             return
         model = run_training(replace(settings, start=str(folder), routing=routing, schedule="constant"), routed)
-        print(publish.publish(model, routed, args.check, rule=rule, routing=routing, device=where.type))
+        print(publish.publish(model, routed, args.check, rule=rule, routing=routing, device=device.type))
 
 
 def _convert(args: argparse.Namespace) -> None:

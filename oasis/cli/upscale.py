@@ -295,9 +295,9 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
 def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip") -> str:
     """Return the line that is printed for a finished clip."""
     record = finished.record
-    what = f"{record['frames']} frames" if job.out.suffix != ".png" else "an image"
+    content = f"{record['frames']} frames" if job.out.suffix != ".png" else "an image"
     size = f"{job.source.width * job.scale}x{job.source.height * job.scale}"
-    parts = [f"{what} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
+    parts = [f"{content} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
     if "heads" in record:
         parts[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
     if record.get("computed", 1) < 0.95:

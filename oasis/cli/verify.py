@@ -95,7 +95,7 @@ def _verify(args: argparse.Namespace) -> int:
         base=args.first,
         variants=variants,
         labels={name: name if args.arm else str(path) for name, path in variants.items()},
-        truth=args.gt,
+        gt=args.gt,
         again=args.again,
         margins=margins,
         margin_option=margin_option,

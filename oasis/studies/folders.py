@@ -10,8 +10,8 @@ from typing import NamedTuple
 from oasis import files
 from oasis.errors import UserError
 
-_PAGE = ("index.html", "chapter.json")
-_DECIDED = ("routing.json", "dense_layers.json")
+_PAGE_FILES = ("index.html", "chapter.json")
+_ROUTING_FILES = ("routing.json", "dense_layers.json")
 """Files that `oasis route` writes next to heads.csv."""
 
 
@@ -77,7 +77,7 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
         check_folder_command(out, command)  # another process may have written there in the meantime
         measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
-            names = {*_files_of_section(out), *_PAGE, *_DECIDED}
+            names = {*_files_of_section(out), *_PAGE_FILES, *_ROUTING_FILES}
             names.update(entry.name for entry in folder.iterdir())
             names.update(path.partition("/")[0] for path in measured)
             backup = files.set_aside(out, [entry for entry in out.iterdir() if entry.name in names])

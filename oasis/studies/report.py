@@ -23,7 +23,7 @@ from oasis.video.folders import hash_clip_files
 
 SECTION_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
 """The order of the studies and their sections; unlisted ones come last."""
-OPENING = ("frontier", "reach", "harm")
+SUMMARY_SECTIONS = ("frontier", "reach", "harm")
 """Sections whose answers form the summary at the top of the page; the last one provides the figure."""
 FROM_TABLES = ("profile", "harm", "frontier", "redundancy")
 """Sections that `page.write_page` can regenerate from their tables alone."""
@@ -134,12 +134,14 @@ def _write_index(out: Path) -> Path:
     model_names = _names_of_model(out, records.values())
     of_model = {path: record.get("model") in (None, *model_names) for path, record in records.items()}
     sections = sorted(records, key=lambda path: (not of_model[path], *_position(path.relative_to(out).as_posix())))
-    opening = []
-    for is_studied, name in itertools.product((True, False), OPENING):
-        if alike := [path for path in sections if of_model[path] == is_studied and path.name.partition("-")[0] == name]:
-            opening.append(max(alike, key=lambda path: len(records[path].get("clips", ()))))
-    names = dict.fromkeys([model_names[0], *(str(records[path]["model"]) for path in opening if not of_model[path])])
-    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, opening)
+    summarised = []
+    for is_studied, name in itertools.product((True, False), SUMMARY_SECTIONS):
+        if candidates := [
+            path for path in sections if of_model[path] == is_studied and path.name.partition("-")[0] == name
+        ]:
+            summarised.append(max(candidates, key=lambda path: len(records[path].get("clips", ()))))
+    names = dict.fromkeys([model_names[0], *(str(records[path]["model"]) for path in summarised if not of_model[path])])
+    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, summarised)
 
 
 def _records_of_sections(folder: Path) -> dict[Path, Mapping[str, Any]]:

@@ -10,7 +10,7 @@ from jaxtyping import Float, Int
 from oasis.score.intervals import Mean, interval_of_resamples, mean_with_interval
 
 RESAMPLES = 2000
-ENDS = ("", "_low", "_high")
+INTERVAL_SUFFIXES = ("", "_low", "_high")
 """Column suffixes for a statistic's estimate and the bounds of its confidence interval."""
 
 
@@ -34,13 +34,17 @@ def interval_columns(
     `resampled` and `limits` are as for `interval_of_resamples`.
     """
     means = {name: interval_of_resamples(draws, clips, **limits) for name, draws in resampled.items()}
-    return {name + end: value for name, mean in means.items() for end, value in zip(ENDS, mean, strict=True)}
+    return {
+        name + suffix: value
+        for name, mean in means.items()
+        for suffix, value in zip(INTERVAL_SUFFIXES, mean, strict=True)
+    }
 
 
 def mean_from_row(row: Mapping[Any, Any] | pd.Series, name: str) -> Mean:
     """Read an estimate from a table row; its bounds are in NAME_low and NAME_high, or else in `low` and `high`."""
-    ends = f"{name}_" if f"{name}_low" in row else ""
-    return Mean(*(float(row[column]) for column in (name, f"{ends}low", f"{ends}high")))
+    prefix = f"{name}_" if f"{name}_low" in row else ""
+    return Mean(*(float(row[column]) for column in (name, f"{prefix}low", f"{prefix}high")))
 
 
 def mean_over_clips(rows: pd.DataFrame, column: str) -> Mean:

@@ -67,9 +67,9 @@ def routing_arms(heads_csv: Path) -> list[Arm]:
     arms = [Arm(name="dense", rule="uniform:pattern=global")]
     choices = Choices.of(decide.read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
     for rule in decide.rules_to_compare(choices):
-        which = CONTROLS.get(rule.name)  # other parameters follow from the statistics
-        name = rule.name if which is None else f"{rule.name}-{rule.parameters[which]}"
-        arms.append(Arm(name=name, rule=str(rule), control=which is not None, table=decide.route(choices, rule)))
+        parameter = CONTROLS.get(rule.name)  # other parameters follow from the statistics
+        name = rule.name if parameter is None else f"{rule.name}-{rule.parameters[parameter]}"
+        arms.append(Arm(name=name, rule=str(rule), control=parameter is not None, table=decide.route(choices, rule)))
     return [arm for arm in arms if arm.name != "uniform-global"]  # the same as the dense arm
 
 

@@ -74,9 +74,9 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
 def _record(request: AblationRequest) -> dict[str, Any]:
     """Return the provenance header of the results: weights, training stages, and training and evaluation data."""
     if request.videos is None:
-        judged_on = request.builtin_names("test")
+        test_clips = request.builtin_names("test")
     else:
-        judged_on = list(hashes_of_videos(request.videos, with_test_clips=True))
+        test_clips = list(hashes_of_videos(request.videos, with_test_clips=True))
     return {
         "oasis": oasis.__version__,
         "torch": torch.__version__,
@@ -84,7 +84,7 @@ def _record(request: AblationRequest) -> dict[str, Any]:
         "stages": [asdict(stage) for stage in request.training_stages()],
         "crops": Shards(request.shards).index,
         "profiled_on": request.profiled or request.builtin_names("train"),
-        "judged_on": judged_on,
+        "judged_on": test_clips,
         "frames": request.frames,
         "trained_in_bf16": PRESETS[request.preset].bf16 if request.bf16 is None else request.bf16,
         "processor": machine.processor_name(request.device),
@@ -96,7 +96,7 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
     names = ("study", "preset", "seeds", "device", "parts", "profiled", "patterns", "schedule", "recipes")
     settings = {name: getattr(request, name) for name in names}
     settings |= {"model": request.studied_model, "start": request.start, "arms": request.arms}
-    earlier_settings = asdict(request) | {
+    legacy_settings = asdict(request) | {
         "model": request.studied_model,
         # 0.1.0 trained schedules from scratch, also where a model was named.
         "start": request.start if request.study == "schedule" else None,
@@ -104,7 +104,7 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
         "stages": record["stages"],
         "weights_sha256": record["weights_sha256"],
     }
-    runs.Store(work).check_settings(record | settings, __name__, earlier_settings=earlier_settings)
+    runs.Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings)
 
 
 def _ablation_rows(
@@ -163,9 +163,9 @@ def _arms_of_schedules(request: AblationRequest) -> tuple[list[Arm], list[Arm]]:
 def _check_routings(arms: Sequence[Arm], work: Path) -> None:
     """Raise `UserError` if `work` has arms with other routings, as happens when the profiled clips change."""
     routings = {arm.name: "/".join(arm.table.layers) for arm in arms if arm.table is not None}
-    begun = runs.Store(work).record("arms", lambda: routings)
+    stored = runs.Store(work).record("arms", lambda: routings)
     for name, layers in routings.items():
-        if begun.get(name, layers) != layers:
+        if stored.get(name, layers) != layers:
             raise UserError(
                 f"{work} contains a run in which the arm {name} had another routing, probably from other profiled "
                 "clips. Delete the folder or pass another --work."
@@ -190,7 +190,7 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
     if (run_folder / "model").exists():
         return [*arms, arm]
 
-    def keep_scored_stage(stage: Stage, model: Oasis) -> None:
+    def save_scored_stage(stage: Stage, model: Oasis) -> None:
         if stage.name in scored:
             (run_folder / "after").mkdir(exist_ok=True)
             save(model, run_folder / "after" / stage.name, trained=True, dtype=torch.float16)
@@ -214,7 +214,7 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
         bf16=request.bf16,
         device=request.device,
     )
-    model = training.run_training(settings, run_folder, after_stage=keep_scored_stage)
+    model = training.run_training(settings, run_folder, after_stage=save_scored_stage)
     save(model, run_folder / "model", trained=True, dtype=torch.float16)
     return [*arms, arm]
 

@@ -122,10 +122,10 @@ def repeat_in_parts(plan: Sequence[Stage], steps: int, parts: int = 2) -> tuple[
     Raises:
         UserError: If `steps` is not a multiple of `parts`, or leaves a stage without a step.
     """
-    whole = sum(stage.steps for stage in plan)
+    total = sum(stage.steps for stage in plan)
     if parts < 1:
         raise UserError(f"--parts is {parts}, but must be at least 1")
-    lengths = [max(1, round(steps / parts * stage.steps / whole)) for stage in plan]
+    lengths = [max(1, round(steps / parts * stage.steps / total)) for stage in plan]
     lengths[0] += steps // parts - sum(lengths)
     if steps % parts or lengths[0] < 1:
         allowed = "an even number" if parts == 2 else f"a multiple of {parts}"

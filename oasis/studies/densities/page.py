@@ -120,14 +120,14 @@ def write_page(
 def _summary_row(name: str, steps: Densities) -> dict[str, object]:
     heads = steps.mean(axis=0)
     variance = steps.var() or 1.0  # avoids 0 / 0 if all values are equal
-    falling = np.sort(heads.ravel())[::-1]
+    descending = np.sort(heads.ravel())[::-1]
     return {
         "table": name,
         "steps": len(steps),
         "layers": heads.shape[0],
         "heads": heads.shape[1],
         "density": steps.mean(),
-        "densest_hold": falling[: max(1, round(DENSEST_SHARE * len(falling)))].sum() / falling.sum(),
+        "densest_hold": descending[: max(1, round(DENSEST_SHARE * len(descending)))].sum() / descending.sum(),
         "between_heads": heads.var() / variance,
         "between_steps": steps.mean(axis=(1, 2)).var() / variance,
         "first_and_last": float(intervals.spearman(steps[0].ravel(), steps[-1].ravel())),
@@ -143,8 +143,8 @@ def _densities_of_heads(name: str, steps: Densities) -> pd.DataFrame:
 
 def _densities_of_steps(name: str, steps: Densities) -> pd.DataFrame:
     flat = steps.reshape(len(steps), -1)
-    alike = intervals.spearman(flat, np.broadcast_to(flat[-1], flat.shape))
-    rows = {"step": range(1, len(steps) + 1), "density": flat.mean(axis=1), "as_the_last": alike}
+    correlations = intervals.spearman(flat, np.broadcast_to(flat[-1], flat.shape))
+    rows = {"step": range(1, len(steps) + 1), "density": flat.mean(axis=1), "as_the_last": correlations}
     return pd.DataFrame({"table": name, **rows})
 
 
@@ -168,12 +168,12 @@ def _window_shares(path: Path, steps: Densities) -> pd.DataFrame:
             f"{path} must be a JSON object with a window for every key STEP_LAYER_HEAD of the {shape} density table."
         ) from error
     kinds = np.array([WINDOW_KINDS.get(tuple(axes), "another") for axes in spans_clip]).reshape(steps.shape)
-    narrowed = (kinds != "global").any(axis=(1, 2))
+    has_local_heads = (kinds != "global").any(axis=(1, 2))
     layer = np.broadcast_to(np.arange(steps.shape[1])[:, None], steps.shape)
     columns = {"layer": layer, "kind": kinds, "density": steps}
-    rows = pd.DataFrame({name: values[narrowed].ravel() for name, values in columns.items()})
+    rows = pd.DataFrame({name: values[has_local_heads].ravel() for name, values in columns.items()})
     counts = rows.groupby(["layer", "kind"], as_index=False).agg(share=("density", "size"), density=("density", "mean"))
-    return counts.assign(share=counts["share"] / (narrowed.sum() * steps.shape[2]))
+    return counts.assign(share=counts["share"] / (has_local_heads.sum() * steps.shape[2]))
 
 
 def _summed_windows(windows: pd.DataFrame) -> list[tuple[str, float, float]]:

@@ -3,9 +3,9 @@ question: >-
   For several FLOPs budgets, heads are chosen on one set of clips, and each routing is executed on held-out clips. Is selection by KL divergence better than
   random selection, and how close does it come to selection by ablation?
 answer: |
-  {% if least %}
-  With the right heads restricted, {{ least | form(".0%") }} of the attention FLOPs keep the PSNR within {{ margin }} dB.
-  {% elif truth %}
+  {% if min_share %}
+  With the right heads restricted, {{ min_share | form(".0%") }} of the attention FLOPs keep the PSNR within {{ margin }} dB.
+  {% elif has_gt %}
   No routing was shown to keep the PSNR within {{ margin }} dB.
   {% else %}
   The error from restricting attention depends on which heads are chosen.
@@ -21,30 +21,30 @@ answer: |
   Selection by KL is not significantly better than random.
   {% endif %}
 findings: |
-  {% for words, share in arms.items() if truth %}
-  {{ "shown" if share else "not shown" }}: With heads chosen {{ words }}, PSNR-Y
+  {% for label, share in arms.items() if has_gt %}
+  {{ "shown" if share else "not shown" }}: With heads chosen {{ label }}, PSNR-Y
   {% if share %}stays within {{ margin }} dB of the dense model down to {{ share | form(".0%") }} of the attention FLOPs.{% else %}was not shown to stay within
   {{ margin }} dB of the dense model at any budget.{% endif %}
 
 
   {% endfor %}
-  {% for words, first, second in [
+  {% for label, first, second in [
     ("KL against random selection", "budget KL", random),
     ("Residual change against KL", "budget written change", "budget KL"),
     ("Gradient importance against KL", "budget importance", "budget KL"),
     ("Ablation against KL", "budget harm", "budget KL"),
   ] if first in executed %}
-  {{ advantage(first, second) | verdict }}: {{ words }}: {{ advantage(first, second) | form("+.1f dB") }} of PSNR to the dense output at equal cost,
+  {{ advantage(first, second) | verdict }}: {{ label }}: {{ advantage(first, second) | form("+.1f dB") }} of PSNR to the dense output at equal cost,
   averaged over the budgets.
 
   {% endfor %}
-  {% if truth %}
+  {% if has_gt %}
   {{ advantage("budget KL", random, "psnr_y") | verdict }}: In PSNR-Y against the ground truth, KL differs from random selection by
   {{ advantage("budget KL", random, "psnr_y") | form("+.2f dB") }}.
 
   {% endif %}
-  {% for words, rho, within in predicted %}
-  {{ within | verdict }}: Summed {{ words }} rank {{ routings }} routings by their error on held-out clips with a correlation of {{ rho | form(".2f") }}, and
+  {% for label, rho, within in predicted %}
+  {{ within | verdict }}: Summed {{ label }} rank {{ routings }} routings by their error on held-out clips with a correlation of {{ rho | form(".2f") }}, and
   of {{ within | form(".2f") }} at equal cost.
 
   {% endfor %}
@@ -52,14 +52,14 @@ findings: |
   {% for subject, ratio, cost in timings %}{{ subject }} {{ ratio | form(".2f") }} (FLOPs {{ cost | form(".2f") }}){{ "." if loop.last else ", " }}{% endfor %}
 
 
-  {% for words, (quality, fidelity) in half.items() %}
-  {{ fidelity | verdict }}: At {{ middle | form(".0%") }} of the attention FLOPs, with heads chosen {{ words }}, the PSNR to the dense output differs from random selection by
-  {{ fidelity | form("+.1f dB") }}{% if truth %}, and PSNR-Y against the ground truth changes by {{ quality | form("+.2f dB") }}{% endif %}.
+  {% for label, (quality, fidelity) in half.items() %}
+  {{ fidelity | verdict }}: At {{ middle | form(".0%") }} of the attention FLOPs, with heads chosen {{ label }}, the PSNR to the dense output differs from random selection by
+  {{ fidelity | form("+.1f dB") }}{% if has_gt %}, and PSNR-Y against the ground truth changes by {{ quality | form("+.2f dB") }}{% endif %}.
 
   {% endfor %}
   {% if lpips %}
   shown: At {{ middle | form(".0%") }} of the attention FLOPs, LPIPS (lower is better) is
-  {% for words, value in lpips.items() %}{{ value | form(".3f") }} {{ words }}{{ "." if loop.last else ", " }}{% endfor %}
+  {% for label, value in lpips.items() %}{{ value | form(".3f") }} {{ label }}{{ "." if loop.last else ", " }}{% endfor %}
 
 
   {% endif %}

@@ -31,7 +31,7 @@ from oasis.studies.frontier import page as frontier_page
 from oasis.studies.frontier.tables import BUDGETS, INVERSE, RANDOM, RANDOM_AT_COST, pareto_fronts
 from oasis.studies.report import Report
 
-LADDER = (0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9)
+DEFAULT_RATIOS = (0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9)
 KL, HARM = "kl_mean", "latent_mse"
 UNTIL = StoppingRule(spread=0.05, seconds=20.0)
 
@@ -45,7 +45,7 @@ class FrontierRequest:
     data: str = "builtin-test"
     cut: clips.ClipSelection = field(default_factory=clips.ClipSelection)
     seeds: int = 5
-    ratios: tuple[float, ...] = LADDER
+    ratios: tuple[float, ...] = DEFAULT_RATIOS
     device: str = "cpu"
 
     def __post_init__(self) -> None:
@@ -136,13 +136,15 @@ def fingerprint(
             f"the clips have a token grid of {grid} (t, h, w), but `oasis harm` measured at "
             f"{'x'.join(map(str, harm_record['grid']))}; use clips of the same length and the same --crop"
         )
-    seen_clips = sorted(name for name, sha256 in record["clips"].items() if sha256 in harm_record["clips"].values())
-    if seen_clips:
-        raise UserError(f"`oasis harm` chose the heads on the clip {seen_clips[0]!r}; pass held-out clips with --data")
+    reused_clips = sorted(name for name, sha256 in record["clips"].items() if sha256 in harm_record["clips"].values())
+    if reused_clips:
+        raise UserError(
+            f"`oasis harm` chose the heads on the clip {reused_clips[0]!r}; pass held-out clips with --data"
+        )
     record |= {name: harm_record[name] for name in ("backend", "patterns", "grid")}
     record |= {f"{name}_sha256": files.sha256(request.harms / f"{name}.csv") for name in ("heads", "harms", "changes")}
     record |= {"seeds": request.seeds, "decided_on": sorted(harm_record["clips"])}
-    if request.ratios != LADDER:
+    if request.ratios != DEFAULT_RATIOS:
         record["ratios"] = list(request.ratios)
     return record
 

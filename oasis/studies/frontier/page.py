@@ -75,8 +75,8 @@ def write_page(folder: Path) -> Section:
         random=RANDOM,
         executed=set(rows["arm"]),
         arms=shares,
-        least=min(filter(None, shares.values()), default=None),
-        truth=bool(rows["psnr_y"].notna().all()),
+        min_share=min(filter(None, shares.values()), default=None),
+        has_gt=bool(rows["psnr_y"].notna().all()),
         margin=MARGIN,
         predicted=[
             (label, *(mean_from_row(row, column) for column in ("spearman", "within")))

@@ -11,7 +11,7 @@ pictures:
       Grid of layers by heads. Each panel has an attention heat map of the query's frame, a strip with the attention mass per frame, and a border in the colour
       of the head's pattern.
     caption: >-
-      Attention of one query token (cyan; {{ place }}) on the clip {{ clip }}. Each heat map shows the attention within the query's frame, on its own square-root colour
+      Attention of one query token (cyan; {{ position }}) on the clip {{ clip }}. Each heat map shows the attention within the query's frame, on its own square-root colour
       scale. The strip below it shows the attention mass per latent frame, from first to last; brighter is more. The border colour gives the routed pattern.
 tables:
   mass.csv: Attention mass of the query, per head and frame

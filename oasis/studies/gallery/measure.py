@@ -58,7 +58,7 @@ def write_page(
         heads=len(frame_mass),
         uniform=uniform,
         clip=run.attention_maps["clip"].item(),
-        place=f"row {y}, column {x} of latent frame {t}",
+        position=f"row {y}, column {x} of latent frame {t}",
     )
 
 
@@ -104,7 +104,7 @@ def draw_panel(
     image = overlay(frame, brightness(heat), query[1:])
     strip = matplotlib.colormaps["inferno"](by_frame / by_frame.max())[:, :3]
     strip = strip[np.arange(image.shape[1]) * len(strip) // image.shape[1]]
-    whole = np.concatenate([image, np.broadcast_to(strip, (STRIP_HEIGHT, *strip.shape))])
-    panel = np.full([side + 2 * BORDER_WIDTH for side in whole.shape[:2]] + [3], color)
-    panel[BORDER_WIDTH:-BORDER_WIDTH, BORDER_WIDTH:-BORDER_WIDTH] = whole
+    with_strip = np.concatenate([image, np.broadcast_to(strip, (STRIP_HEIGHT, *strip.shape))])
+    panel = np.full([side + 2 * BORDER_WIDTH for side in with_strip.shape[:2]] + [3], color)
+    panel[BORDER_WIDTH:-BORDER_WIDTH, BORDER_WIDTH:-BORDER_WIDTH] = with_strip
     return panel

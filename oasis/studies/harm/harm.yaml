@@ -16,7 +16,7 @@ findings: |
   on {{ clips }}. The worst case loses {{ worst | form(".2f dB") }} of PSNR-Y against the ground truth.
 
   shown: The most important heads are
-  {% for layer, head, pattern, loss in most_harmful %}head {{ head }} of layer {{ layer }} under {{ pattern }} ({{ loss | form(".2f") }} dB){{ "." if loop.last else ", " }}{% endfor %}
+  {% for layer, head, pattern, loss in most_important %}head {{ head }} of layer {{ layer }} under {{ pattern }} ({{ loss | form(".2f") }} dB){{ "." if loop.last else ", " }}{% endfor %}
 
 
   {% else %}
@@ -37,9 +37,9 @@ findings: |
   {{ rho("kl_mean", control="within") | verdict }}: Within layers and patterns, KL reaches {{ rho("kl_mean", control="within") | form(".2f") }}. As a control, the
   number of remaining layers reaches {{ rho("depth") | form(".2f") }}.
 
-  {% set subjects = {"pair, one layer": "two heads of one layer", "pair, two layers": "two heads of different layers", "layer": "a whole layer"} %}
+  {% set group_labels = {"pair, one layer": "two heads of one layer", "pair, two layers": "two heads of different layers", "layer": "a whole layer"} %}
   {% for row, ratio in groups %}
-  {{ "shown" if 0.9 <= ratio.low and ratio.high <= 1.1 else "not shown" if ratio.low <= 1 <= ratio.high else "against" }}: Restricting {{ subjects[row.group] }}
+  {{ "shown" if 0.9 <= ratio.low and ratio.high <= 1.1 else "not shown" if ratio.low <= 1 <= ratio.high else "against" }}: Restricting {{ group_labels[row.group] }}
   gives {{ ratio | form(".2f") }} times the sum of the single-head errors (median of {{ row.points }} cases).
 
   {% endfor %}

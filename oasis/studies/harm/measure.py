@@ -196,16 +196,16 @@ def plan_head_changes(
         HeadChange(kind="layer", heads=tuple((layer, head) for head in heads), patterns=(pattern,) * len(heads))
         for layer, pattern in itertools.product(layers, patterns)
     ]
-    couples = list(itertools.combinations(all_heads, 2))
-    within = [(one, other) for one, other in couples if one[0] == other[0]]
-    across = [(one, other) for one, other in couples if one[0] != other[0]]
+    all_pairs = list(itertools.combinations(all_heads, 2))
+    within = [(one, other) for one, other in all_pairs if one[0] == other[0]]
+    across = [(one, other) for one, other in all_pairs if one[0] != other[0]]
     generator = np.random.default_rng(seed)
-    for couples_here, count in ((within, pairs - pairs // 2), (across, pairs // 2)):
-        options = len(couples_here) * len(patterns) ** 2
+    for candidates, count in ((within, pairs - pairs // 2), (across, pairs // 2)):
+        options = len(candidates) * len(patterns) ** 2
         for number in sorted(generator.choice(options, size=min(count, options), replace=False)) if options else ():
-            couple, which = divmod(int(number), len(patterns) ** 2)
-            pair_patterns = tuple(patterns[index] for index in divmod(which, len(patterns)))
-            planned.append(HeadChange(kind="pair", heads=couples_here[couple], patterns=pair_patterns))
+            pair_index, pattern_index = divmod(int(number), len(patterns) ** 2)
+            pair_patterns = tuple(patterns[index] for index in divmod(pattern_index, len(patterns)))
+            planned.append(HeadChange(kind="pair", heads=candidates[pair_index], patterns=pair_patterns))
     return planned
 
 
@@ -225,14 +225,14 @@ def output_changes_of_layer(
     for pattern in patterns:
         difference = (layer.output - layer.output_under(pattern))[:, :, pattern.text :]
         for head, columns in enumerate(layer.columns):
-            written = einsum(difference[:, head], columns, "b n d, c d -> b n c") * layer.gate
+            residual_change = einsum(difference[:, head], columns, "b n d, c d -> b n c") * layer.gate
             yield tables.OutputChange(
                 clip=clip,
                 layer=number,
                 head=head,
                 pattern=pattern.name,
                 out_change=_root_mean_square(difference[:, head]),
-                write_change=_root_mean_square(written) / stream,
+                write_change=_root_mean_square(residual_change) / stream,
             )
 
 

@@ -61,7 +61,7 @@ def write_page(folder: Path) -> Section:
         heads=measured.harms["latent_mse"][0, ..., 0].size,
         patterns=measured.patterns,
         worst=tables.harm_of_worst_head(measured),
-        most_harmful=[(layer, head, measured.patterns[i], means[layer, head, i]) for layer, head, i in top_heads],
+        most_important=[(layer, head, measured.patterns[i], means[layer, head, i]) for layer, head, i in top_heads],
         margin=tables.MARGIN,
         groups=[(row, mean_from_row(row, "ratio")) for row in additivity.to_dict("records")],
         clips=tables.describe_clips(measured.record),

@@ -48,9 +48,9 @@ from oasis.studies.profile import page, savings
 from oasis.studies.profile.startup import RenderedClips
 from oasis.studies.report import Report, StudyRequest
 
-SMALL = 512
+MAX_PARALLEL_WIDTH = 512
 """Maximum model width for profiling clips in parallel, one per thread; torch's own threads would mostly idle."""
-_RECORDED = ("torch", "numpy", "pandas", "diffusers", "av", "scikit-image", "scikit-learn")
+_RECORDED_PACKAGES = ("torch", "numpy", "pandas", "diffusers", "av", "scikit-image", "scikit-learn")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -254,16 +254,16 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     adapter, grid = plan.adapter, plan.grid
     # The attention maps use the most detailed token in the middle frame of one clip as their query.
     clip, frames = plan.clips[len(plan.clips) // 2]
-    shown_frames = adapter.background_images(frames)
-    query = (grid.t // 2, *_most_detailed_token(shown_frames[grid.t // 2], grid))
-    shown_attention = probe.QueryAttention(adapter, grid, query)
+    backgrounds = adapter.background_images(frames)
+    query = (grid.t // 2, *_most_detailed_token(backgrounds[grid.t // 2], grid))
+    query_attention = probe.QueryAttention(adapter, grid, query)
     with replacing_results(out, "profile") as folder:
-        head_tables = _measure_clips(plan, pool, {clip: shown_attention})
+        head_tables = _measure_clips(plan, pool, {clip: query_attention})
         if plan.request.needs_importance:
             from oasis.redundancy.head_importance import with_importance
 
-            rated = with_importance(head_tables.heads, adapter, plan.clips, plan.patterns)
-            head_tables = head_tables._replace(heads=rated)
+            heads_with_importance = with_importance(head_tables.heads, adapter, plan.clips, plan.patterns)
+            head_tables = head_tables._replace(heads=heads_with_importance)
         for name, rows in head_tables._asdict().items():
             if len(rows):  # there is no text.csv without text tokens
                 files.write_csv(folder / f"{name}.csv", rows, 9)
@@ -280,9 +280,9 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
             clip=np.array(clip),
             labels=np.array(list(typical)),
             heads=np.array(list(typical.values())),
-            query=np.array(shown_attention.query),
-            frames=np.stack([_enlarged_frame(frame, adapter.description.scale) for frame in shown_frames]),
-            attention=shown_attention.maps(list(typical.values())),
+            query=np.array(query_attention.query),
+            frames=np.stack([_enlarged_frame(frame, adapter.description.scale) for frame in backgrounds]),
+            attention=query_attention.maps(list(typical.values())),
         )
         if plan.request.steps:
             densities.write(folder / "density.csv", _densities_of_run(plan, plan.request.steps, pool))
@@ -322,7 +322,7 @@ def _measure_clips(
     plan: _Plan, pool: ThreadPoolExecutor | None, other_probes: Mapping[str, Observer] | None = None
 ) -> probe.HeadTables:
     adapter, layers = plan.adapter, len(plan.adapter.description.head_order)
-    is_small = isinstance(adapter, OasisAdapter) and adapter.loaded.model.dit.config.dim <= SMALL
+    is_small = isinstance(adapter, OasisAdapter) and adapter.loaded.model.dit.config.dim <= MAX_PARALLEL_WIDTH
     shared_pool = pool if is_small and plan.request.device == "cpu" else None
     with tqdm(total=len(plan.clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
 
@@ -398,6 +398,6 @@ def _run_record(plan: _Plan, heads_csv_sha256: str) -> dict[str, Any]:
         "versions": {
             "oasis": oasis.__version__,
             "python": sys.version.split()[0],
-            **{n: metadata.version(n) for n in _RECORDED},
+            **{n: metadata.version(n) for n in _RECORDED_PACKAGES},
         },
     }

@@ -26,7 +26,7 @@ from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
 from oasis.studies.report import Report, StudyRequest
 from oasis.studies.similarity import page as similarity_page
-from oasis.studies.similarity import statistics as alike
+from oasis.studies.similarity import statistics as statistics
 
 TIMESTEPS = (0.0, 200.0, 600.0, 999.0)
 
@@ -100,7 +100,7 @@ def _record(adapter: heads.ModelAdapter, request: StudyRequest, heads_csv_sha256
 
 def _measure_tables(adapter: heads.ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
     table = RoutingTable.load(profile / "routing.json")
-    clusters, groups = alike.group_heads(read_heads(profile / "heads.csv"), table, seed=request.seed)
+    clusters, groups = statistics.group_heads(read_heads(profile / "heads.csv"), table, seed=request.seed)
     rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in similarity_page.COLUMNS}
     loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=adapter.description.clean)
     steps = len(loaded_clips) * len(list(model_changes(adapter)))
@@ -118,8 +118,8 @@ def _measure_clip(
     adapter: heads.ModelAdapter, clip: clips.LoadedClip, seed: int
 ) -> Iterator[tuple[str, Iterable[dict[str, Any]]]]:
     """Yield (table name, rows) for one clip."""
-    forward, dense = alike.record_forward(adapter, clip.lq), adapter.dense(clip.lq)
-    yield "similarity", alike.similarity_rows(clip.name, forward, seed=seed)
+    forward, dense = statistics.record_forward(adapter, clip.lq), adapter.dense(clip.lq)
+    yield "similarity", statistics.similarity_rows(clip.name, forward, seed=seed)
     meter = EffectMeter(dense, clip.hr)
     for name, description, changed in model_changes(adapter):
         with changed:
@@ -134,8 +134,8 @@ def _measure_clip(
     clean = clip.lq if clip.hr is None else clip.hr
     frames = torch.stack(adapter.background_images(clean))
     rows, columns = (side * clean.shape[-1] // clip.lq.shape[-1] for side in adapter.description.token)
-    motion = alike.token_motion(frames, (rows, columns))
-    yield "tokens", alike.token_similarity_rows(clip.name, forward, motion, seed=seed)
+    motion = statistics.token_motion(frames, (rows, columns))
+    yield "tokens", statistics.token_similarity_rows(clip.name, forward, motion, seed=seed)
 
 
 def model_changes(
@@ -156,7 +156,7 @@ def model_changes(
     if prompted:
         constants["no cross-attention"] = replacing_outputs(torch.zeros_like, prompted)
         constants["cross-attention as a bias"] = replacing_outputs(
-            lambda added: added.mean(1, keepdim=True).expand_as(added), prompted
+            lambda output: output.mean(1, keepdim=True).expand_as(output), prompted
         )
     if isinstance(adapter, heads.OasisAdapter):
         constants["prompt of padding"] = _padding_prompt(adapter.loaded.model)
@@ -166,11 +166,11 @@ def model_changes(
 
 
 @contextlib.contextmanager
-def replacing_outputs(instead: Callable[[Tensor], Tensor], parts: Sequence[nn.Module]) -> Iterator[None]:
-    """Temporarily replace the output of each module in `parts` with `instead(output)`."""
+def replacing_outputs(replacement: Callable[[Tensor], Tensor], parts: Sequence[nn.Module]) -> Iterator[None]:
+    """Temporarily replace the output of each module in `parts` with `replacement(output)`."""
     with contextlib.ExitStack() as hooks:
         for part in parts:
-            hooks.enter_context(part.register_forward_hook(lambda _, __, added: instead(added)))
+            hooks.enter_context(part.register_forward_hook(lambda _, __, output: replacement(output)))
         yield
 
 

@@ -74,19 +74,19 @@ def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, r
         "tokens": {"tokens": partial(draw_token_similarity, tokens)} if len(tokens) else {},
     }
     near = similar[similar["layer"] == similar["other_layer"]]
-    whole, parts = skips[skips["part"] == "layer"], skips[skips["part"] != "layer"]
+    layer_skips, sublayer_skips = skips[skips["part"] == "layer"], skips[skips["part"] != "layer"]
     values = {
         "mean": mean_over_clips,
         "near": near[near["of"] == "head"],
         "far": similar[(similar["of"] == "head") & (similar["layer"] != similar["other_layer"])],
-        "alike": near.groupby(["layer", "head", "other_head"])["cka"].mean(),
+        "cka_within_layers": near.groupby(["layer", "head", "other_head"])["cka"].mean(),
         "high": HIGH_CKA,
         "neighbours": similar[similar["layer"] - similar["other_layer"] == 1].groupby("of"),
         "best": rows["clusters"].loc[rows["clusters"]["silhouette"].idxmax()],
-        "layers": {layer: part for layer, part in whole.groupby("layer")},
-        "order": whole.groupby("layer")["latent_rel"].mean().sort_values().index.tolist(),
-        "parts": parts.groupby("part"),
-        "update_rank": _rank_correlation(whole),
+        "layers": {layer: part for layer, part in layer_skips.groupby("layer")},
+        "order": layer_skips.groupby("layer")["latent_rel"].mean().sort_values().index.tolist(),
+        "parts": sublayer_skips.groupby("part"),
+        "update_rank": _rank_correlation(layer_skips),
         "constants": constants.groupby("change", sort=False),
         "change_labels": CHANGE_LABELS,
         "tokens": tokens.pivot_table(index=["clip", "layer"], columns="place", values="explained").reset_index(),
@@ -119,8 +119,8 @@ def draw_similarity(similar: pd.DataFrame, kinds: Mapping[str, str]) -> Figure:
             b = b + "." + rows["other_head"].astype(int).astype(str)
         means = rows.assign(a=a, b=b).groupby(["a", "b"], as_index=False)["cka"].mean()
         pairs[title] = means.rename(columns={"cka": "value"})
-    every = sorted({*pairs[title]["a"], *pairs[title]["b"]}, key=lambda name: [*map(int, name.split("."))])
-    return charts.pair_matrices(pairs, every, label="linear CKA, mean over clips")
+    names = sorted({*pairs[title]["a"], *pairs[title]["b"]}, key=lambda name: [*map(int, name.split("."))])
+    return charts.pair_matrices(pairs, names, label="linear CKA, mean over clips")
 
 
 def draw_groupings(clusters: pd.DataFrame) -> Figure:

@@ -7,9 +7,9 @@ findings: |
   shown: The mean CKA is {{ mean(near, "cka") | form(".2f") }} between heads of the same layer and {{ mean(far, "cka") | form(".2f") }} between heads of different
   layers. With shuffled tokens it is {{ mean(far, "null") | form(".2f") }}.
 
-  {% set merged = (alike > high).sum() %}
-  {{ "against" if merged < 0.05 * alike | length else "shown" }}: {{ merged }} of {{ alike | length }} head pairs within a layer are near-duplicates (CKA above
-  {{ high }}). The highest CKA is {{ alike.max() | form(".2f") }}.
+  {% set merged = (cka_within_layers > high).sum() %}
+  {{ "against" if merged < 0.05 * cka_within_layers | length else "shown" }}: {{ merged }} of {{ cka_within_layers | length }} head pairs within a layer are near-duplicates (CKA above
+  {{ high }}). The highest CKA is {{ cka_within_layers.max() | form(".2f") }}.
 
   {% else %}
   limit: The model has only one layer or one head per layer, so heads are not compared.

@@ -52,10 +52,10 @@ def record_forward(adapter: ModelAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> R
     heads: list[Tensor] = []
     description, blocks = adapter.description, adapter.blocks
 
-    def first(_: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
+    def record_input(_: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
         stream.append((*args, *kwargs.values())[0][0])
 
-    def behind(_: Any, __: Any, output: Any) -> None:
+    def record_output(_: Any, __: Any, output: Any) -> None:
         tokens = output if isinstance(output, Tensor) else output[0]
         stream.append(tokens[0])
 
@@ -64,9 +64,9 @@ def record_forward(adapter: ModelAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> R
         heads.append(rearrange(args[0][0, description.text :], "n (heads d) -> n heads d", heads=len(order))[:, order])
 
     with contextlib.ExitStack() as hooks:
-        hooks.callback(blocks[0].module.register_forward_pre_hook(first, with_kwargs=True).remove)
+        hooks.callback(blocks[0].module.register_forward_pre_hook(record_input, with_kwargs=True).remove)
         for block in blocks:
-            hooks.callback(block.module.register_forward_hook(behind).remove)
+            hooks.callback(block.module.register_forward_hook(record_output).remove)
             hooks.callback(block.parts["self-attention"].register_forward_pre_hook(record_heads).remove)
         adapter.run(frames)
     if (len(stream), len(heads)) != (len(blocks) + 1, len(blocks)):
@@ -114,10 +114,10 @@ def cka(first: Float[Tensor, "n a d"], second: Float[Tensor, "n b e"]) -> Float[
     feature sets give 0.
     """
     first, second = (x - x.mean(0) for x in (first, second))
-    norms, theirs = (
+    first_norms, second_norms = (
         torch.stack([_squared_norms(x, x)[0, 0] for x in tensor.split(1, dim=1)]) for tensor in (first, second)
     )
-    scale = (norms[:, None] * theirs).sqrt()
+    scale = (first_norms[:, None] * second_norms).sqrt()
     return torch.where(scale > 0, _squared_norms(first, second) / scale.clamp_min(torch.finfo(scale.dtype).tiny), 0.0)
 
 
@@ -249,13 +249,13 @@ def _agreement(
     shuffle: np.random.Generator,
 ) -> dict[str, Any]:
     """Return the adjusted Rand indices of `group_heads` for one clustering."""
-    chance = [adjusted_rand_score(shuffle.permutation(patterns), groups) for _ in range(PERMUTATIONS)]
+    random_baseline = [adjusted_rand_score(shuffle.permutation(patterns), groups) for _ in range(PERMUTATIONS)]
     low, high = np.quantile([adjusted_rand_score(patterns, grouping) for grouping in resampled], [0.025, 0.975])
     return {
         "rand": adjusted_rand_score(patterns, groups),
         "rand_low": low,
         "rand_high": high,
-        "rand_chance": np.quantile(chance, 0.95),
+        "rand_chance": np.quantile(random_baseline, 0.95),
         "steady": np.mean([adjusted_rand_score(groups, grouping) for grouping in resampled]),
     }
 
@@ -270,8 +270,10 @@ def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray
     share = rows["clip"].map(weights) / len(clips)
     patterns = rows["pattern"].nunique()
     relative = (rows["kl_rel"] * share).groupby([rows["layer"], rows["head"], rows["pattern"]]).sum().unstack()
-    always = rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows["layer"], rows["head"]])
-    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), always.sum().to_numpy()]))
+    pattern_free = (
+        rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows["layer"], rows["head"]])
+    )
+    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), pattern_free.sum().to_numpy()]))
 
 
 def _cluster_heads(points: Float[np.ndarray, "n features"], k: int, seed: int) -> Int[np.ndarray, "n"]:

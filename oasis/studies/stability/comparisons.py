@@ -12,7 +12,7 @@ from jaxtyping import Float, Int
 from oasis.score import intervals
 from oasis.studies.stability.tables import FEW_RESAMPLES, GRID_STATISTICS, HeadStatistics
 
-CHANCE = "-chance"
+BASELINE_SUFFIX = "-chance"
 """Suffix of the resampling baselines: metrics between two bootstrap samples of one table's clips."""
 MAX_SUBSETS = 100
 """Maximum number of clip subsets drawn per subset size."""
@@ -70,17 +70,17 @@ def compare_pairs(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
     `-chance` compares two bootstrap samples of the less stable table. Patterns that cover a table's whole token grid
     are excluded.
     """
-    chances = {table.name: list(_baseline_metrics(table)) for table in tables}
+    baselines = {table.name: list(_baseline_metrics(table)) for table in tables}
     rows: list[tuple[object, ...]] = []
     for a, b in itertools.combinations(tables, 2):
-        less_alike = [
+        worse_baselines = [
             min(pair, key=lambda metric: metric.value if metric.measure.startswith("spearman") else -metric.value)
-            for pair in zip(chances[a.name], chances[b.name], strict=True)
+            for pair in zip(baselines[a.name], baselines[b.name], strict=True)
         ]
         unlimited = a.unlimited_patterns | b.unlimited_patterns
         shared = len({*a.clips} & {*b.clips})
         for one, other, metrics in (
-            (a, b, (*_pair_metrics(a, b), *less_alike, *_regret_metrics(a, b))),
+            (a, b, (*_pair_metrics(a, b), *worse_baselines, *_regret_metrics(a, b))),
             (b, a, _regret_metrics(b, a)),
         ):
             clips = len(one.clips), len(other.clips), shared
@@ -103,8 +103,8 @@ def _pair_metrics(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMetric]:
         low, high = intervals.distance_interval(value, draws, clips)
         yield PairMetric(pattern, "difference", float(value), float(low), float(high))
     yield PairMetric("", "changed", *_distance_of_routings(a, b, changed_share, 1))
-    apart = _distance_of_routings(a, b, lambda one, other: 1 - kappa(one, other), 2)
-    yield PairMetric("", "kappa", 1 - apart.value, 1 - apart.high, 1 - apart.low)
+    disagreement = _distance_of_routings(a, b, lambda one, other: 1 - kappa(one, other), 2)
+    yield PairMetric("", "kappa", 1 - disagreement.value, 1 - disagreement.high, 1 - disagreement.low)
 
 
 def _distance_of_routings(
@@ -137,7 +137,7 @@ def _baseline_metrics(table: HeadStatistics) -> Iterator[PairMetric]:
     for (pattern, metric), values in draws.items():
         numbers = [values.mean(), *np.quantile(values, [0.025, 0.975])]
         numbers = numbers if len(table.clips) >= intervals.MIN_CLIPS else [math.nan] * 3
-        yield PairMetric(pattern, metric + CHANCE, *map(float, numbers))
+        yield PairMetric(pattern, metric + BASELINE_SUFFIX, *map(float, numbers))
 
 
 def changed_share(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "*resamples"]:
@@ -149,8 +149,8 @@ def kappa(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "*resampl
     """Return Cohen's kappa, the agreement beyond that of independent choices; 1 where nothing differs."""
     agreed = (one == other).mean(axis=-1)
     kinds = np.arange(1 + max(one.max(), other.max()))
-    by_chance = np.prod([(chosen[..., None] == kinds).mean(axis=-2) for chosen in (one, other)], axis=0).sum(axis=-1)
-    return np.divide(agreed - by_chance, 1 - by_chance, out=np.ones(agreed.shape), where=agreed < 1)
+    expected = np.prod([(chosen[..., None] == kinds).mean(axis=-2) for chosen in (one, other)], axis=0).sum(axis=-1)
+    return np.divide(agreed - expected, 1 - expected, out=np.ones(agreed.shape), where=agreed < 1)
 
 
 def agreement_by_clips(table: HeadStatistics) -> pd.DataFrame:
@@ -187,8 +187,8 @@ def _agreement_of_subsets(
     routings = {clips: table.routing_of_clips(clips) for clips in {*itertools.chain.from_iterable(pairs)}}
     metrics = []
     for one, other in ((routings[first], routings[second]) for first, second in pairs):
-        alike = intervals.spearman(one.loss.T[1:], other.loss.T[1:])
-        metrics.append([*alike, 1 - changed_share(one.chosen, other.chosen), one.regret(other)[1]])
+        correlations = intervals.spearman(one.loss.T[1:], other.loss.T[1:])
+        metrics.append([*correlations, 1 - changed_share(one.chosen, other.chosen), one.regret(other)[1]])
     for (pattern, metric), values in zip(names, np.array(metrics, np.float64).T, strict=True):
         if pattern not in table.unlimited_patterns:
             yield pattern, metric, values.mean(), *np.quantile(values, [0.025, 0.975]), len(values)

@@ -170,9 +170,9 @@ def compare_axes(
     values = pairs.dropna(subset="value").set_index(["a", "b", "pattern", "measure"]).sort_index()
     for axis, compared in _pairs_by_axis(others, reference).items():
         names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in compared)
-        summary: dict[str, Any] = {"about": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
+        summary: dict[str, Any] = {"label": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
         for metric in ("spearman", "changed", "regret_share"):
-            if worst := _least_alike(values, compared, metric):
+            if worst := _least_similar_pair(values, compared, metric):
                 summary[metric] = worst
         yield summary
 
@@ -192,7 +192,9 @@ def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) 
     return axes
 
 
-def _least_alike(values: pd.DataFrame, compared: Sequence[tuple[str, str]], metric: str) -> dict[str, Any] | None:
+def _least_similar_pair(
+    values: pd.DataFrame, compared: Sequence[tuple[str, str]], metric: str
+) -> dict[str, Any] | None:
     """Return the least similar pair by one metric, with its value and resampling baseline; None without values."""
     directed = set(compared)
     if metric != "regret_share":  # only regret is asymmetric
@@ -203,11 +205,11 @@ def _least_alike(values: pd.DataFrame, compared: Sequence[tuple[str, str]], metr
         return None
     sign = 1 if metric == "spearman" else -1
     a, b, pattern, _ = worst = (sign * rows["value"]).idxmin()
-    chance = (a, b, pattern, metric + comparisons.CHANCE)
+    baseline = (a, b, pattern, metric + comparisons.BASELINE_SUFFIX)
     return {
         "mean": mean_from_row(rows.loc[worst], "value"),
         "pair": f"{a} and {b}",
-        "chance": mean_from_row(values.loc[chance], "value") if chance in values.index else None,
+        "baseline": mean_from_row(values.loc[baseline], "value") if baseline in values.index else None,
     }
 
 
@@ -221,9 +223,9 @@ def _draw_heads(means: pd.DataFrame, label: str) -> Figure:
 
 def _draw_comparison(pairs: pd.DataFrame, reference: HeadStatistics, others: Sequence[HeadStatistics]) -> Figure:
     """Draw the agreement of every table with the reference, and the resampling baseline, with a panel per metric."""
-    rows = pairs[pairs["measure"].str.removesuffix(comparisons.CHANCE).isin(METRIC_LABELS)]
+    rows = pairs[pairs["measure"].str.removesuffix(comparisons.BASELINE_SUFFIX).isin(METRIC_LABELS)]
     rows = rows[(rows["a"] == reference.name) | ((rows["b"] == reference.name) & (rows["measure"] != "regret_share"))]
-    metrics = rows["measure"].str.removesuffix(comparisons.CHANCE)
+    metrics = rows["measure"].str.removesuffix(comparisons.BASELINE_SUFFIX)
     series = np.where(rows["measure"] == metrics, rows["pattern"].replace("", "routing"), "resampling baseline")
     names = np.where(rows["a"] == reference.name, rows["b"], rows["a"])
     rows = rows.assign(row=names, panel=metrics.map(METRIC_LABELS), series=series)

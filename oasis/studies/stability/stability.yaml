@@ -4,9 +4,9 @@ question: >-
   condition is one table of head statistics. The regret of a routing is 0 % if it is as good as the best routing for the other condition, and 100 % if it is no
   better than a random one.
 findings: |
-  {% for pattern, (middle, most) in widths %}
-  shown: For the pattern {{ pattern }}, the 95 % confidence interval of a head's mean over the {{ clips }} clips of {{ table }} is ±{{ middle | form(".0%") }} for
-  the median head, and within ±{{ most | form(".0%") }} for 90 % of the heads.
+  {% for pattern, (median, p90) in widths %}
+  shown: For the pattern {{ pattern }}, the 95 % confidence interval of a head's mean over the {{ clips }} clips of {{ table }} is ±{{ median | form(".0%") }} for
+  the median head, and within ±{{ p90 | form(".0%") }} for 90 % of the heads.
 
   {% else %}
   limit: {{ table }} has {{ clips }} clip{{ "" if clips == 1 else "s" }}, but confidence intervals need at least 3.
@@ -26,21 +26,21 @@ findings: |
   {% endif %}
   {% endfor %}
   {% for axis in axes %}
-  {{ -axis.regret_share.mean | verdict(-high_regret) }}: {{ axis.about }}: the highest regret is {{ axis.regret_share.mean | form(".1%") }}, between
+  {{ -axis.regret_share.mean | verdict(-high_regret) }}: {{ axis.label }}: the highest regret is {{ axis.regret_share.mean | form(".1%") }}, between
   {{ axis.regret_share.pair }}{{ "" if axis.regret_share.mean.low == axis.regret_share.mean.low else " (too few clips, no interval)" }}.
-  At most {{ axis.changed.mean | form(".0%") }} of the heads change pattern{% if axis.changed.chance %},
-  against a resampling baseline of {{ axis.changed.chance | form(".0%") }}{% endif %}.
+  At most {{ axis.changed.mean | form(".0%") }} of the heads change pattern{% if axis.changed.baseline %},
+  against a resampling baseline of {{ axis.changed.baseline | form(".0%") }}{% endif %}.
   {% if axis.spearman %}
-  The lowest Spearman correlation is {{ axis.spearman.mean | form(".2f") }}, between {{ axis.spearman.pair }}{% if axis.spearman.chance %},
-  against a baseline of {{ axis.spearman.chance | form(".2f") }}{% endif %}.
+  The lowest Spearman correlation is {{ axis.spearman.mean | form(".2f") }}, between {{ axis.spearman.pair }}{% if axis.spearman.baseline %},
+  against a baseline of {{ axis.spearman.baseline | form(".2f") }}{% endif %}.
   {% endif %}
 
   {% endfor %}
-  {% for name, nats, share, apart in transfer %}
-  {{ "shown" if apart.low > 0 or apart.high < 0 else "not shown" }}: On the token grid of {{ name }}, KL changes by {{ nats.value | form(".1%") }} and relative KL
-  by {{ share.value | form(".1%") }}, a difference of {{ apart | form(".1%") }}.
-  {% if apart.low > 0 or apart.high < 0 %}
-  {{ "Relative KL" if apart.value > 0 else "KL" }} transfers better to this grid.
+  {% for name, nats, share, difference in transfer %}
+  {{ "shown" if difference.low > 0 or difference.high < 0 else "not shown" }}: On the token grid of {{ name }}, KL changes by {{ nats.value | form(".1%") }} and relative KL
+  by {{ share.value | form(".1%") }}, a difference of {{ difference | form(".1%") }}.
+  {% if difference.low > 0 or difference.high < 0 %}
+  {{ "Relative KL" if difference.value > 0 else "KL" }} transfers better to this grid.
   {% endif %}
 
   {% endfor %}
