@@ -42,8 +42,8 @@ def make_run(tmp_path: Path) -> Callable[..., Path]:
         kl = head_tables.drawn(7, len(clips), layers=layers, heads=heads)
         head_tables.write(folder / "heads.csv", kl, clips, grid=grid, model="tiny-synthetic")
         offsets = range(1 - grid.t, grid.t)
-        places = itertools.product(clips, range(layers), range(heads), offsets)
-        profiles = pd.DataFrame(places, columns=["clip", "layer", "head", "dt"])
+        keys = itertools.product(clips, range(layers), range(heads), offsets)
+        profiles = pd.DataFrame(keys, columns=["clip", "layer", "head", "dt"])
         profiles.assign(mass=1 / len(offsets)).to_csv(folder / "profiles.csv", index=False)
         RoutingTable(
             model="tiny-synthetic",

@@ -26,12 +26,12 @@ DENSE = tables.Ablation(
 )
 
 
-def rows(measure: str = "psnr@y", step: float = 1.0) -> list[tables.Ablation]:
+def rows(metric: str = "psnr@y", step: float = 1.0) -> list[tables.Ablation]:
     """Three clips; random is worse than dense by 1, 2 and 3 before training, by 0, 1 and 2 with both seeds after."""
     result = []
     for clip, loss in (("a", 1.0), ("b", 2.0), ("c", 3.0)):
         for seed, steps, gain in ((None, 0, 0.0), (0, 5, 1.0), (1, 5, 1.0)):
-            dense = replace(DENSE, clip=clip, seed=seed, steps=steps, measure=measure, value=30.0 + (seed or 0))
+            dense = replace(DENSE, clip=clip, seed=seed, steps=steps, measure=metric, value=30.0 + (seed or 0))
             other = {
                 "arm": "random-0",
                 "control": 1,
@@ -43,9 +43,9 @@ def rows(measure: str = "psnr@y", step: float = 1.0) -> list[tables.Ablation]:
     return result
 
 
-@pytest.mark.parametrize(("measure", "step"), [("psnr@y", 1.0), ("gmsd@pyiqa", -1.0)])
-def test_differences_are_paired_by_clip_and_seed_and_positive_where_better(measure: str, step: float) -> None:
-    result = differences_to_reference(pd.DataFrame(rows(measure, step))).set_index(["arm", "trained"])
+@pytest.mark.parametrize(("metric", "step"), [("psnr@y", 1.0), ("gmsd@pyiqa", -1.0)])
+def test_differences_are_paired_by_clip_and_seed_and_positive_where_better(metric: str, step: float) -> None:
+    result = differences_to_reference(pd.DataFrame(rows(metric, step))).set_index(["arm", "trained"])
     assert result.loc[("dense", 0), "difference"] == result.loc[("dense", 1), "difference"] == 0
     before, after = result.loc[("random-0", 0)], result.loc[("random-0", 1)]
     assert before["difference"] == -2 and after["difference"] == -1
@@ -54,18 +54,18 @@ def test_differences_are_paired_by_clip_and_seed_and_positive_where_better(measu
     assert (before["clips"], before["seeds"], after["seeds"]) == (3, 1, 2)
 
 
-def test_measures_that_are_best_at_zero_count_by_their_distance_to_it() -> None:
+def test_metrics_that_are_best_at_zero_count_by_their_distance_to_it() -> None:
     table = pd.DataFrame(rows("ewarp_excess@true-flow-x1000"))
     table["value"] = table["arm"].map({"dense": 2.0, "random-0": -3.0})
     result = differences_to_reference(table).set_index(["arm", "trained"])
     assert result.loc[("random-0", 0), "difference"] == result.loc[("random-0", 1), "difference"] == -1
 
 
-def test_rows_come_back_and_pictures_are_equal_each_time(tmp_path: Path) -> None:
+def test_rows_round_trip_and_figures_are_deterministic(tmp_path: Path) -> None:
     path = tmp_path / "routing.csv"
     tables.write_rows(path, tables.Ablation, rows(), {"frames": 5})
-    result, about = tables.read_rows(path, tables.Ablation)
-    assert result == rows() and about["frames"] == 5
+    result, record = tables.read_rows(path, tables.Ablation)
+    assert result == rows() and record["frames"] == 5
     written = list(write_figures(path))
     assert [item.name for item in written] == [
         "routing-differences.csv",

@@ -36,7 +36,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return mini_models.checkpoint(tmp_path_factory.mktemp("model") / "little")
 
 
-def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path) -> None:
+def test_a_condition_profiles_the_clips_that_it_specifies(model: Path, tmp_path: Path) -> None:
     condition = other("timestep", "200", timestep=200.0, degradation="bi", seed=3)
     path = conditions.probe_conditions(str(model), tmp_path, [condition], patterns=PATTERNS)["timestep/200"]
     loaded = load_model(model)
@@ -48,10 +48,10 @@ def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path
         recipe = recipes.draw_recipe("bi", generator, 9, 96, 144)
         lq = np.stack(list(recipes.apply_recipe(recipe, builtin.render_clip(name).hr, noise)))
         taken.append((name, frames_to_tensor(lq[:5, 4:20, 10:26])))
-    wanted = probe.measure_heads(OasisAdapter(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
+    expected = probe.measure_heads(OasisAdapter(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
     result = read_heads(path)
     assert result["timestep"].unique() == [200.0]
-    pd.testing.assert_frame_equal(result, wanted, check_dtype=False, rtol=1e-5, atol=1e-6)
+    pd.testing.assert_frame_equal(result, expected, check_dtype=False, rtol=1e-5, atol=1e-6)
 
 
 def test_each_condition_changes_what_it_says_and_nothing_else(model: Path, tmp_path: Path) -> None:
@@ -81,21 +81,21 @@ def test_each_condition_changes_what_it_says_and_nothing_else(model: Path, tmp_p
     assert measured == {name: tmp_path / "conditions" / name / "heads.csv" for name in tables}
 
 
-def test_what_is_there_is_kept_and_other_conditions_are_refused(
+def test_cached_tables_are_reused_and_other_conditions_are_refused(
     model: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made: list[str] = []
+    calls: list[str] = []
     run = probe.measure_heads
-    monkeypatch.setattr(probe, "measure_heads", lambda *args, **options: made.append("") or run(*args, **options))
+    monkeypatch.setattr(probe, "measure_heads", lambda *args, **options: calls.append("") or run(*args, **options))
     both = [SMALL, other("seed", "1", seed=1)]
     first = conditions.probe_conditions(str(model), tmp_path, both, patterns=PATTERNS)
     before = {name: path.read_bytes() for name, path in first.items()}
-    assert len(made) == 2
+    assert len(calls) == 2
     first["seed/1"].unlink()
     first[SMALL.table].with_name("key.json").write_text("{}")  # a table of 0.1.0, perhaps of another model
     for _ in range(2):
         again = conditions.probe_conditions(str(model), tmp_path, both, patterns=PATTERNS)
-    assert len(made) == 4 and {name: path.read_bytes() for name, path in again.items()} == before
+    assert len(calls) == 4 and {name: path.read_bytes() for name, path in again.items()} == before
     with raises_about(f"{tmp_path} conditions"):
         conditions.probe_conditions(str(model), tmp_path, [SMALL, other("seed", "1", seed=2)], patterns=PATTERNS)
 

@@ -33,33 +33,37 @@ HEAD = st.tuples(st.integers(0, LAYERS - 1), st.integers(0, HEADS - 1))
 
 
 @functools.cache
-def kept():
+def cached_dense():
     """The dense forward; made in the first test: others may change the number of threads, and with it the bits."""
     return DenseOasis(MODEL, FRAMES)
 
 
-def whole(changed):
+def full_forward(changed):
     """The latents of a whole forward of a network whose heads have the changed patterns, in the checkpoint's order."""
     model = copy.deepcopy(MODEL)
     model.dit.patterns = patterns_by_layer(changed, (LAYERS, HEADS))
     with torch.inference_mode():
-        return model.latents(kept().lq)
+        return model.latents(cached_dense().lq)
 
 
 @given(st.dictionaries(HEAD, st.sampled_from(PATTERNS), min_size=1, max_size=6))
-def test_any_change_has_the_bits_of_a_whole_forward(changed):
-    assert torch.equal(kept().changed(changed), whole(changed))
+def test_any_change_is_bit_identical_to_a_full_forward(changed):
+    assert torch.equal(cached_dense().changed(changed), full_forward(changed))
 
 
 def test_the_dense_forward_is_the_networks_own_and_changes_leave_it_alone():
-    before = kept().latents.clone()
-    other = kept().changed({(0, 1): FRAME, (2, 3): window(2, 2)})
-    assert torch.equal(whole({}), before) and torch.equal(kept().latents, before) and not torch.equal(other, before)
-    assert torch.equal(kept().changed({(1, 0): GLOBAL}), before)
-    clip = kept().pixels(before)
+    before = cached_dense().latents.clone()
+    other = cached_dense().changed({(0, 1): FRAME, (2, 3): window(2, 2)})
+    assert (
+        torch.equal(full_forward({}), before)
+        and torch.equal(cached_dense().latents, before)
+        and not torch.equal(other, before)
+    )
+    assert torch.equal(cached_dense().changed({(1, 0): GLOBAL}), before)
+    clip = cached_dense().pixels(before)
     with torch.inference_mode():
-        own = MODEL(FRAMES.transpose(0, 1)[None].float() / 127.5 - 1)[0].transpose(0, 1)
-    assert torch.equal(clip, (own + 1) / 2)
+        expected_clip = MODEL(FRAMES.transpose(0, 1)[None].float() / 127.5 - 1)[0].transpose(0, 1)
+    assert torch.equal(clip, (expected_clip + 1) / 2)
 
 
 @pytest.mark.parametrize("kind", ["head", "pair", "layer"])
@@ -121,6 +125,6 @@ def test_what_changes_inside_a_layer_is_the_mass_outside_times_the_way_to_the_ou
 def test_out_change_and_the_probes_relative_error_say_the_same_of_one_head():
     loaded = Loaded(MODEL, "ab", trained=False)
     heads = measure_heads(OasisAdapter(loaded), [("clip", FRAMES)], [FRAME]).heads.set_index(["layer", "head"])
-    for row in output_changes_of_layer(kept(), "clip", 2, [FRAME]):
-        full = kept().layer(2).output[:, row.head].double().square().sum(-1).mean().sqrt()
+    for row in output_changes_of_layer(cached_dense(), "clip", 2, [FRAME]):
+        full = cached_dense().layer(2).output[:, row.head].double().square().sum(-1).mean().sqrt()
         assert row.out_change / float(full) == pytest.approx(heads.loc[(2, row.head), "out_err"], rel=1e-5)

@@ -70,12 +70,12 @@ def test_tables_are_compared_beside_the_windows_of_one(tmp_path: Path, monkeypat
     for name in names:
         densities.write(tmp_path / name.partition("/")[2], STEPS if "hunyuan" in name else STEPS[:, :2])
     sizes = {"0": [[5, 6, 10]] * 6, "1": [[5, 3, 3], [1, 6, 10], [5, 3, 3], [5, 1, 10], [5, 3, 3], [5, 3, 3]]}
-    places = {f"{step}_{n // 2}_{n % 2}": size for step, of in sizes.items() for n, size in enumerate(of)}
-    (tmp_path / "hunyuan-13b-windows").write_text(json.dumps(places))
+    windows = {f"{step}_{n // 2}_{n % 2}": size for step, of in sizes.items() for n, size in enumerate(of)}
+    (tmp_path / "hunyuan-13b-windows").write_text(json.dumps(windows))
     assert main(["stability", "heads", "--out", str(tmp_path / "out")]) == 0
-    chapter = read_section(tmp_path / "out")
-    assert [image["name"] for image in chapter.pictures] == ["needs", "steps", "matrix", "windows"]
-    assert re.search(r"67 ?% [^%]*window[^%]* 20 ?%", chapter.findings[5].text)
+    section = read_section(tmp_path / "out")
+    assert [image["name"] for image in section.pictures] == ["needs", "steps", "matrix", "windows"]
+    assert re.search(r"67 ?% [^%]*window[^%]* 20 ?%", section.findings[5].text)
     pairs = pd.read_csv(tmp_path / "out" / "pairs.csv")
     assert list(pairs) == ["a", "b", "pattern", "measure", "value"]  # as `oasis stability` writes it of heads.csv
     assert set(pairs["pattern"]) == {"density"} and set(pairs["measure"]) == {"spearman"}

@@ -14,13 +14,13 @@ from oasis.cli import main
 from oasis.routing.heads import read_heads
 from oasis.studies.profile.measure import ProfileRequest, find_or_write_profile
 
-pytestmark = pytest.mark.usefixtures("undrawn", "quick", "place")
+pytestmark = pytest.mark.usefixtures("undrawn", "quick", "workspace")
 SMALL = "--model little --frames 5 --crop 16x16 --patterns frame,window-4x4 --device cpu --workers 1"
 REQUEST = ProfileRequest(model="little", data="a.mkv", patterns=("frame", "window-4x4"))
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Work in a folder with a model and two clips."""
     monkeypatch.chdir(tmp_path)
     checkpoint(Path("little"))
@@ -34,8 +34,8 @@ def no_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oasis.studies.profile.page.write_page", lambda folder: None)
 
 
-def oasis(words: str) -> int:
-    return main(words.split())
+def oasis(command_line: str) -> int:
+    return main(command_line.split())
 
 
 def contents(folder: str) -> dict[str, bytes]:
@@ -49,7 +49,7 @@ def test_other_clips_get_a_folder_of_their_own() -> None:
     assert clips == ["a", "b"]
 
 
-def test_what_a_run_replaces_is_kept_whole_and_nothing_of_it_stays(capsys) -> None:
+def test_replaced_results_are_moved_aside_completely(capsys) -> None:
     assert oasis(f"profile {SMALL} --data a.mkv --steps 900,100 --out mine") == 0
     before = contents("mine")
     Path("mine/notes.txt").write_text("mine")
@@ -91,7 +91,7 @@ def test_route_says_that_it_replaces_another_routing(capsys) -> None:
     assert_mentions(capsys.readouterr().err, "replac routing")
 
 
-def test_pages_need_chapters_but_no_study(capsys) -> None:
+def test_pages_need_sections_but_no_study(capsys) -> None:
     assert oasis("study --pages") == 2 and not Path("runs").exists()
     assert "oasis study --out runs/study-tiny" in capsys.readouterr().err
     assert oasis(f"profile {SMALL} --data a.mkv --out runs/study-tiny/profile") == 0
@@ -132,5 +132,5 @@ def test_the_profile_of_something_else_is_never_found(other: str) -> None:
         Path("kept/run.json").write_text(json.dumps({"model": "little"}))
         Path("kept/kept.json").unlink()
     request = replace(request, rule="uniform:pattern=global") if other == "frames" else request
-    result, wanted = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
-    assert result.read_bytes() == wanted.read_bytes()
+    result, expected = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
+    assert result.read_bytes() == expected.read_bytes()

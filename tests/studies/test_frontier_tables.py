@@ -98,9 +98,9 @@ def test_sums_that_order_the_harm_are_found():
     )
 
 
-def test_the_inverse_control_narrows_the_heads_that_lose_most():
+def test_the_inverse_control_restricts_the_heads_that_lose_most():
     choices = Choices.of_patterns([FRAME], Grid(2, 2, 2), np.array([[[1.0], [2.0], [3.0], [4.0]]]))
     by = dict.fromkeys([*fronts.BUDGETS.values(), *fronts.INVERSE.values()], choices)
-    chosen = {about["arm"]: table.layers for table, about in frontier._routings_of_step(by, ratio=0.75, seeds=0)}
+    chosen = {columns["arm"]: table.layers for table, columns in frontier._routings_of_step(by, ratio=0.75, seeds=0)}
     assert {chosen[name] for name in fronts.BUDGETS} == {("FFGG",)}
     assert {chosen[name] for name in fronts.INVERSE} == {("GGFF",)}

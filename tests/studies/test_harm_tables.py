@@ -108,12 +108,12 @@ def test_additivity_keeps_its_columns_and_numbers():
 
 def test_pairs_are_drawn_from_both_strata_each_once_and_as_the_seed_says():
     def pairs(**changed):
-        given = {"shape": (3, 4), "pairs": 20, "seed": 0} | changed
-        return [v for v in plan_head_changes(given.pop("shape"), PATTERNS, **given) if v.kind == "pair"]
+        options = {"shape": (3, 4), "pairs": 20, "seed": 0} | changed
+        return [v for v in plan_head_changes(options.pop("shape"), PATTERNS, **options) if v.kind == "pair"]
 
-    drawn = pairs()
-    assert len(drawn) == len(set(drawn)) == 20 and sum(v.heads[0][0] == v.heads[1][0] for v in drawn) == 10
-    assert drawn == pairs() and drawn != pairs(seed=1)
+    sampled = pairs()
+    assert len(sampled) == len(set(sampled)) == 20 and sum(v.heads[0][0] == v.heads[1][0] for v in sampled) == 10
+    assert sampled == pairs() and sampled != pairs(seed=1)
     assert len(pairs(shape=(1, 3), pairs=1000)) == 3 * 4  # all that there are: three couples, two patterns each
     assert len(pairs(shape=(1, 1))) == 0
     planned = plan_head_changes((3, 4), PATTERNS[:1], pairs=0, seed=0)

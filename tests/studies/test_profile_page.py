@@ -21,9 +21,9 @@ from oasis.studies.profile.results import RUN_FILES, read_run
 
 def test_the_page_is_whole_needs_no_network_and_repeats_to_the_byte(make_run) -> None:
     folder = make_run()
-    chapter = page.write_page(folder)
+    section = page.write_page(folder)
     text = (folder / "index.html").read_text(encoding="utf-8")
-    assert [image["name"] for image in chapter.pictures] == [
+    assert [image["name"] for image in section.pictures] == [
         *("looks", "routing", "kl-frame", "kl-window-8x8", "kl-scatter", "offset-profile")
     ]
     targets = re.findall(r'(?:src|href)="([^"]*)"', text)
@@ -43,14 +43,14 @@ def test_the_findings_count_the_heads(make_run) -> None:
     rows.loc[(rows["layer"] == 1) & (rows["head"] == 1), "kl_rel"] = 0.3  # both patterns: still one head
     rows.loc[(rows["layer"] == 1) & (rows["head"] == 1), "mass_mean"] = 0.6
     rows.to_csv(folder / "heads.csv", index=False)
-    chapter = page.write_page(folder)
-    assert re.findall(r"\d+", chapter.findings[0].text)[:3] == ["1", "6", "2"]
+    section = page.write_page(folder)
+    assert re.findall(r"\d+", section.findings[0].text)[:3] == ["1", "6", "2"]
     body = (folder / "index.html").read_text(encoding="utf-8").split("<body>")[1]
     assert re.sub(r"<[^>]*>", "", body).lstrip().startswith("UNTRAINED WEIGHTS")
     means = pd.read_csv(folder / "means.csv").set_index(["layer", "head", "pattern"])
-    wanted = rows[(rows["layer"] == 1) & (rows["head"] == 2) & (rows["pattern"] == "frame")]["kl_mean"]
-    assert means.loc[(1, 2, "frame"), "kl_mean"] == pytest.approx(wanted.mean(), rel=1e-3)
-    assert means.loc[(1, 2, "frame"), "kl_std"] == pytest.approx(wanted.std(), rel=1e-3)
+    expected_kl = rows[(rows["layer"] == 1) & (rows["head"] == 2) & (rows["pattern"] == "frame")]["kl_mean"]
+    assert means.loc[(1, 2, "frame"), "kl_mean"] == pytest.approx(expected_kl.mean(), rel=1e-3)
+    assert means.loc[(1, 2, "frame"), "kl_std"] == pytest.approx(expected_kl.std(), rel=1e-3)
 
 
 @pytest.mark.usefixtures("undrawn")
@@ -105,7 +105,7 @@ def test_a_head_that_attends_to_one_frame_is_dark_on_the_others() -> None:
     assert not attention_maps.brightness(np.zeros(2)).any()
 
 
-def test_a_picture_shows_heat_where_attention_is_and_marks_the_query() -> None:
+def test_an_overlay_shows_heat_where_attention_is_and_marks_the_query() -> None:
     heat = np.zeros((4, 6))
     heat[0, 5] = 1
     image = attention_maps.overlay(np.zeros((40, 60, 3), np.uint8), heat, (2, 3))
@@ -154,7 +154,7 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("facts", BROKEN)
-def test_what_does_not_fit_is_said_and_nothing_is_written(make_run, facts: str) -> None:
+def test_a_damaged_run_is_refused_and_nothing_is_written(make_run, facts: str) -> None:
     folder = make_run()
     BROKEN[facts](folder)
     before = sorted(folder.iterdir())

@@ -52,18 +52,18 @@ def test_a_process_that_has_imported_torch_is_not_forked() -> None:
 
 
 def test_only_missing_clips_are_rendered_and_the_order_stays(monkeypatch) -> None:
-    render, asked = builtin.render_clip, []
+    render, rendered = builtin.render_clip, []
 
     def small(name: str) -> builtin.BuiltinClip:
-        asked.append(name)
+        rendered.append(name)
         return render(name, frames=1, height=32, width=32)
 
     monkeypatch.setattr(builtin, "render_clip", small)
     expected = list(clips.load_clips("builtin-test"))
     ahead = {expected[1].name: small(expected[1].name)}
-    asked.clear()
+    rendered.clear()
     loaded = list(measure._load_clips(measure.ProfileRequest(data="builtin-test"), None, ahead))
-    assert asked == [clip.name for clip in expected if clip.name not in ahead]
+    assert rendered == [clip.name for clip in expected if clip.name not in ahead]
     for one, other in zip(loaded, expected, strict=True):
         assert one.name == other.name and torch.equal(one.lq, other.lq) and torch.equal(one.hr, other.hr)
 

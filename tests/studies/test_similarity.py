@@ -1,4 +1,4 @@
-"""CKA against its definition, tokens that are known to repeat, parts left out; test_study.py reads the chapters."""
+"""CKA against its definition, tokens that are known to repeat, parts left out; test_study.py reads the sections."""
 
 import numpy as np
 import pandas as pd
@@ -10,76 +10,75 @@ from messages import raises_about
 from mini_models import checkpoint, moving, network
 from mini_pipelines import pipeline
 
-from oasis import heads as subjects
+from oasis import heads as adapters
 from oasis import video
 from oasis.data.clips import ClipSelection
 from oasis.model.checkpoint import Loaded
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies.report import StudyRequest
-from oasis.studies.similarity import measure as redundancy
-from oasis.studies.similarity import page
-from oasis.studies.similarity import statistics as alike
+from oasis.studies.similarity import measure as similarity
+from oasis.studies.similarity import page, statistics
 
 pytestmark = pytest.mark.usefixtures("quick")
 
 
-def subject(**changes) -> subjects.OasisAdapter:
-    return subjects.OasisAdapter(Loaded(network(**changes), "0", False))
+def small_adapter(**changes) -> adapters.OasisAdapter:
+    return adapters.OasisAdapter(Loaded(network(**changes), "0", False))
 
 
-def run_without(whole: subjects.OasisAdapter, layer: int, *parts: str) -> torch.Tensor:
-    with redundancy.replacing_outputs(torch.zeros_like, [whole.blocks[layer].parts[part] for part in parts]):
-        return whole.run(moving(5, 16, 16))
+def run_without(full: adapters.OasisAdapter, layer: int, *parts: str) -> torch.Tensor:
+    with similarity.replacing_outputs(torch.zeros_like, [full.blocks[layer].parts[part] for part in parts]):
+        return full.run(moving(5, 16, 16))
 
 
 @pytest.mark.parametrize(("part", "weights"), [("self-attention", "self_attention.output"), ("mlp", "mlp.down")])
 def test_a_part_left_out_is_a_part_whose_weights_are_zero(part, weights):
-    whole, emptied = subject(), subject()
+    full, emptied = small_adapter(), small_adapter()
     state = emptied.loaded.model.state_dict()
     for name in ("weight", "bias"):
         state[f"dit.blocks.1.{weights}.{name}"].zero_()
-    result = run_without(whole, 1, part)
+    result = run_without(full, 1, part)
     assert torch.equal(result, emptied.run(moving(5, 16, 16)))
-    assert not torch.equal(result, whole.run(moving(5, 16, 16)))
+    assert not torch.equal(result, full.run(moving(5, 16, 16)))
 
 
 def test_a_layer_without_its_parts_is_a_shorter_network():
-    whole, shorter = subject(), subject(layers=1)
-    state = whole.loaded.model.state_dict()
+    full, shorter = small_adapter(), small_adapter(layers=1)
+    state = full.loaded.model.state_dict()
     shorter.loaded.model.load_state_dict({name: state[name] for name in shorter.loaded.model.state_dict()})
-    assert torch.equal(run_without(whole, 1, *whole.blocks[1].parts), shorter.run(moving(5, 16, 16)))
+    assert torch.equal(run_without(full, 1, *full.blocks[1].parts), shorter.run(moving(5, 16, 16)))
 
 
-@pytest.mark.parametrize("kind", ["own", "wan", "cogvideox-1.5"])
-def test_what_is_seen_is_what_heads_found_and_layers_made_of_it(kind, tmp_path):
-    model = subject(heads=3) if kind == "own" else subjects.load(f"diffusers:{pipeline(tmp_path, kind)}")
+@pytest.mark.parametrize("kind", ["oasis", "wan", "cogvideox-1.5"])
+def test_head_outputs_and_the_residual_stream_are_recorded(kind, tmp_path):
+    model = small_adapter(heads=3) if kind == "oasis" else adapters.load(f"diffusers:{pipeline(tmp_path, kind)}")
     frames, text = moving(9, 32, 48), model.description.text
-    wanted = {}
+    expected = {}
 
     def probe(call):
-        wanted[call.layer] = call.output()[0, :, text:].transpose(0, 1)
+        expected[call.layer] = call.output()[0, :, text:].transpose(0, 1)
 
     with torch.inference_mode():
         model.run(frames, probe)
-    recorded = alike.record_forward(model, frames)
+    recorded = statistics.record_forward(model, frames)
     assert {len(stream) for stream in recorded.stream} == {model.grid(frames).tokens}
     for layer, heads in enumerate(recorded.heads):
-        assert torch.allclose(heads, wanted[layer], atol=1e-5)
-    with redundancy.replacing_outputs(torch.zeros_like, list(model.blocks[0].parts.values())):
-        skipped = alike.record_forward(model, frames)
+        assert torch.allclose(heads, expected[layer], atol=1e-5)
+    with similarity.replacing_outputs(torch.zeros_like, list(model.blocks[0].parts.values())):
+        skipped = statistics.record_forward(model, frames)
     assert torch.equal(skipped.stream[0], recorded.stream[0]) and torch.equal(skipped.stream[1], recorded.stream[0])
 
 
 def test_constants_come_back_after_a_change():
-    whole = subject()
-    model = whole.loaded.model
+    full = small_adapter()
+    model = full.loaded.model
     model.fold_constants()
     frames = moving(5, 16, 16)
-    before, prompt, timestep = whole.run(frames), model.prompt.clone(), model.config.timestep
-    for _, name, changed in redundancy.model_changes(whole):
+    before, prompt, timestep = full.run(frames), model.prompt.clone(), model.config.timestep
+    for _, name, changed in similarity.model_changes(full):
         with changed:
-            assert not torch.equal(whole.run(frames), before), name
-    assert torch.equal(whole.run(frames), before)
+            assert not torch.equal(full.run(frames), before), name
+    assert torch.equal(full.run(frames), before)
     assert torch.equal(model.prompt, prompt) and model.config.timestep == timestep
 
 
@@ -88,7 +87,7 @@ def test_nothing_is_left_of_a_run_that_fails(undrawn, tmp_path):
     model = checkpoint(tmp_path / "little", layers=1, heads=2)
     request = StudyRequest(model=str(model), data=str(tmp_path / "clip.mkv"), cut=ClipSelection(frames=5))
     with raises_about("heads 4 2"):
-        redundancy.run(request, tmp_path / "out")
+        similarity.run(request, tmp_path / "out")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["clip.mkv", "little"]
 
 
@@ -96,7 +95,7 @@ def test_rebuilding_the_pages_leaves_the_tables_unchanged(undrawn, tmp_path):
     video.write_clip(tmp_path / "007.mkv", moving(5, 32, 36), 25)  # a name that pandas reads as a number
     model = checkpoint(tmp_path / "little", layers=2, heads=2)
     request = StudyRequest(model=str(model), data=str(tmp_path / "007.mkv"), cut=ClipSelection(frames=5))
-    out = redundancy.run(request, tmp_path / "out").parent
+    out = similarity.run(request, tmp_path / "out").parent
     (out / "profile").rename(tmp_path / "profile")  # as in the report of `oasis study`
     tables = {path: path.read_bytes() for path in out.rglob("*.csv")}
     (out / "layers" / "index.html").unlink()
@@ -120,7 +119,7 @@ def by_matrices(x: torch.Tensor, y: torch.Tensor) -> float:
 def test_cka_is_that_of_the_matrices_of_tokens(seed, n, d, e):
     generator = torch.Generator().manual_seed(seed)
     one, other = (torch.randn(n, 2, width, generator=generator, dtype=torch.float64) + 3 for width in (d, e))
-    result = alike.cka(one, other)
+    result = statistics.cka(one, other)
     for a in range(2):
         for b in range(2):
             assert float(result[a, b]) == pytest.approx(by_matrices(one[:, a], other[:, b]), rel=1e-9, abs=1e-12)
@@ -129,24 +128,24 @@ def test_cka_is_that_of_the_matrices_of_tokens(seed, n, d, e):
 def test_rotation_scale_and_shift_do_not_show_and_constants_score_nothing():
     x = torch.randn(50, 1, 4, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
     rotation = torch.linalg.qr(torch.randn(4, 4, generator=torch.Generator().manual_seed(1), dtype=torch.float64)).Q
-    assert float(alike.cka(x, 3 * x @ rotation + 7)) == pytest.approx(1, abs=1e-12)
-    assert float(alike.cka(x, torch.ones_like(x))) == 0
+    assert float(statistics.cka(x, 3 * x @ rotation + 7)) == pytest.approx(1, abs=1e-12)
+    assert float(statistics.cka(x, torch.ones_like(x))) == 0
 
 
 def test_tokens_that_moved_are_found_where_the_motion_leads():
     before = torch.randn(6, 8, 10, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
     now = before.roll((1, 2), dims=(1, 2))  # what is at (y, x) now was at (y - 1, x - 2)
     motion = torch.tensor([-2.0, -1.0], dtype=torch.float64).expand(8, 10, 2)
-    result = alike.compare_tokens(now, before, motion, seed=0)
+    result = statistics.compare_tokens(now, before, motion, seed=0)
     assert result["moved"] == pytest.approx((1, 1), abs=1e-12)
-    for place in ("same", "beside", "elsewhere"):
-        cosine, explained = result[place]
+    for predictor in ("same", "beside", "elsewhere"):
+        cosine, explained = result[predictor]
         assert abs(cosine) < 0.3 and explained == pytest.approx(-1, abs=0.5)
 
 
-def test_a_clip_without_motion_repeats_at_the_same_place():
+def test_a_clip_without_motion_repeats_at_the_same_position():
     still = torch.randn(3, 4, 5, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
-    result = alike.compare_tokens(still, still, torch.zeros(4, 5, 2, dtype=torch.float64), seed=0)
+    result = statistics.compare_tokens(still, still, torch.zeros(4, 5, 2, dtype=torch.float64), seed=0)
     assert result["same"] == pytest.approx((1, 1)) and result["moved"] == pytest.approx((1, 1))
 
 
@@ -157,7 +156,7 @@ def test_motion_is_in_tokens_and_leads_backwards():
     clip = torch.stack(
         [wide[:, :64, 40 - 2 * t : 120 - 2 * t] for t in range(5)]
     )  # content moves right by 2 pixels a frame
-    (motion,) = alike.token_motion(clip[[0, 4]], (16, 16))
+    (motion,) = statistics.token_motion(clip[[0, 4]], (16, 16))
     assert motion.shape == (4, 5, 2)
     assert motion[1:3, 1:4].mean((0, 1)).tolist() == pytest.approx([-8 / 16, 0], abs=0.05)
 
@@ -165,7 +164,7 @@ def test_motion_is_in_tokens_and_leads_backwards():
 def test_motion_out_of_the_frame_leaves_no_token():
     frame = torch.ones(2, 3, 3)
     with pytest.raises(ValueError, match="too strong"):
-        alike.compare_tokens(frame, frame, torch.full((3, 3, 2), 9.0), seed=0)
+        statistics.compare_tokens(frame, frame, torch.full((3, 3, 2), 9.0), seed=0)
 
 
 def _statistics(kinds: str, clips: int = 4) -> tuple[pd.DataFrame, RoutingTable]:
@@ -185,23 +184,23 @@ def _statistics(kinds: str, clips: int = 4) -> tuple[pd.DataFrame, RoutingTable]
 
 def test_three_clear_kinds_are_three_groups():
     heads, table = _statistics("GGGFFFWWW")
-    clusterings, groups = alike.group_heads(heads, table, seed=0)
+    clusterings, groups = statistics.group_heads(heads, table, seed=0)
     best = clusterings.loc[clusterings["silhouette"].idxmax()]
     assert (best.k, best.rand, best.steady) == (3, 1, 1) and best.silhouette > 0.9
     assert best.rand_low == 1 and best.rand_chance < 0.6
     assert len(groups.drop_duplicates(["group", "pattern"])) == 3
 
 
-def test_groups_that_are_not_the_kinds_agree_by_chance_only():
+def test_clusters_unrelated_to_the_patterns_stay_below_the_random_baseline():
     heads, table = _statistics("GGGGFFFFWWWW")
     dealt = RoutingTable(model="m", weights_sha256="0", patterns=table.patterns, layers=("GFWGGFWFGFWW",))
-    clusterings, _ = alike.group_heads(heads, dealt, seed=0)
+    clusterings, _ = statistics.group_heads(heads, dealt, seed=0)
     best = clusterings.loc[clusterings["silhouette"].idxmax()]
     assert best.rand < best.rand_chance
 
 
 def test_features_of_all_clips_are_the_plain_means():
     heads, _ = _statistics("GFWG")
-    wanted = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean().unstack().to_numpy()
-    wanted = (wanted - wanted.mean(0)) / wanted.std(0)
-    assert alike.head_features(heads, sorted(heads["clip"].unique()))[:, :2] == pytest.approx(wanted)
+    expected = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean().unstack().to_numpy()
+    expected = (expected - expected.mean(0)) / expected.std(0)
+    assert statistics.head_features(heads, sorted(heads["clip"].unique()))[:, :2] == pytest.approx(expected)

@@ -35,10 +35,8 @@ def read(paths: dict[str, Path], *, rule: str = "budget:ratio=0.5") -> list[Head
     )
 
 
-def value(pairs: pd.DataFrame, measure: str, pattern: str = "", a: str = "a", b: str = "b") -> pd.Series:
-    result = pairs[
-        (pairs["measure"] == measure) & (pairs["pattern"] == pattern) & (pairs["a"] == a) & (pairs["b"] == b)
-    ]
+def value(pairs: pd.DataFrame, metric: str, pattern: str = "", a: str = "a", b: str = "b") -> pd.Series:
+    result = pairs[(pairs["measure"] == metric) & (pairs["pattern"] == pattern) & (pairs["a"] == a) & (pairs["b"] == b)]
     assert len(result) == 1
     return result.iloc[0]
 
@@ -116,7 +114,7 @@ def test_tables_keep_their_columns_rows_and_numbers(tmp_path: Path) -> None:
         pd.testing.assert_frame_equal(tables[name].head(len(expected)), expected, rtol=1e-5, atol=1e-9)
 
 
-def test_measures_between_tables_are_those_of_their_means(tmp_path: Path) -> None:
+def test_metrics_between_tables_are_those_of_their_means(tmp_path: Path) -> None:
     first, second = drawn(1, 6), drawn(2, 4)
     paths = {"a": write(tmp_path / "a" / "heads.csv", first), "b": write(tmp_path / "b" / "heads.csv", second)}
     pairs = stability.compare_pairs(read(paths))
@@ -185,13 +183,13 @@ def test_nothing_is_lost_where_every_placement_is_equally_good_but_for_rounding(
 def test_a_table_loses_nothing_against_itself(tmp_path: Path) -> None:
     path = write(tmp_path / "heads.csv", drawn(4, 6))
     pairs = stability.compare_pairs(read({"a": path, "b": path}))
-    for measure in ("regret", "regret_share", "changed"):
-        assert value(pairs, measure)[["value", "low", "high"]].tolist() == [0, 0, 0]
+    for metric in ("regret", "regret_share", "changed"):
+        assert value(pairs, metric)[["value", "low", "high"]].tolist() == [0, 0, 0]
     assert value(pairs, "spearman", "frame")["low"] == pytest.approx(1)
     assert value(pairs, "changed-chance")["value"] > 0
 
 
-def test_other_clips_of_the_same_heads_change_no_more_than_chance(tmp_path: Path) -> None:
+def test_other_clips_of_the_same_heads_change_no_more_than_the_resampling_baseline(tmp_path: Path) -> None:
     both = drawn(5, 16, layers=4, heads=6)
     paths = {
         "a": write(tmp_path / "a" / "heads.csv", both[:8], [f"a-{n}" for n in range(8)]),
@@ -291,7 +289,7 @@ def test_order_of_rows_changes_nothing_and_equal_tables_give_equal_bytes(tmp_pat
     pd.testing.assert_frame_equal(first, second, check_exact=True)
 
 
-def test_the_command_writes_a_chapter(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_writes_a_section(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     write(tmp_path / "small" / "heads.csv", drawn(12, 6))
     write(tmp_path / "large" / "heads.csv", drawn(12, 6), grid=Grid(5, 24, 40))
     out = tmp_path / "out"
@@ -299,15 +297,15 @@ def test_the_command_writes_a_chapter(tmp_path: Path, capsys: pytest.CaptureFixt
     options = ["--out", str(out), "--resamples", "40", "--reference", "small", "--statistic", "kl_rel"]
     assert main(["stability", *texts, *options]) == 0
     assert capsys.readouterr().out.strip() == str(out / "index.html")
-    chapter = read_section(out)
-    assert chapter.record["reference"] == "small" and chapter.record["statistic"] == "kl_rel"
-    assert set(chapter.record["tables"]) == {"small", "other/<b>"}
+    section = read_section(out)
+    assert section.record["reference"] == "small" and section.record["statistic"] == "kl_rel"
+    assert set(section.record["tables"]) == {"small", "other/<b>"}
     pairs = pd.read_csv(out / "pairs.csv")
     worst = pairs[pairs["measure"] == "spearman"]["value"].min()
-    assert f"{worst:.2f} (" in next(finding.text for finding in chapter.findings if "lowest Spearman" in finding.text)
+    assert f"{worst:.2f} (" in next(finding.text for finding in section.findings if "lowest Spearman" in finding.text)
     page = (out / "index.html").read_text(encoding="utf-8")
     assert "<b>=" not in page and "other/&lt;b&gt;" in page
-    for image in chapter.pictures:
+    for image in section.pictures:
         assert (out / f"{image['name']}.png").exists() and (out / f"{image['name']}.svg").exists()
 
 
@@ -325,12 +323,12 @@ def test_few_clips_have_no_intervals_and_say_so(tmp_path: Path) -> None:
     paths = {name: write(tmp_path / name, drawn(clips, clips)) for clips, name in enumerate(("a", "b"), start=1)}
     stability_page.write_page(paths, tmp_path / "out", resamples=40)
     assert pd.read_csv(tmp_path / "out" / "intervals.csv")[["low", "high"]].isna().all(axis=None)
-    chapter = read_section(tmp_path / "out")
-    assert "a has 1 clip" in chapter.findings[0].text and chapter.findings[0].verdict == "limit"
-    assert any("no interval" in finding.text for finding in chapter.findings)
+    section = read_section(tmp_path / "out")
+    assert "a has 1 clip" in section.findings[0].text and section.findings[0].verdict == "limit"
+    assert any("no interval" in finding.text for finding in section.findings)
 
 
-def test_parts_of_the_reference_are_held_against_each_other(tmp_path: Path) -> None:
+def test_parts_of_the_reference_are_compared_with_each_other(tmp_path: Path) -> None:
     kl = drawn(14, 6)
     names = [f"clip-{number}" for number in range(6)]
     result = read(

@@ -26,7 +26,7 @@ from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
 from oasis.studies.report import Report, StudyRequest
 from oasis.studies.similarity import page as similarity_page
-from oasis.studies.similarity import statistics as statistics
+from oasis.studies.similarity import statistics
 
 TIMESTEPS = (0.0, 200.0, 600.0, 999.0)
 
