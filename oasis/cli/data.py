@@ -178,10 +178,8 @@ def _degrade(args: argparse.Namespace) -> int:
         print(f"{args.input}: the images are not the frames of one video, so each is degraded as a photograph")
     outputs_by_source = outputs.assign_output_paths([*sources, args.output], DEGRADED_OUTPUTS)
     jobs = [PrepareJob(source=path, out=out, recipe=recipe, seed=args.seed) for path, out in outputs_by_source.items()]
-    if photo_folder := next(filter(clips.holds_unrelated_images, outputs_by_source), None):
-        warnings.warn(
-            f"{photo_folder} is not one video. If it holds photographs, pass that folder as IN.", stacklevel=2
-        )
+    if folder := next(filter(clips.holds_unrelated_images, outputs_by_source), None):
+        warnings.warn(f"{folder} is not one video. If it holds photographs, pass that folder as IN.", stacklevel=2)
     batch = ClipBatch([job.source for job in jobs])
     if args.sheet and (args.sheet.suffix != ".png" or not args.sheet.parent.is_dir()):
         raise UserError(f"--sheet is {args.sheet}; it must be a .png file in an existing folder")

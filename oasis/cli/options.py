@@ -84,9 +84,8 @@ def multiplies_in_bfloat16(args: argparse.Namespace) -> bool | None:
 
 def crop_size(args: argparse.Namespace, default: str, diffusers_default: str) -> tuple[int, int]:
     """Return --crop as (height, width), or else `default`, or `diffusers_default` for a diffusers model."""
-    return parse_sizes(
-        "--crop", args.crop or (diffusers_default if args.model.startswith("diffusers:") else default), 2
-    )
+    is_diffusers = args.model.startswith("diffusers:")
+    return parse_sizes("--crop", args.crop or (diffusers_default if is_diffusers else default), 2)
 
 
 def clip_selection(args: argparse.Namespace, gt: str | None = None) -> "ClipSelection":

@@ -136,9 +136,8 @@ def _write_index(out: Path) -> Path:
     sections = sorted(records, key=lambda path: (not of_model[path], *_position(path.relative_to(out).as_posix())))
     summarised = []
     for is_studied, name in itertools.product((True, False), SUMMARY_SECTIONS):
-        if candidates := [
-            path for path in sections if of_model[path] == is_studied and path.name.partition("-")[0] == name
-        ]:
+        candidates = [path for path in sections if path.name.partition("-")[0] == name and of_model[path] == is_studied]
+        if candidates:
             summarised.append(max(candidates, key=lambda path: len(records[path].get("clips", ()))))
     names = dict.fromkeys([model_names[0], *(str(records[path]["model"]) for path in summarised if not of_model[path])])
     return write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, summarised)

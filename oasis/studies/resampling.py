@@ -10,7 +10,7 @@ from jaxtyping import Float, Int
 from oasis.score.intervals import Mean, interval_of_resamples, mean_with_interval
 
 RESAMPLES = 2000
-INTERVAL_SUFFIXES = ("", "_low", "_high")
+SUFFIXES = ("", "_low", "_high")
 """Column suffixes for a statistic's estimate and the bounds of its confidence interval."""
 
 
@@ -34,11 +34,7 @@ def interval_columns(
     `resampled` and `limits` are as for `interval_of_resamples`.
     """
     means = {name: interval_of_resamples(draws, clips, **limits) for name, draws in resampled.items()}
-    return {
-        name + suffix: value
-        for name, mean in means.items()
-        for suffix, value in zip(INTERVAL_SUFFIXES, mean, strict=True)
-    }
+    return {name + suffix: value for name, mean in means.items() for suffix, value in zip(SUFFIXES, mean, strict=True)}
 
 
 def mean_from_row(row: Mapping[Any, Any] | pd.Series, name: str) -> Mean:

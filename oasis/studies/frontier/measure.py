@@ -136,11 +136,9 @@ def fingerprint(
             f"the clips have a token grid of {grid} (t, h, w), but `oasis harm` measured at "
             f"{'x'.join(map(str, harm_record['grid']))}; use clips of the same length and the same --crop"
         )
-    reused_clips = sorted(name for name, sha256 in record["clips"].items() if sha256 in harm_record["clips"].values())
-    if reused_clips:
-        raise UserError(
-            f"`oasis harm` chose the heads on the clip {reused_clips[0]!r}; pass held-out clips with --data"
-        )
+    reused = sorted(name for name, sha256 in record["clips"].items() if sha256 in harm_record["clips"].values())
+    if reused:
+        raise UserError(f"`oasis harm` chose the heads on the clip {reused[0]!r}; pass held-out clips with --data")
     record |= {name: harm_record[name] for name in ("backend", "patterns", "grid")}
     record |= {f"{name}_sha256": files.sha256(request.harms / f"{name}.csv") for name in ("heads", "harms", "changes")}
     record |= {"seeds": request.seeds, "decided_on": sorted(harm_record["clips"])}

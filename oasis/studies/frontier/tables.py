@@ -10,7 +10,7 @@ from oasis.files.tables import TOTALS
 from oasis.routing import rules
 from oasis.score.intervals import interval_of_resamples, spearman, spearman_within
 from oasis.studies.harm.tables import verdicts_against_dense
-from oasis.studies.resampling import INTERVAL_SUFFIXES, bootstrap_indices, bootstrap_weights, interval_columns
+from oasis.studies.resampling import SUFFIXES, bootstrap_indices, bootstrap_weights, interval_columns
 
 BUDGETS = {
     "budget KL": "kl_mean",
@@ -69,7 +69,7 @@ def means_by_arm(rows: pd.DataFrame) -> pd.DataFrame:
         row["verdict"] = None if losses.isna().any() else verdicts_against_dense(losses.to_numpy()[None])[0]
         mean_rows.append(row)
     means = pd.DataFrame(mean_rows)
-    return means.assign(**{f"harm{suffix}": 10 ** means[f"harm{suffix}"] for suffix in INTERVAL_SUFFIXES})
+    return means.assign(**{f"harm{suffix}": 10 ** means[f"harm{suffix}"] for suffix in SUFFIXES})
 
 
 def paired_differences(rows: pd.DataFrame) -> pd.DataFrame:

@@ -187,9 +187,7 @@ def _correlation_rows(
             "low": rho.low,
             "high": rho.high,
             "kendall": float(intervals.kendall(statistics[name][0].ravel(), harm[0].ravel())) if has_kendall else None,
-            **{
-                f"more{suffix}": value for suffix, value in zip(resampling.INTERVAL_SUFFIXES, more_than_kl, strict=True)
-            },
+            **{f"more{suffix}": value for suffix, value in zip(resampling.SUFFIXES, more_than_kl, strict=True)},
             "clips": clips,
             "points": harm[0].size,
         }
@@ -235,7 +233,7 @@ def additivity_table(sums: pd.DataFrame) -> pd.DataFrame:
         factors, shares = _measure_additivity(*draws)
         columns = resampling.interval_columns(factors, clips) | resampling.interval_columns(shares, clips, maximum=1.0)
         rows.append({"group": group, "points": points, "clips": clips, **columns})
-    numbers = [name + suffix for name in ADDITIVITY_METRICS for suffix in resampling.INTERVAL_SUFFIXES]
+    numbers = [name + suffix for name in ADDITIVITY_METRICS for suffix in resampling.SUFFIXES]
     return pd.DataFrame(rows, columns=["group", "points", "clips", *numbers])
 
 

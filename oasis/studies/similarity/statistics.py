@@ -270,10 +270,8 @@ def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray
     share = rows["clip"].map(weights) / len(clips)
     patterns = rows["pattern"].nunique()
     relative = (rows["kl_rel"] * share).groupby([rows["layer"], rows["head"], rows["pattern"]]).sum().unstack()
-    pattern_free = (
-        rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows["layer"], rows["head"]])
-    )
-    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), pattern_free.sum().to_numpy()]))
+    others = rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows["layer"], rows["head"]])
+    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), others.sum().to_numpy()]))
 
 
 def _cluster_heads(points: Float[np.ndarray, "n features"], k: int, seed: int) -> Int[np.ndarray, "n"]:

@@ -172,7 +172,7 @@ def compare_axes(
         names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in compared)
         summary: dict[str, Any] = {"label": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
         for metric in ("spearman", "changed", "regret_share"):
-            if worst := _least_similar_pair(values, compared, metric):
+            if worst := _worst_pair(values, compared, metric):
                 summary[metric] = worst
         yield summary
 
@@ -192,9 +192,7 @@ def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) 
     return axes
 
 
-def _least_similar_pair(
-    values: pd.DataFrame, compared: Sequence[tuple[str, str]], metric: str
-) -> dict[str, Any] | None:
+def _worst_pair(values: pd.DataFrame, compared: Sequence[tuple[str, str]], metric: str) -> dict[str, Any] | None:
     """Return the least similar pair by one metric, with its value and resampling baseline; None without values."""
     directed = set(compared)
     if metric != "regret_share":  # only regret is asymmetric
