@@ -1,5 +1,6 @@
 """The metrics of each dataset's protocol, their column labels, and the column that sorts a table."""
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 
 from oasis.data.cards import DatasetCard
@@ -123,7 +124,7 @@ def _label(metric: Metric, label: str = "") -> str:
     return f"{label} ({variant})" if variant else label
 
 
-def leading_column(columns: Sequence[Column], filled: Collection[str]) -> Column | None:
-    """Return the first main column in `filled` whose metric may sort a table, or None."""
-    able = (one for one in columns if one.main and one.key in filled and family(one.key) not in _NEVER_LEADING)
-    return next(able, None)
+def sort_column(columns: Sequence[Column], counts: Counter[str]) -> Column | None:
+    """Return the first main column that may sort a table among those with the most values (`counts`, by key)."""
+    eligible = (one for one in columns if one.main and counts[one.key] and family(one.key) not in _NEVER_LEADING)
+    return max(eligible, key=lambda column: counts[column.key], default=None)

@@ -1,8 +1,10 @@
 """Runtime and FLOPs of each method per 320x180 input frame, from the stored timings and FLOP counts."""
 
+from functools import lru_cache
+
 import pandas as pd
 
-from oasis.report.board.rows import Rows, cached_on_rows
+from oasis.report.board.rows import Rows
 
 ONE_RUN = ["file", "what", "case", "device", "cache"]
 """Times are compared only if all of these are equal."""
@@ -10,7 +12,7 @@ TIMED = "180x320"
 """The preferred input size (height x width) for timings; its 4x output is 1280x720."""
 
 
-@cached_on_rows
+@lru_cache(maxsize=1)
 def seconds_per_frame(rows: Rows) -> pd.DataFrame:
     """Return the seconds per output frame by method, which apply to all datasets.
 

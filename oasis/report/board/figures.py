@@ -4,7 +4,7 @@ import itertools
 import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,8 +19,8 @@ from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormat
 from matplotlib.transforms import Bbox
 
 from oasis.report import charts
-from oasis.report.board import costs, datasets, measured
-from oasis.report.board.rows import KINDS, Rows, cached_on_rows
+from oasis.report.board import costs, measured
+from oasis.report.board.rows import KINDS, Rows
 
 FOLDER = "pictures"
 PARTS = {
@@ -51,7 +51,7 @@ class Plot(NamedTuple):
     rows: pd.DataFrame
 
 
-@cached_on_rows
+@lru_cache(maxsize=1)
 def find_plots(rows: Rows) -> list[Plot]:
     """Return the figures for which there is data."""
     plots = [
@@ -95,43 +95,32 @@ def write_plots(rows: Rows, out: Path) -> list[Path]:
 
 def quality_and_time(rows: Rows) -> pd.DataFrame:
     """Return the mean quality and seconds per frame of every timed method, on the datasets with the fullest tables."""
-    table = rows.summary[rows.summary["complete"] & (rows.summary["kind"] == KINDS["measured"])]
     parts = []
-    for dataset, part in table.groupby("dataset", sort=False):
-        column = measured.sort_column_of(rows, str(dataset))
-        seconds, label = _seconds_as_in_table(rows, str(dataset))
-        if column is not None and len(chosen := part[part["measure"] == column.key].merge(seconds, on="method")) > 1:
-            arrow = "lower is better" if column.better == "lower" else "higher is better"
-            parts.append(chosen.assign(panel=f"{_title_of_panel(rows, chosen)}\n{column.name}, {arrow}", xlabel=label))
-    order = measured.datasets_in_order(rows)
-    parts = sorted(parts, key=lambda part: order.index(part["dataset"].iloc[0]))[:MAX_DATASETS]
+    for scored in measured.scored_datasets(rows).values():
+        if (column := scored.sort_column) is None:
+            continue
+        means = scored.means[scored.means["complete"] & (scored.means["kind"] == KINDS["measured"])]
+        seconds, label = _seconds_as_in_table(scored)
+        points = means[means["measure"] == column.key].merge(seconds, on="method")
+        if len(points) > 1:
+            direction = "lower is better" if column.better == "lower" else "higher is better"
+            panel = f"{textwrap.fill(scored.table.title, 48)}\n{column.name}, {direction}"
+            parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()
     short = {name: card.title.partition(" (")[0] for name, card in rows.cards.items()}
     counts = Counter(short.values())
     titles = {name: title if counts[title] == 1 else rows.cards[name].title for name, title in short.items()}
-    both = pd.concat(parts, ignore_index=True)
+    both = pd.concat(parts[:MAX_DATASETS], ignore_index=True)
     return both.assign(title=both["method"].map(titles))
 
 
-def _seconds_as_in_table(rows: Rows, dataset: str) -> tuple[pd.DataFrame, str]:
+def _seconds_as_in_table(scored: measured.ScoredDataset) -> tuple[pd.DataFrame, str]:
     """Return the runtimes that the table of a dataset shows, all by one protocol, and the label of their axis."""
-    timed = costs.seconds_per_frame(rows)[["p20", "p50", "p80"]]
-    means = rows.summary[rows.summary["dataset"] == dataset]
-    stated = {row["method"]: rows.conditions[row["file"]].seconds for row in means.to_dict("records")}
-    on_set = {method: seconds for method, seconds in stated.items() if seconds is not None}
-    label = "seconds per frame"
-    if any(method not in timed.index for method in on_set):
-        timed, label = pd.DataFrame(dict.fromkeys(timed.columns, on_set)), f"{label}, including file I/O"
+    timed, label = costs.seconds_per_frame(scored.rows)[["p20", "p50", "p80"]], "seconds per frame"
+    if with_io := {method: seconds for (method, _), seconds in scored.seconds_with_io.items()}:
+        timed, label = pd.DataFrame(dict.fromkeys(timed.columns, with_io)), f"{label}, including file I/O"
     return timed.rename_axis("method").reset_index(), label
-
-
-def _title_of_panel(rows: Rows, means: pd.DataFrame) -> str:
-    first = means.iloc[0]
-    count, listed = first["n_expected"], datasets.clip_count(first["dataset"])
-    some = f"{count} of {listed} clips" if count < listed else ""
-    title = ", ".join(filter(None, (datasets.title(first["dataset"]), some, rows.conditions[first["file"]].part)))
-    return textwrap.fill(title, 48)
 
 
 @matplotlib.rc_context(charts.STYLE)

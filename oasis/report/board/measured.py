@@ -2,9 +2,10 @@
 
 import math
 import re
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, TypeAlias
 
 import pandas as pd
@@ -22,7 +23,7 @@ from oasis.report.board.cells import (
     with_unit_prefix,
 )
 from oasis.report.board.conditions import Conditions
-from oasis.report.board.rows import KINDS, Rows, cached_on_rows
+from oasis.report.board.rows import KINDS, Rows
 from oasis.score import registry, significance
 from oasis.score.registry import Metric
 
@@ -36,33 +37,28 @@ TUNING_SET = "vid4"
 """The dataset on whose crops their training was tuned; see their model card."""
 
 
-def measured_tables(rows: Rows) -> Iterator[BoardTable]:
-    """Yield a table per dataset in the order of `datasets_in_order`, with the best method in the first row."""
-    for dataset in datasets_in_order(rows):
-        yield _scored_datasets(rows)[dataset].table
+def measured_tables(rows: Rows) -> list[BoardTable]:
+    """Return a table per dataset in the order of `scored_datasets`, with the best method in the first row."""
+    return [scored.table for scored in scored_datasets(rows).values()]
 
 
-@cached_on_rows
-def _scored_datasets(rows: Rows) -> dict[str, "_ScoredDataset"]:
-    return {dataset: _ScoredDataset(rows, dataset) for dataset in rows.summary["dataset"].unique()}
+@lru_cache(maxsize=1)
+def scored_datasets(rows: Rows) -> dict[str, "ScoredDataset"]:
+    """Return the datasets by name: complete ones before partial ones, real before built-in, fuller tables first."""
 
-
-@cached_on_rows
-def datasets_in_order(rows: Rows) -> list[str]:
-    """Return the scored datasets: complete ones before partial ones, real before built-in, fuller tables first."""
-
-    def sort_key(dataset: str) -> tuple[bool, bool, int]:
-        scored, card = _scored_datasets(rows)[dataset], datasets.card_of(dataset)
+    def sort_key(scored: ScoredDataset) -> tuple[bool, bool, int]:
+        card = datasets.card_of(scored.dataset)
         main = [column.key for column in scored.metric_columns if column.main]
         filled = scored.means["complete"] & scored.means["measure"].isin(main)
         return bool(scored.parts), card is not None and card.task == "built-in", -int(filled.sum())
 
-    return sorted(sorted(rows.summary["dataset"].unique(), key=datasets.sort_key), key=sort_key)
+    names = sorted(rows.summary["dataset"].unique(), key=datasets.sort_key)
+    return {scored.dataset: scored for scored in sorted((ScoredDataset(rows, name) for name in names), key=sort_key)}
 
 
 def sort_column_of(rows: Rows, dataset: str) -> Column | None:
     """Return the column that sorts a dataset's table, or None if no column is suitable."""
-    return _ScoredDataset(rows, dataset).leading
+    return ScoredDataset(rows, dataset).sort_column
 
 
 def badness(value: float, metric: str) -> float:
@@ -71,14 +67,15 @@ def badness(value: float, metric: str) -> float:
 
 
 @dataclass
-class _ScoredDataset:
-    """The rows of one dataset."""
+class ScoredDataset:
+    """The rows of one dataset, and the table that shows them."""
 
     rows: Rows
     dataset: str
 
     @cached_property
     def means(self) -> pd.DataFrame:
+        """Its rows of `Rows.summary`."""
         return self.rows.summary[self.rows.summary["dataset"] == self.dataset]
 
     @cached_property
@@ -87,35 +84,35 @@ class _ScoredDataset:
 
     @cached_property
     def scores(self) -> pd.DataFrame:
+        """Its rows of `Rows.scores`."""
         return self.rows.scores[self.rows.scores["dataset"] == self.dataset]
 
     @cached_property
     def conditions(self) -> dict[Entry, Conditions]:
+        """The benchmark conditions of each row of the table."""
         return {(row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self._records}
 
     @cached_property
     def metric_columns(self) -> list[Column]:
+        """A column for each metric, including those without any value."""
         return columns.metric_columns(list(self.means["measure"].unique()), datasets.card_of(self.dataset))
 
     @cached_property
-    def leading(self) -> Column | None:
-        """The sort column: the first eligible one among those with values for the most methods."""
-        filled = self.means[self.means["complete"]]["measure"].value_counts()
-        for count in sorted(set(filled), reverse=True):
-            if column := columns.leading_column(self.metric_columns, filled.index[filled >= count]):
-                return column
-        return None
+    def sort_column(self) -> Column | None:
+        """The column that sorts the table, or None if no column is suitable."""
+        return columns.sort_column(self.metric_columns, Counter(self.means["measure"][self.means["complete"]]))
 
     @cached_property
     def table(self) -> BoardTable:
+        """The table, without empty columns."""
         all_columns: list[ColumnWithCells] = [(one, self._metric_cells(one.key)) for one in self.metric_columns]
         all_columns += [self._times(), self._flops(), self._parameters()]
         filled = [(column, cells) for column, cells in all_columns if any(cell.text for cell in cells.values())]
         cells_by_key = {column.key: cells for column, cells in filled}
-        sort_column = self.leading.key if self.leading else ""
+        sorted_by = self.sort_column.key if self.sort_column else ""
 
         def sort_key(entry: Entry) -> tuple[float, str]:
-            distance = badness(cells_by_key[sort_column].get(entry, Cell()).value, sort_column) if sort_column else 0.0
+            distance = badness(cells_by_key[sorted_by].get(entry, Cell()).value, sorted_by) if sorted_by else 0.0
             return distance, self.rows.cards[entry[0]].title
 
         lines = [
@@ -129,7 +126,7 @@ class _ScoredDataset:
             lines=tuple(lines),
             notes=tuple(self._omitted_metrics(cells_by_key)),
             caveats=tuple(self._caveats()),
-            sorted_by=sort_column,
+            sorted_by=sorted_by,
             is_partial=bool(self.parts),
         )
 
@@ -184,13 +181,18 @@ class _ScoredDataset:
         first = self.scores[self.scores["status"] != "ok"].drop_duplicates(["method", "kind", "measure"])
         return {(row["method"], row["kind"], row["measure"]): row["reason"] for row in first.to_dict("records")}
 
-    def _times(self) -> ColumnWithCells:
-        """Return the time column: from the timing run, or from this dataset if a method (a script) has no timing."""
+    @cached_property
+    def seconds_with_io(self) -> dict[Entry, float]:
+        """Seconds per frame on this dataset if a method (a script) is missing from the timing run; otherwise empty."""
         timed = costs.seconds_per_frame(self.rows)
-        on_set = {entry: stated for entry, stated in self.conditions.items() if stated.seconds is not None}
-        if any(method not in timed.index for method, _ in on_set):
-            cells = {entry: _time_cell(stated.seconds or 0.0, "", stated.busy) for entry, stated in on_set.items()}
+        seconds = {entry: stated.seconds for entry, stated in self.conditions.items() if stated.seconds is not None}
+        return seconds if any(method not in timed.index for method, _ in seconds) else {}
+
+    def _times(self) -> ColumnWithCells:
+        if with_io := self.seconds_with_io:
+            cells = {entry: _time_cell(seconds, "", self.conditions[entry].busy) for entry, seconds in with_io.items()}
             return Column("Time", "time", "lower", "seconds per frame of these clips, including file I/O"), cells
+        timed = costs.seconds_per_frame(self.rows)
         cells = {}
         for method, kind in self.conditions:
             if method in timed.index and kind == KINDS["measured"]:

@@ -6,11 +6,11 @@ ranked or compared: those whose metric version, ground truth, input, frame count
 marked. Infinite values (identical frames) are ranked without a confidence interval.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, fields, replace
-from functools import cached_property, wraps
+from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pandas as pd
 
@@ -22,7 +22,6 @@ from oasis.files.tables import Score
 from oasis.report.board import checks, statistics
 from oasis.report.board.conditions import Conditions
 
-Result = TypeVar("Result")
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """The folders of score files, and the origin (`kind`) of their values."""
 EFFICIENCY = Path("reported", "efficiency.csv")
@@ -30,9 +29,9 @@ TEXT_COLUMNS = tuple(field.name for field in fields(Score) if field.name not in 
 ADDED_COLUMNS = ("kind", "file", "lq_sha256", "region")
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Rows:
-    """All data of a report.
+    """All data of a report. It is hashed by identity, so that functions of it can be cached.
 
     Attributes:
         scores: The columns of `tables.Score` (text as categories; `value` is NaN if missing), and `kind` (see `KINDS`),
@@ -80,19 +79,6 @@ class Rows:
     def comparisons(self) -> pd.DataFrame:
         """Return `statistics.comparisons` of the scores, computed once."""
         return statistics.comparisons(self.scores)
-
-
-def cached_on_rows(function: Callable[[Rows], Result]) -> Callable[[Rows], Result]:
-    """Cache the result of a function on its `Rows`, as `cached_property` does. Callers must not modify it."""
-    key = f"{function.__module__}.{function.__qualname__}"
-
-    @wraps(function)
-    def cached(rows: Rows) -> Result:
-        if key not in vars(rows):
-            vars(rows)[key] = function(rows)
-        return vars(rows)[key]
-
-    return cached
 
 
 def load(results: Path, methods_folder: Path, card: MethodCard | None = None, others: Sequence[Path] = ()) -> Rows:

@@ -1,6 +1,7 @@
 """The leaderboard as a static site that opens from disk: tables, frames, plots and per-clip scores."""
 
 import json
+import math
 import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -12,7 +13,7 @@ from oasis import files
 from oasis.report.board import tables
 from oasis.report.board.cells import ARROWS, BoardTable, Cell, fixed_decimals
 from oasis.report.board.datasets import title
-from oasis.report.board.measured import datasets_in_order
+from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template
 from oasis.score import registry
@@ -140,7 +141,7 @@ def _numbers_by_pair(compared: pd.DataFrame, indices: Mapping[tuple[str, str], i
 def _json_value(value: Any) -> Any:
     """Return a number with the six significant digits that the page shows, null if it is not finite."""
     if isinstance(value, float):
-        return float(f"{value:.6g}") if value - value == 0 else None
+        return float(f"{value:.6g}") if math.isfinite(value) else None
     return value
 
 
@@ -152,7 +153,7 @@ def _clips_with_frames(rows: Rows, frames: Path) -> list[dict[str, Any]]:
         method = path.stem.removesuffix(SLICE)
         shots = shots_by_clip.setdefault((dataset, clip), {}).setdefault(method, {"frame": "", "slice": ""})
         shots["slice" if path.stem.endswith(SLICE) else "frame"] = link_address("frames", dataset, clip, file)
-    order = {dataset: index for index, dataset in enumerate(datasets_in_order(rows))}
+    order = {dataset: index for index, dataset in enumerate(scored_datasets(rows))}
     titles = {GT_NAME: "Ground truth"} | {name: card.title for name, card in rows.cards.items()}
     return [
         {

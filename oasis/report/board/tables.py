@@ -26,7 +26,7 @@ COSTS = {
 
 def contents(rows: Rows) -> dict[str, Any]:
     """Return the template variables that all formats of the leaderboard share."""
-    measured = list(measured_tables(rows))
+    measured = measured_tables(rows)
     return {
         "measured": measured,
         "shared_notes": list(shared_notes(measured)),
