@@ -34,7 +34,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
-from oasis.report.board.datasets import dataset_name, title
+from oasis.report.board.datasets import input_name, title
 from oasis.report.board.site import GT_NAME
 from oasis.runs import limits
 from oasis.runs.formatting import format_duration
@@ -325,8 +325,7 @@ class Bench:
 
 def _describe(prepared: PreparedDataset) -> str:
     dataset = prepared.original
-    input_name = dataset.name.removeprefix(dataset_name(dataset.name)).lstrip("-")
-    name = f"{dataset.card.title}, {input_name}" if input_name else dataset.card.title
+    name = ", ".join(filter(None, (dataset.card.title, input_name(dataset.name))))
     count = f"{len(dataset.clips)} of {dataset.card.clips.count} clips"
     return f"{name}: {' '.join(filter(None, (count, dataset.description)))}; {prepared.frames} frames"
 

@@ -49,6 +49,9 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     Results reported in papers go into printed.md, and figures into pictures/. If the rows include the numbers of the
     OASIS paper, its table and teaser figure go into oasis-paper/.
     """
+    from oasis.report import paper  # matplotlib and seaborn are slow to import
+    from oasis.report.board import figures
+
     texts = {
         "leaderboard.md": markdown(rows),
         "leaderboard.csv": _values_csv(rows),
@@ -60,14 +63,10 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     out.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(out / name, text)
-    from oasis.report.board import figures
-
     written = [*(out / name for name in texts), *figures.write_plots(rows, out)]
-    has_paper_scores = (rows.reported["protocol"] == "OASIS").any()
-    has_paper_costs = (rows.efficiency["method"] == "OASIS").any()
+    has_paper_scores = (rows.reported["protocol"] == paper.PROTOCOL).any()
+    has_paper_costs = (rows.efficiency["method"] == paper.PROTOCOL).any()
     if has_paper_scores and has_paper_costs:
-        from oasis.report import paper  # matplotlib is slow to import
-
         written += paper.write_figures(rows.reported, rows.efficiency, out / "oasis-paper")
     return written
 

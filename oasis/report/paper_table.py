@@ -52,13 +52,12 @@ def paper_tables(
     Returns:
         The tables; the `caveats` of each are the sentences of its caption.
     """
-    ordered = (_in_order(table, order) for table in measured_tables(rows))
-    return [with_reported(_for_paper(table, all_metrics), reported) for table in ordered]
-
-
-def _in_order(table: BoardTable, order: Sequence[str]) -> BoardTable:
     ranks = {name: index for index, name in enumerate(order)}
-    return replace(table, lines=tuple(sorted(table.lines, key=lambda line: ranks.get(line.method, len(ranks)))))
+    boards = []
+    for table in measured_tables(rows):
+        lines = sorted(table.lines, key=lambda line: ranks.get(line.method, len(ranks)))
+        boards.append(with_reported(_for_paper(replace(table, lines=tuple(lines)), all_metrics), reported))
+    return boards
 
 
 def _for_paper(table: BoardTable, all_metrics: bool) -> BoardTable:
@@ -90,7 +89,8 @@ def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_Colum
 def _columns_of_extent(table: BoardTable) -> Iterator[_ColumnWithCells]:
     """Yield the numbers of scored clips and frames if they differ between methods; otherwise the caption has them."""
     if not _has_one_extent(table):
-        yield Column("Clips"), [Cell(f"{line.clips}/{_clips_of(table)}") for line in table.lines]
+        total = datasets.clip_count(table.name) or max(line.clips for line in table.lines)
+        yield Column("Clips"), [Cell(f"{line.clips}/{total}") for line in table.lines]
         yield Column("Frames"), [Cell(str(line.frames)) for line in table.lines]
 
 
@@ -110,10 +110,6 @@ def _in_unit(cell: Cell, unit: float) -> Cell:
     value = cell.value / unit
     decimals = max(0, 2 - math.floor(math.log10(float(f"{value:.3g}")))) if value else 0
     return cell._replace(text=f"{value:.{decimals}f}")
-
-
-def _clips_of(table: BoardTable) -> int:
-    return datasets.clip_count(table.name) or max(line.clips for line in table.lines)
 
 
 def _caption(table: BoardTable) -> Iterator[str]:
@@ -206,21 +202,20 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     first = scores.iloc[0]
     scored = scores[scores["status"] == "ok"]
     failed = scores[scores["status"] != "ok"]
-    card, name = datasets.card_of(first["dataset"]), datasets.dataset_name(first["dataset"])
     metric, _, protocol = first["measure"].partition("@")
     if len(scored) == expected:
         status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
     else:
         status = "incomplete" if len(scored) else first["status"]
     return {
-        "set": name,
-        "input": card.name.removeprefix(name).lstrip("-") if card else "",
+        "set": datasets.dataset_name(first["dataset"]),
+        "input": datasets.input_name(first["dataset"]),
         "method": first["method"],
         "measure": metric,
         "protocol": protocol,
         "value": float(scored["value"].mean()) if len(scored) == expected else None,
         "clips": len(scored),
-        "clips_of": card.clips.count if card else expected,
+        "clips_of": datasets.clip_count(first["dataset"]) or expected,
         "frames": int(scored["frames"].sum()),
         "status": status,
         "reason": next(iter(failed["reason"]), ""),

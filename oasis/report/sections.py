@@ -33,16 +33,16 @@ Verdict = Literal["shown", "not shown", "against", "limit"]
 """Whether the evidence supports a hypothesis, is inconclusive, or contradicts it; "limit" marks a limitation."""
 
 
-def interval_verdict(low: float, high: float, bound: float = 0.0) -> Verdict:
-    """Return whether a confidence interval lies above a bound ("shown"), below it ("against"), or contains it."""
-    if low > bound:
+def _interval_verdict(mean: Any, bound: float = 0.0) -> Verdict:
+    """Return whether a mean's confidence interval lies above a bound ("shown"), below it ("against"), or around it."""
+    if mean.low > bound:
         return "shown"
-    return "against" if high < bound else "not shown"
+    return "against" if mean.high < bound else "not shown"
 
 
 _SENTENCES = Environment(undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
 _SENTENCES.filters["form"] = format
-_SENTENCES.filters["verdict"] = lambda mean, bound=0.0: interval_verdict(mean.low, mean.high, bound)
+_SENTENCES.filters["verdict"] = _interval_verdict
 
 
 @dataclass(frozen=True)

@@ -32,6 +32,12 @@ def dataset_name(dataset: str) -> str:
     return cards.ground_truth_name(card.name) if card else dataset.removesuffix(PROVISIONAL)
 
 
+def input_name(dataset: str) -> str:
+    """Return the name of a dataset's LQ input, "" if it has only one: bi for reds4-bi+provisional."""
+    card = card_of(dataset)
+    return card.name.removeprefix(dataset_name(dataset)).lstrip("-") if card else ""
+
+
 def clip_names(dataset: str) -> tuple[str, ...] | None:
     """Return the clips that the card lists, None if there is no card or list."""
     card = card_of(dataset)
@@ -80,7 +86,5 @@ def title(dataset: str) -> str:
     card = card_of(dataset)
     if card is None:
         return dataset.removesuffix(PROVISIONAL)
-    if card.name == dataset_name(dataset):
-        return card.title
-    kind = card.name.removeprefix(f"{dataset_name(dataset)}-")
-    return f"{card.title}, {_INPUTS.get(kind, kind)}"
+    kind = input_name(dataset)
+    return f"{card.title}, {_INPUTS.get(kind, kind)}" if kind else card.title
