@@ -75,9 +75,7 @@ def profile_methods(methods: Sequence[Method], request: BenchRequest, results: R
     has_command = any(method.gets_input and method.profiled is None for method in methods)
     is_timed = request.timed and not has_command
     ours = [method for method in methods if isinstance(method, NetworkMethod) and method.builtin.ours]
-    counts: list[tables.Cost] = []
-    if ours:
-        counts, _ = tables.read_rows(count_networks(ours, work, full_size=request.studies_heads), tables.Cost)
+    counts = _count_by_component(ours, work, full_size=request.studies_heads) if ours else []
     names = [method.name for method in methods]
     custom_names = [method.name for method in methods if not isinstance(method, NetworkMethod)]
     outdated = custom_names if request.timed else names  # the method behind a name may have changed
@@ -172,8 +170,8 @@ def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, fl
     return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}
 
 
-def count_networks(networks: Sequence[NetworkMethod], work: Path, *, full_size: bool) -> Path:
-    """Count OASIS models by component on the timed clip, with overlapping tiles, and return the cached file of rows.
+def _count_by_component(networks: Sequence[NetworkMethod], work: Path, *, full_size: bool) -> list[tables.Cost]:
+    """Count OASIS models by component on the timed clip, with overlapping tiles. The rows are cached.
 
     `full_size` adds the full-size OASIS, and fvcore's count of each model as a cross-check.
     """
@@ -188,7 +186,7 @@ def count_networks(networks: Sequence[NetworkMethod], work: Path, *, full_size: 
 
     counted = {network.name: network.identity for network in networks}
     key = runs.hash_of_values(networks=counted, full_size=full_size, **settings)
-    return runs.Store(work / "costs").file(f"{key[:16]}.csv", write)
+    return tables.read_rows(runs.Store(work / "costs").file(f"{key[:16]}.csv", write), tables.Cost)[0]
 
 
 def _count_settings() -> dict[str, Any]:

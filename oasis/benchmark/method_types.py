@@ -25,11 +25,12 @@ from oasis.video import folders
 
 
 class Output(NamedTuple):
-    """A clip's output path (None if missing), its run time if known, and whether it came from the cache."""
+    """A clip's output: its path (None if missing), its run time if known, whether it was cached, and any error."""
 
     path: Path | None
     elapsed: Elapsed | None = None
     cached: bool = False
+    error: str = ""
 
 
 class Method(ABC):
@@ -99,7 +100,8 @@ class Method(ABC):
 
     def card(self) -> MethodCard:
         """Return the method card."""
-        return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="oasis bench", note="")
+        ran_by = "oasis bench" if self.gets_input else "its user"
+        return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by=ran_by, note="")
 
 
 class NetworkMethod(Method):
@@ -222,10 +224,6 @@ class OutputsMethod(Method):
         if path is not None and clip.is_truncated:
             path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""), clip.matrix)
         return Output(path)
-
-    def card(self) -> MethodCard:
-        """Return the method card."""
-        return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="its user", note="")
 
 
 class UserCodeMethod(Method):

@@ -1,14 +1,15 @@
 """Outputs for a paper: the table's row order and reported results, and PDF figures."""
 
 import warnings
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from oasis import files, runs
 from oasis.benchmark.figures import Comparison, Region, complete_region
 from oasis.benchmark.inputs import PreparedDataset
-from oasis.benchmark.method_types import Method, Output
+from oasis.benchmark.method_types import Method
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
 from oasis.errors import UserError
@@ -30,7 +31,7 @@ class Paper:
         self.prepared_sets, self.log = prepared_sets, log
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
         self.regions = {prepared.dataset: list[Region]() for prepared in prepared_sets}
-        self._outputs: dict[tuple[str, str], dict[Method, Path]] = {}
+        self.outputs = defaultdict[tuple[str, str], dict[Method, Path]](dict)  # by dataset and clip
         for text in request.figure:
             self._add_region(Region.parse(text))
         self._check_reported(request.reported)
@@ -56,14 +57,6 @@ class Paper:
         if unused:
             message = f"{path}: the rows for {', '.join(sorted(unused))} are not shown"
             warnings.warn(f"{message}; this run has {', '.join(self.regions)}", stacklevel=2)
-
-    def add(
-        self, prepared: PreparedDataset, method: Method, outputs: Sequence[Output], scored: Collection[str]
-    ) -> None:
-        """Note a method's outputs for the clips that could be scored."""
-        for clip, output in zip(prepared.clips, outputs, strict=True):
-            if output.path is not None and clip.name in scored and not prepared.provisional:
-                self._outputs.setdefault((prepared.dataset, clip.name), {})[method] = output.path
 
     def with_figures(self, result: BenchResult, work: Path) -> BenchResult:
         """Write the qualitative figures and the quality-against-runtime plot into OUT/figures.
@@ -93,7 +86,7 @@ class Paper:
     ) -> list[Path]:
         comparisons, identities = {}, []
         for clip in prepared.clips:
-            outputs = self._outputs.get((prepared.dataset, clip.name), {})
+            outputs = self.outputs[prepared.dataset, clip.name]
             methods = sorted(outputs, key=lambda method: order.index(method.name))
             if methods and (region is None or region.clip == clip.name):
                 titled = {_title(method, methods): outputs[method] for method in methods}

@@ -40,9 +40,6 @@ from oasis.runs import limits
 from oasis.runs.formatting import format_duration
 from oasis.score.metrics.feature_cache import caching_features
 
-Outputs = tuple[list[Output], dict[str, str]]
-"""A method's outputs for all clips, and the error message for each clip on which it failed."""
-
 
 @dataclass
 class Bench:
@@ -206,7 +203,7 @@ class Bench:
         path = timing.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
         rows, fingerprint = tables.read_rows(path, tables.Timing)
         self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
-        self.forecast.measured |= timing.seconds_per_frame(path)
+        self.forecast.measured |= timing.seconds_per_frame(rows)
 
     def _fill_table(self, prepared: PreparedDataset, steps: Sequence[Step], all_steps: list[Step]) -> None:
         """Run and score every method on a dataset, updating the tables after each."""
@@ -222,33 +219,46 @@ class Bench:
 
     def _scored_steps(
         self, prepared: PreparedDataset, steps: Sequence[Step], all_steps: list[Step]
-    ) -> Iterator[tuple[Step, Outputs, Scored]]:
+    ) -> Iterator[tuple[Step, list[Output], Scored]]:
         """Run and score one method after another; under --align common, run all of them before any is scored."""
         if not self.request.allowed.common or len(steps) == 1:
             for step in steps:
-                results = self._run_method(step, all_steps)
-                scored = score_outputs(step.method, prepared, results[0], self.request, self.workers, self.log)
-                yield step, results, scored
+                outputs = self._run_method(step, all_steps)
+                scored = score_outputs(step.method, prepared, outputs, self.request, self.workers, self.log)
+                yield step, outputs, scored
             return
         by_method = {step.method: self._run_method(step, all_steps) for step in steps}
-        outputs = {method: results[0] for method, results in by_method.items()}
-        plans = plans_on_common_region(outputs, prepared, self.request, self.log)
+        plans = plans_on_common_region(by_method, prepared, self.request, self.log)
         for step in steps:
             yield step, by_method[step.method], score_plan(plans[step.method], prepared, self.workers)
 
-    def _run_method(self, step: Step, all_steps: list[Step]) -> Outputs:
+    def _run_method(self, step: Step, all_steps: list[Step]) -> list[Output]:
+        """Return the outputs of all clips. A failure on the method's first clip is raised, and others are recorded."""
+        method, prepared = step.method, step.prepared
         left = [later for later in all_steps[all_steps.index(step) :] if not self._is_published(later)]
         if step in left:
-            what = ", ".join(filter(None, (title(step.prepared.dataset), step.prepared.part, step.method.title)))
+            what = ", ".join(filter(None, (title(prepared.dataset), prepared.part, method.title)))
             self.log(f"{what}: about {format_duration(self.forecast.seconds(left))} left in total")
-        return self._outputs(step.method, step.prepared)
+        outputs = []
+        for clip in tqdm(prepared.clips, desc=method.title, unit="clip", disable=None, leave=False):
+            try:
+                outputs.append(method.output(clip, self.log))
+                self.has_run.add(method)
+            except ValueError as error:
+                if method not in self.has_run and method.gets_input:
+                    raise
+                outputs.append(Output(None, error=" ".join(str(error).split())))
+        method.release()
+        folder = prepared.clips[0].output_path(method.name).parent
+        runs.log_cached(folder, sum(output.cached for output in outputs), len(outputs))
+        return outputs
 
-    def _record_step(self, step: Step, results: Outputs, scored: Scored) -> bool:
+    def _record_step(self, step: Step, outputs: Sequence[Output], scored: Scored) -> bool:
         """Write the rows and sample frames of a method on a dataset; return whether the rows changed."""
         method, prepared = step.method, step.prepared
-        outputs, failures = results
+        errors = {clip.name: output.error for clip, output in zip(prepared.clips, outputs, strict=True)}
         protocol = describe_protocol(prepared.original.card, self.metrics[prepared.original.name])
-        scored = with_reasons(scored, failures, self.skipped_metrics)
+        scored = with_reasons(scored, errors, self.skipped_metrics)
         self._note_failures(step, scored)
         elapsed = _total_time(outputs)
         if elapsed and method not in self.networks:
@@ -263,25 +273,8 @@ class Bench:
         )
         self.results.put_card(method.card())
         has_changed = self.results.put_scores(scored, conditions)
-        self._write_previews(step, outputs, {row.clip for row in scored.rows if row.status == "ok"})
+        self._record_images(step, outputs, {row.clip for row in scored.rows if row.status == "ok"})
         return has_changed
-
-    def _outputs(self, method: Method, prepared: PreparedDataset) -> Outputs:
-        """Return the outputs of all clips and the failures. A failure on the method's first clip is raised."""
-        outputs, failures = [], {}
-        for clip in tqdm(prepared.clips, desc=method.title, unit="clip", disable=None, leave=False):
-            try:
-                outputs.append(method.output(clip, self.log))
-                self.has_run.add(method)
-            except ValueError as error:
-                if method not in self.has_run and method.gets_input:
-                    raise
-                outputs.append(Output(None))
-                failures[clip.name] = " ".join(str(error).split())
-        method.release()
-        folder = prepared.clips[0].output_path(method.name).parent
-        runs.log_cached(folder, sum(output.cached for output in outputs), len(outputs))
-        return outputs, failures
 
     def _note_failures(self, step: Step, scored: Scored) -> None:
         """Print each distinct failure. Those of full clips replace those of the provisional table."""
@@ -291,14 +284,17 @@ class Bench:
         for problem in self.problems[where]:
             self.log(problem)
 
-    def _write_previews(self, step: Step, outputs: Sequence[Output], scored_clips: set[str]) -> None:
-        self.paper.add(step.prepared, step.method, outputs, scored_clips)
+    def _record_images(self, step: Step, outputs: Sequence[Output], scored_clips: set[str]) -> None:
+        """Write previews of the clips that have a score, and note their outputs for the qualitative figure."""
         checked = runs.Store(self.work / "pictures")
         for clip, output in zip(step.prepared.clips, outputs, strict=True):
+            if output.path is None or clip.name not in scored_clips:
+                continue
+            self.paper.outputs[step.prepared.dataset, clip.name][step.method] = output.path
             folder = self.results.frames_folder(step.prepared.dataset) / clip.name
-            for name, path in ((GT_NAME, clip.gt), (step.method.name, output.path)):
-                if path is not None and clip.name in scored_clips:
-                    previews.write_previews(path, folder, name, checked)
+            if clip.gt is not None:
+                previews.write_previews(clip.gt, folder, GT_NAME, checked)
+            previews.write_previews(output.path, folder, step.method.name, checked)
 
     def _count_flops(self) -> None:
         from oasis.benchmark import costs

@@ -266,10 +266,9 @@ def _with_absolute_paths(method: BuiltinMethod) -> dict[str, str | None]:
     return {**vars(method), "model": model, "routing": str(method.routing.absolute()) if method.routing else None}
 
 
-def seconds_per_frame(path: Path) -> dict[str, float]:
-    """Return the medians in a file of `time_networks` by method, for a frame of 320x180."""
+def seconds_per_frame(rows: Sequence[tables.Timing]) -> dict[str, float]:
+    """Return the medians among the rows of `time_networks` by method, for a frame of 320x180."""
     pixels = 180 * 320 / (SIZE[1] * SIZE[2])
-    rows, _ = tables.read_rows(path, tables.Timing)
     return {row.subject: row.p50 / row.frames * pixels for row in rows if row.frames}
 
 
