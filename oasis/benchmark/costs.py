@@ -26,7 +26,7 @@ from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import Size, count_clip, works_frame_by_frame
+from oasis.profiling.clips import Size, count_clip, format_size, works_frame_by_frame
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
@@ -190,18 +190,18 @@ def _count_by_component(networks: Sequence[NetworkMethod], work: Path, *, full_s
 
 
 def _count_settings() -> dict[str, Any]:
-    return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": _case(timing.SIZE)}
+    return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": format_size(timing.SIZE)}
 
 
 def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
     network, size = method.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
     tiled = cost.operations(network.config, size, method.builtin.table, tiling=network.tiling(*size[1:]))
-    yield from cost.cost_rows(tiled, subject=method.name, case=_case(size), itemsize=4)
+    yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=4)
     if not with_fvcore:
         return
     whole = cost.operations(network.config, SMALL, method.builtin.table)
-    yield from cost.cost_rows(whole, subject=method.name, case=_case(SMALL), itemsize=4)
+    yield from cost.cost_rows(whole, subject=method.name, case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)
     except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
@@ -213,13 +213,13 @@ def _rows_of_full_size() -> Iterator[tables.Cost]:
     thirds = read_or_build_table(THIRDS, WAN_1_3B.name, WAN_1_3B.dit.layers, WAN_1_3B.dit.heads)
     for name, table in {"dense": None, THIRDS: thirds}.items():
         counted = cost.operations(WAN_1_3B, FULL_SIZE, table)
-        yield from cost.cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=_case(FULL_SIZE), itemsize=2)
+        yield from cost.cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=format_size(FULL_SIZE), itemsize=2)
 
 
 def _total_row(name: str, size: Size, kind: Any, flops: int, parameters: int) -> tables.Cost:
     return tables.Cost(
         subject=name,
-        case=_case(size),
+        case=format_size(size),
         phase="total",
         part="",
         layer=-1,
@@ -229,7 +229,3 @@ def _total_row(name: str, size: Size, kind: Any, flops: int, parameters: int) ->
         weight_bytes=0,
         activation_bytes=0,
     )
-
-
-def _case(size: Size) -> str:
-    return "x".join(map(str, size))

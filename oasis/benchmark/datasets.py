@@ -14,7 +14,7 @@ from oasis.data.degrade.recipes import SCALE
 from oasis.data.pairs import Version
 from oasis.errors import UserError
 from oasis.report.board.datasets import canonical_name, card_of
-from oasis.report.html import file_names
+from oasis.report.html import file_name
 from oasis.video import folders
 
 BUILTIN = "builtin-test"
@@ -322,7 +322,7 @@ def _clips_of(folder: Path, version: Version) -> dict[str, Path]:
 
 def _custom_set(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
     label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
-    name = file_names([label]).popitem()[1].replace("+", "-")
+    name = file_name(label).replace("+", "-")
     if card_of(canonical_name(name)):
         name = f"own-{name}"
     names = tuple(gt_paths or inputs)

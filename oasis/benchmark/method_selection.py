@@ -16,7 +16,7 @@ from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.report.board.site import GT_NAME
-from oasis.report.html import file_names
+from oasis.report.html import file_name
 from oasis.runs.user_code import split_reference
 
 
@@ -61,7 +61,7 @@ def _resolve(title: str, what: MethodSource, request: BenchRequest, heads: Path)
         )
     title = title or (what.name if isinstance(what, LoadedModel) else getattr(what, "__name__", type(what).__name__))
     versions = dict(request.versions)
-    return [FunctionMethod(_name(title), title, what, request.device, versions.get(title, versions.get("")))]
+    return [FunctionMethod(file_name(title), title, what, request.device, versions.get(title, versions.get("")))]
 
 
 def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
@@ -75,23 +75,23 @@ def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Pat
             "--method that names your code (file.py:Name) or an ONNX file"
         )
     title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
-    return [IsolatedMethod(_name(title), title, spec, request.device)]
+    return [IsolatedMethod(file_name(title), title, spec, request.device)]
 
 
 def _resolve_text(title: str, what: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
     text = os.path.expanduser(what)
     if _is_reduced_user_code(text):
         title = title or Path(text).resolve().name
-        return [IsolatedMethod(_name(title), title, ModelSpec(text), request.device)]
+        return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
     if _is_network(what):
         known = builtin_methods.choose_builtin_methods([text], request.model, heads)
         return [NetworkMethod(builtin, request.device) for builtin in _renamed(known, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
-        return [ScriptMethod(_name(title), title, text)]
+        return [ScriptMethod(file_name(title), title, text)]
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
-        return [OutputsMethod(_name(title), title, Path(text))]
+        return [OutputsMethod(file_name(title), title, Path(text))]
     if split_reference(text):
         return _resolve_spec(title, ModelSpec(text), request, heads)
     known_names = ", ".join(("oasis", *builtin_methods.OASIS_MODELS, *networks.NAMES))
@@ -120,9 +120,4 @@ def _renamed(known: list[builtin_methods.BuiltinMethod], title: str) -> list[bui
     if not title:
         return known
     titles = [title] if len(known) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(method, name=_name(label), title=label) for method, label in zip(known, titles, strict=True)]
-
-
-def _name(title: str) -> str:
-    """Return a version of the title that is safe as a file name."""
-    return file_names([title])[title]
+    return [replace(method, name=file_name(label), title=label) for method, label in zip(known, titles, strict=True)]

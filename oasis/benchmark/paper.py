@@ -16,7 +16,7 @@ from oasis.errors import UserError
 from oasis.report import charts, qualitative
 from oasis.report.board.datasets import dataset_name
 from oasis.report.board.rows import Rows
-from oasis.report.html import file_names
+from oasis.report.html import file_name
 from oasis.report.reported_rows import read_reported
 
 FOLDER = "figures"
@@ -70,7 +70,7 @@ class Paper:
         """
         paths = []
         for prepared in self.prepared_sets:
-            name = file_names([prepared.dataset])[prepared.dataset]
+            name = file_name(prepared.dataset)
             regions: Sequence[Region | None] = self.regions[prepared.dataset] or [None]
             for number, region in enumerate(regions, start=1):
                 path = result.out / FOLDER / f"qualitative-{name}{f'-{number}' if number > 1 else ''}.pdf"

@@ -25,7 +25,7 @@ from oasis.files import tables
 from oasis.model.attention import attend
 from oasis.networks.base import Recurrent
 from oasis.networks.custom import CustomNetwork
-from oasis.profiling.clips import Size, works_frame_by_frame
+from oasis.profiling.clips import Size, format_size, works_frame_by_frame
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import timing
@@ -159,7 +159,7 @@ def timing_rows(timed_calls: Sequence[TimedCall], device: str) -> tuple[list[tab
     """
     cases = defaultdict[tuple[str, str], dict[str, list[TimedCall]]](dict)
     for call in timed_calls:
-        cases[call.what, "x".join(map(str, call.case))].setdefault(call.subject, []).append(call)
+        cases[call.what, format_size(call.case)].setdefault(call.subject, []).append(call)
     rows, busy_subjects = [], set()
     for (_, case), calls_by_subject in cases.items():
         baseline = next(iter(calls_by_subject))

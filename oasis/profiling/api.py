@@ -15,7 +15,7 @@ from oasis.errors import UserError
 from oasis.files import cells, tables
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.profiling.clips import Size, count_clip
+from oasis.profiling.clips import Size, count_clip, format_size
 from oasis.profiling.flops import FlopCount
 from oasis.profiling.latency import Latency, measure_latency
 from oasis.runs.user_code import reporting_errors
@@ -188,7 +188,7 @@ def profile_loaded(
 ) -> ModelProfile:
     """Return the profile of a model that is already loaded; the arguments are those of `profile_model`."""
     model = loaded.model
-    with reporting_errors(f"{loaded.name} cannot be profiled at {'x'.join(map(str, size))}"):
+    with reporting_errors(f"{loaded.name} cannot be profiled at {format_size(size)}"):
         counted = count_clip(model, size)
         latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes) if time else None
     count = _with_folded_weights(counted.count, model) if isinstance(model, Oasis) else counted.count
@@ -228,7 +228,7 @@ def _module_rows(model: nn.Module, count: FlopCount) -> Iterator[ModuleCost]:
 
 def _notes(count: FlopCount, size: Size, padded: Size) -> Iterator[str]:
     if padded != size:
-        yield f"The input is padded to {'x'.join(map(str, padded))}, which is included."
+        yield f"The input is padded to {format_size(padded)}, which is included."
     if count.stored_parameters > count.parameters:
         yield (
             f"The model stores {count.stored_parameters:,} parameters. Unused ones are not counted, and training "

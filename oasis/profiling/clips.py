@@ -1,7 +1,7 @@
 """FLOPs and parameters of a video model on a clip of any size."""
 
 import warnings
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
@@ -38,6 +38,11 @@ class ClipCount:
     notes: tuple[str, ...] = ()
     estimated: bool = False
     largest_bytes: int = 0
+
+
+def format_size(size: Sequence[int]) -> str:
+    """Return a size as tables and options write it, such as "33x180x320"."""
+    return "x".join(map(str, size))
 
 
 def random_clip(model: Any, size: Size) -> Tensor:

@@ -13,7 +13,7 @@ from torch.profiler import ProfilerActivity
 from oasis.errors import UserError
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.networks.custom import CustomNetwork
-from oasis.profiling.clips import Size, random_clip
+from oasis.profiling.clips import Size, format_size, random_clip
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
@@ -86,12 +86,13 @@ def measure_latency(model: Any, size: Size, *, rounds: int | None = None, larges
     """
     if rounds is not None and rounds < 1:
         raise UserError(f"rounds is {rounds}; it must be at least 1")
-    _check_memory(model, size, largest_bytes)
+    problem = f"a clip of {format_size(size)} cannot be timed"
+    _check_memory(model, size, largest_bytes, problem)
     try:
         with torch.no_grad(), exact_float32():
             return _measure(model, random_clip(model, size), rounds or ROUNDS)
     except torch.OutOfMemoryError as error:
-        raise UserError(f"{_too_large(size)}: the device ran out of memory. Use a smaller --size") from error
+        raise UserError(f"{problem}: the device ran out of memory. Use a smaller --size") from error
 
 
 def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
@@ -155,16 +156,12 @@ def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
     return max(itertools.accumulate((event.nbytes() for event in events), initial=0))
 
 
-def _check_memory(model: Any, size: Size, largest_bytes: int) -> None:
+def _check_memory(model: Any, size: Size, largest_bytes: int, problem: str) -> None:
     """Raise UserError if the clip cannot fit, because on a CPU the system would kill the process instead."""
     output = 3 * size[0] * size[1] * size[2] * model.scale**2 * model.dtype.itemsize
     needed, free = 2 * max(output, largest_bytes), limits.available_memory()
     if model.device.type == "cpu" and needed > free:
         raise UserError(
-            f"{_too_large(size)}: it needs at least {needed / 1e9:,.1f} GB of memory, and {free / 1e9:,.1f} GB are "
+            f"{problem}: it needs at least {needed / 1e9:,.1f} GB of memory, and {free / 1e9:,.1f} GB are "
             "free. Use a smaller --size, or count without --time"
         )
-
-
-def _too_large(size: Size) -> str:
-    return f"a clip of {'x'.join(map(str, size))} cannot be timed"

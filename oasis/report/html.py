@@ -42,6 +42,11 @@ def link_address(*parts: str) -> str:
     return "/".join(quote(part, safe="@+") for part in parts)
 
 
+def file_name(name: str) -> str:
+    """Return a safe file name for a single name; see `file_names`."""
+    return file_names([name])[name]
+
+
 def file_names(names: Iterable[str]) -> dict[str, str]:
     """Return a safe, unique file name for each name, appending eight digits of its hash if it had to be changed.
 
