@@ -177,6 +177,6 @@ def _best_method_with_frames(board_tables: list[BoardTable], clips: list[dict[st
 
 def _source_hashes(rows: Rows, root: Path) -> list[tuple[str, str]]:
     """Return name and hash of every file behind the page; the hash is "" for files outside the folder `root`."""
-    every = (rows.scores, rows.reported, rows.efficiency, rows.timings, rows.costs, rows.routings)
+    every = (rows.scores, rows.reported, rows.efficiency, rows.timings, rows.costs, rows.routings, rows.fidelity)
     names = sorted({str(file) for table in every for file in pd.unique(table["file"])})
     return [(name, files.sha256(root / name) if (root / name).is_file() else "") for name in names]

@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis import files
+from oasis.files.tables import Fidelity, write_rows
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_tables
 from oasis.report.board.site import write_site
@@ -132,3 +133,14 @@ def test_usual_names_stay() -> None:
     usual = ["tiny-dense", "BasicVSR++", "psnr@rgb", "SeedVR2_3B", "v1.2"]
     assert file_names(usual) == {name: name for name in usual}
     assert file_names(["x" * 300])["x" * 300].startswith("x" * 80 + "-")
+
+
+def test_the_file_of_the_fidelity_table_is_listed_with_its_hash(tmp_path: Path) -> None:
+    root = board_rows.board(tmp_path, {})
+    path = root / "results" / "fidelity" / "a.csv"
+    path.parent.mkdir()
+    shared = {"model": "tiny", "arm": "a", "seed": None, "attention_flops_ratio": 0.5, "heads": "G=1", "clip": "000"}
+    values = {"psnr_to_dense": 40.0, "psnr_y": 29.0, "psnr_y_dense": 30.0}
+    write_rows(path, Fidelity, [Fidelity(control=control, **shared, **values) for control in (0, 1)], {})
+    write_site(load(root), root, root / "frames", root)
+    assert files.sha256(path)[:16] in (root / "index.html").read_text(encoding="utf-8")
