@@ -35,6 +35,7 @@ DECODER, OTHER = "decoder", "other"
 MAX_DATASETS = 4
 ROUTINGS_TITLE = "KL-based against random head routing"
 _ARMS = {"chosen by KL": "KL routing", "chosen by chance": "random routing"}  # stored names, and their labels
+_DIRECTIONS = {"higher": "higher", "lower": "lower", "zero": "closer to 0", "one": "closer to 1"}
 LABEL_RISES = tuple(sign * points for points in range(6, 90, 9) for sign in (1, -1))
 """Vertical offsets of a label from its point, in points, in the order in which they are tried."""
 PLAIN_NUMBERS = FuncFormatter(lambda value, _: f"{value:g}")
@@ -103,8 +104,7 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
         seconds, label = _seconds_as_in_table(scored)
         points = means[means["measure"] == column.key].merge(seconds, on="method")
         if len(points) > 1:
-            direction = "lower is better" if column.better == "lower" else "higher is better"
-            panel = f"{textwrap.fill(scored.table.title, 48)}\n{column.name}, {direction}"
+            panel = f"{textwrap.fill(scored.table.title, 48)}\n{column.name}, {_DIRECTIONS[column.better]} is better"
             parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()

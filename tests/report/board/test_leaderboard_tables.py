@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from oasis.data import cards
 from oasis.files.tables import Timing, write_rows
 from oasis.report import escaping, leaderboard
-from oasis.report.board import rows, statistics, tables
+from oasis.report.board import figures, rows, statistics, tables
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours
 from oasis.report.leaderboard import rounded_text, write_tables
@@ -377,3 +377,12 @@ def test_the_tiny_model_is_marked_on_the_dataset_it_was_tuned_on(tmp_path: Path,
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert ("tuned" in table.lines[0].venue) == is_tuned
     assert any("tuned" in caveat for caveat in table.caveats) == is_tuned
+
+
+def test_the_plot_states_the_ideal_value_of_a_metric_that_has_one(tmp_path: Path) -> None:
+    root = board_rows.board(tmp_path, {"one": [0.1], "two": [0.5]}, measure="ewarp_excess@dis-full-occ-x1000")
+    (root / "results" / "timings").mkdir()
+    timings = [board_rows.timing(method, "10x48x80", 7.0) for method in ("one", "two")]
+    write_rows(root / "results" / "timings" / "a.csv", Timing, timings, {})
+    (panel,) = set(figures.quality_and_time(rows.load(root / "results", root / "methods"))["panel"])
+    assert "to 0" in panel and "higher" not in panel
