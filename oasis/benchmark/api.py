@@ -99,7 +99,7 @@ def _with_names(
     if methods is None:
         return ()
     if isinstance(methods, Mapping):
-        return tuple((str(name), what) for name, what in methods.items())
+        return tuple((str(name), source) for name, source in methods.items())
     if isinstance(methods, str) or not isinstance(methods, Sequence):
         return (("", methods),)
-    return tuple(("", what) for what in methods)
+    return tuple(("", source) for source in methods)

@@ -122,9 +122,9 @@ def choose_builtin_methods(requested: Sequence[str] | None, model: str, heads: P
         UserError: If a name is unknown.
     """
     if requested is None:
-        here = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
+        downloaded = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
         real_world = [
-            name for name in here if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
+            name for name in downloaded if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
         ]
         return [_published(networks.BICUBIC), *_oasis_methods(model, heads), *map(_published, real_world)]
     methods: list[BuiltinMethod] = []

@@ -42,7 +42,9 @@ class ScriptMethod(UserCodeMethod):
         output_dir.mkdir(parents=True)
         video.write_clip(input_dir, video.frame_tensors(clip.lq), video.FPS)
         log = clip.output_path(self.name, ".log")
-        arguments = [word.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for word in self.arguments]
+        arguments = [
+            argument.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for argument in self.arguments
+        ]
         stopwatch = Stopwatch()
         with log.open("wb") as stream:
             process = subprocess.run(arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False)
@@ -70,7 +72,7 @@ def _split_command(command: str) -> list[str]:
         raise UserError(f"the command {command!r} cannot be parsed ({error}); check its quotes") from error
     if INPUT not in command or OUTPUT not in command:
         raise UserError(f"the command {command!r} must contain both {INPUT} and {OUTPUT}")
-    if operator := next((word for word in arguments if word in SHELL_OPERATORS), None):
+    if operator := next((argument for argument in arguments if argument in SHELL_OPERATORS), None):
         raise UserError(
             f"the command {command!r} contains {operator}, but it is not run by a shell; put it into a script"
         )

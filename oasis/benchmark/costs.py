@@ -200,13 +200,13 @@ def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tabl
     yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=4)
     if not with_fvcore:
         return
-    whole = cost.operations(network.config, SMALL, method.builtin.table)
-    yield from cost.cost_rows(whole, subject=method.name, case=format_size(SMALL), itemsize=4)
+    untiled = cost.operations(network.config, SMALL, method.builtin.table)
+    yield from cost.cost_rows(untiled, subject=method.name, case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)
     except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
         return
-    yield _total_row(method.name, SMALL, "fvcore", flops, cost.total(whole).parameters)
+    yield _total_row(method.name, SMALL, "fvcore", flops, cost.total(untiled).parameters)
 
 
 def _rows_of_full_size() -> Iterator[tables.Cost]:

@@ -68,8 +68,14 @@ class Dataset:
     @property
     def spellings(self) -> set[str]:
         """All names of the dataset, normalised by `plain_name`."""
-        whole = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
-        names = (self.name, whole.name, whole.title, *whole.aliases, *(("builtin",) if self.name == BUILTIN else ()))
+        gt_card = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
+        names = (
+            self.name,
+            gt_card.name,
+            gt_card.title,
+            *gt_card.aliases,
+            *(("builtin",) if self.name == BUILTIN else ()),
+        )
         return set(map(plain_name, names))
 
     @cached_property
@@ -162,23 +168,26 @@ def find_datasets(
         FileNotFoundError: If `data` does not exist.
         UserError: If it holds no clips, or not the requested dataset or input.
     """
-    datasets = [_builtin_set()] if data is None else _sets_in(data, inputs, names or (), list(ignored))
-    _check_requested_sets(names or (), datasets, data)
+    datasets = [_builtin_dataset()] if data is None else _datasets_in(data, inputs, names or (), list(ignored))
+    _check_requested_names(names or (), datasets, data)
     selected = set(map(plain_name, names or ()))
     return [_first_clips(dataset, count) for dataset in datasets if not selected or selected & dataset.spellings]
 
 
-def unused_folders(data: Path, sets: Sequence[Dataset], ignored: Collection[Path]) -> list[Path]:
+def unused_folders(data: Path, datasets: Sequence[Dataset], ignored: Collection[Path]) -> list[Path]:
     """Return the folders directly in `data` that belong to none of these datasets and are not `ignored`."""
-    if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in sets):
+    if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in datasets):
         return []
-    used = [*ignored, *(path for item in sets for path in (*item.gt_paths.values(), *item.inputs.values()))]
+    used = [
+        *ignored,
+        *(path for dataset in datasets for path in (*dataset.gt_paths.values(), *dataset.inputs.values())),
+    ]
     taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
     others = (entry for entry in folders.visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
     return [entry for entry in others if not pairs.role_of_name(entry.name)]
 
 
-def _check_requested_sets(names: Sequence[str], datasets: Sequence[Dataset], data: Path | None) -> None:
+def _check_requested_names(names: Sequence[str], datasets: Sequence[Dataset], data: Path | None) -> None:
     for name in names:
         if not any(plain_name(name) in dataset.spellings for dataset in datasets):
             available = ", ".join(dataset.name for dataset in datasets)
@@ -186,7 +195,7 @@ def _check_requested_sets(names: Sequence[str], datasets: Sequence[Dataset], dat
             raise UserError(f"--sets names {name!r}, which was not found. Available {where}: {available}")
 
 
-def _builtin_set() -> Dataset:
+def _builtin_dataset() -> Dataset:
     return Dataset(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), gt_paths={}, inputs={})
 
 
@@ -198,15 +207,17 @@ def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
     return replace(dataset, clips=names, gt_paths=gt_paths, inputs=inputs)
 
 
-def _sets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
+def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
     try:
         published = copies.find_copies(data, ignored)
     except FileNotFoundError:
-        custom = list(_custom_sets(data, inputs, ignored))
+        custom = list(_custom_datasets(data, inputs, ignored))
         if any(dataset.inputs or dataset.folder == data for dataset in custom):
             return custom
-        return [_custom_set(data, data, _clips_in(data, ignored), {})]
-    candidates = [_published_set(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
+        return [_custom_dataset(data, data, _clips_in(data, ignored), {})]
+    candidates = [
+        _published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)
+    ]
     by_name: dict[str, Dataset] = {}
     for dataset in candidates:  # a downloaded input takes precedence over one that would be made
         if dataset.name not in by_name or (dataset.inputs and not by_name[dataset.name].inputs):
@@ -233,7 +244,7 @@ def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]
     return [name for name in centred if name in copy.inputs][:1] or centred[:1]
 
 
-def _published_set(copy: DatasetCopy, name: str) -> Dataset:
+def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
     card = cards.with_input(copy.card, name) if name else copy.card
     lq = copy.inputs.get(name, {})
     present = [clip for clip in copy.gt or lq if not lq or clip in lq]
@@ -277,7 +288,7 @@ def _renamed(dataset: Dataset, name: str, reason: str) -> Dataset:
     return replace(dataset, card=card, remark=reason, description=f"{dataset.description}. {reason}", different=())
 
 
-def _custom_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[Dataset]:
+def _custom_datasets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[Dataset]:
     """Yield a dataset for each folder that holds a GT/LQ pair, or nothing but a GT or LQ folder."""
     taken: list[Path] = []
     for folder, versions in copies.searched_folders(data, ignored) if data.is_dir() else ():
@@ -289,7 +300,7 @@ def _custom_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Ite
             if gt_paths and lq and (unpaired := sorted(gt_paths.keys() ^ lq.keys())):
                 labels = " and ".join(version.label for version in roles if version)
                 raise UserError(f"{folder}: the clip {unpaired[0]} is in only one of {labels}. Add it to the other.")
-            dataset = _custom_set(data, folder, gt_paths, lq)
+            dataset = _custom_dataset(data, folder, gt_paths, lq)
             used = (f"{role} in {version.label}" for role, version in zip(("GT", "LQ"), roles, strict=True) if version)
             yield replace(dataset, description=f"{dataset.description} ({', '.join(used)})")
 
@@ -320,7 +331,7 @@ def _clips_of(folder: Path, version: Version) -> dict[str, Path]:
     return _clips_in(folder / version.label, ()) if version.pattern.endswith("/{clip}") else version.clips
 
 
-def _custom_set(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
+def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
     label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
     name = file_name(label).replace("+", "-")
     if card_of(canonical_name(name)):

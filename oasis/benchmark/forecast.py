@@ -89,10 +89,10 @@ class Forecast:
         """Return the estimated seconds of these steps, excluding the run time of methods whose speed is unknown."""
         total = 0.0
         for step in steps:
-            making = step.frames * ((self.seconds_for_frame(step.method) or 0.0) + FILE_SECONDS)
+            upscaling = step.frames * ((self.seconds_for_frame(step.method) or 0.0) + FILE_SECONDS)
             rates = {name: METRIC_SECONDS.get(family(name), OTHER_METRIC_SECONDS) for name in step.metrics}
             scoring = sum(rates[name] * step.measured_frames(name) for name in step.metrics)
-            total += making + scoring / min(self.workers, len(step.prepared.sizes))
+            total += upscaling + scoring / min(self.workers, len(step.prepared.sizes))
         return total
 
     def describe(self, steps: Sequence[Step], *, studies_heads: bool, free_bytes: int) -> Iterator[str]:

@@ -73,8 +73,10 @@ class PreparedDataset:
     @cached_property
     def sizes(self) -> dict[str, ClipSize]:
         """The sizes of its clips, each with its own length."""
-        whole = self.original.sizes
-        return {clip: size._replace(frames=min(size.frames, self.limit or size.frames)) for clip, size in whole.items()}
+        original = self.original.sizes
+        return {
+            clip: size._replace(frames=min(size.frames, self.limit or size.frames)) for clip, size in original.items()
+        }
 
     @property
     def frames(self) -> int:
@@ -136,7 +138,7 @@ class PreparedDataset:
         dataset, size = self.original, self.sizes[name]
         is_truncated = size != dataset.sizes[name]
         work = self.work / f"first-{size.frames}" if is_truncated else self.work
-        folder, whole = (root / "sets" / dataset.name for root in (work, self.work))
+        folder, full_length_folder = (root / "sets" / dataset.name for root in (work, self.work))
 
         def truncated(path: Path, role: str) -> Path:
             if not is_truncated and self.matrix.reference is None:
@@ -150,9 +152,9 @@ class PreparedDataset:
             lq, gt = self._degraded(truncated(dataset.gt_paths[name], "gt"), stem, folder / "made")
         else:  # sampled strengths depend on the length, so degrade the whole clip
             if dataset.name == BUILTIN:
-                lq, gt = _rendered(name, whole)
+                lq, gt = _rendered(name, full_length_folder)
             else:
-                lq, gt = self._degraded(dataset.gt_paths[name], stem, whole / "made")
+                lq, gt = self._degraded(dataset.gt_paths[name], stem, full_length_folder / "made")
             lq, gt = truncated(lq, "lq"), truncated(gt, "gt")
         return Clip(
             name=name,

@@ -22,10 +22,10 @@ _SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/")
 def hashes_of_named_files(tokens: Iterable[str]) -> list[str]:
     """Hash the files that `tokens` refer to (relative to the working directory), following scripts."""
     hashes: dict[str, str] = {}
-    todo = [(word.rpartition("=")[2], Path()) for word in tokens]
+    todo = [(token.rpartition("=")[2], Path()) for token in tokens]
     while todo:
-        word, folder = todo.pop()
-        for path in _candidate_files(word, folder):
+        name, folder = todo.pop()
+        for path in _candidate_files(name, folder):
             if str(path) not in hashes:
                 hashes[str(path)] = _identity_of_file(path)
                 todo += [(token, path.parent) for token in _tokens_in_script(path)]
@@ -44,12 +44,12 @@ def _tokens_in_script(path: Path) -> set[str]:
     return set(re.findall(r"[\w./~-]+", path.read_text(errors="replace")))
 
 
-def _candidate_files(word: str, beside: Path) -> Iterator[Path]:
-    """Yield the files that a word may stand for, as a path or as the name of a module."""
-    if not re.fullmatch(r"[^\0\n]{1,250}", word):
+def _candidate_files(token: str, script_folder: Path) -> Iterator[Path]:
+    """Yield the files that a token may stand for, as a path or as the name of a module."""
+    if not re.fullmatch(r"[^\0\n]{1,250}", token):
         return
-    for name in (word, f"{word.replace('.', '/')}.py"):
-        for folder in (Path(), beside):
+    for name in (token, f"{token.replace('.', '/')}.py"):
+        for folder in (Path(), script_folder):
             path = Path(os.path.expanduser(folder / name))
             if path.suffix in SCRIPTS + OTHER_FILES and os.path.isfile(path):
                 yield path.resolve()

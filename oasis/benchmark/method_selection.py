@@ -33,35 +33,37 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     names = () if request.methods is None and request.named else request.methods  # None selects the defaults
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
-    known = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
-    methods: list[Method] = [NetworkMethod(method, request.device) for method in known]
-    for title, what in (*(("", name) for name in code), *request.named):
-        methods += _resolve(title, what, request, heads)
+    builtin_choices = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
+    methods: list[Method] = [NetworkMethod(method, request.device) for method in builtin_choices]
+    for title, source in (*(("", name) for name in code), *request.named):
+        methods += _resolve(title, source, request, heads)
     for method in methods:
         method.uses_cache = request.cache
     if unused := dict(request.versions).keys() - {"", *(method.title for method in methods)}:
         titles = ", ".join(method.title for method in methods)
         raise UserError(f"version has the key {min(unused)!r}, which is not a method; use one of {titles}")
     counts = Counter([GT_NAME, *(method.name.casefold() for method in methods)])
-    if twice := next((method for method in methods if counts[method.name.casefold()] > 1), None):
-        raise UserError(f"the name {twice.title!r} is already taken; give each method a unique name with NAME=WHAT")
+    if duplicate := next((method for method in methods if counts[method.name.casefold()] > 1), None):
+        raise UserError(f"the name {duplicate.title!r} is already taken; give each method a unique name with NAME=WHAT")
     if not methods:
         raise UserError("no method was given; name at least one")
     return methods
 
 
-def _resolve(title: str, what: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
-    if isinstance(what, ModelSpec):
-        return _resolve_spec(title, what, request, heads)
-    if isinstance(what, str | Path):
-        return _resolve_text(title, what, request, heads)
-    if not callable(what) and not isinstance(what, LoadedModel):
+def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
+    if isinstance(source, ModelSpec):
+        return _resolve_spec(title, source, request, heads)
+    if isinstance(source, str | Path):
+        return _resolve_text(title, source, request, heads)
+    if not callable(source) and not isinstance(source, LoadedModel):
         raise UserError(
-            f"the method {title!r} is a {type(what).__name__}; pass a callable, a ModelSpec, text or a path"
+            f"the method {title!r} is a {type(source).__name__}; pass a callable, a ModelSpec, text or a path"
         )
-    title = title or (what.name if isinstance(what, LoadedModel) else getattr(what, "__name__", type(what).__name__))
+    title = title or (
+        source.name if isinstance(source, LoadedModel) else getattr(source, "__name__", type(source).__name__)
+    )
     versions = dict(request.versions)
-    return [FunctionMethod(file_name(title), title, what, request.device, versions.get(title, versions.get("")))]
+    return [FunctionMethod(file_name(title), title, source, request.device, versions.get(title, versions.get("")))]
 
 
 def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
@@ -78,14 +80,14 @@ def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Pat
     return [IsolatedMethod(file_name(title), title, spec, request.device)]
 
 
-def _resolve_text(title: str, what: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
-    text = os.path.expanduser(what)
+def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
+    text = os.path.expanduser(source)
     if _is_reduced_user_code(text):
         title = title or Path(text).resolve().name
         return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
-    if _is_network(what):
-        known = builtin_methods.choose_builtin_methods([text], request.model, heads)
-        return [NetworkMethod(builtin, request.device) for builtin in _renamed(known, title)]
+    if _is_network(source):
+        builtin_choices = builtin_methods.choose_builtin_methods([text], request.model, heads)
+        return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtin_choices, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
         return [ScriptMethod(file_name(title), title, text)]
@@ -109,15 +111,18 @@ def _is_reduced_user_code(text: str) -> bool:
     return False
 
 
-def _is_network(what: str | Path) -> bool:
-    """Return whether `what` names a network. A `Path` to a folder that merely has a network's name does not."""
-    text = os.path.expanduser(what)
-    is_namesake = isinstance(what, Path) and text.isidentifier() and os.path.isdir(text)
+def _is_network(source: str | Path) -> bool:
+    """Return whether `source` names a network. A `Path` to a folder that merely has a network's name does not."""
+    text = os.path.expanduser(source)
+    is_namesake = isinstance(source, Path) and text.isidentifier() and os.path.isdir(text)
     return builtin_methods.is_known(text) and not is_namesake
 
 
-def _renamed(known: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
+def _renamed(builtin_choices: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
     if not title:
-        return known
-    titles = [title] if len(known) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(method, name=file_name(label), title=label) for method, label in zip(known, titles, strict=True)]
+        return builtin_choices
+    titles = [title] if len(builtin_choices) == 1 else [f"{title}-dense", f"{title}-routed"]
+    return [
+        replace(method, name=file_name(label), title=label)
+        for method, label in zip(builtin_choices, titles, strict=True)
+    ]

@@ -178,7 +178,7 @@ class OutputsMethod(Method):
         """Find the outputs of all clips, and say which are missing."""
         counts = Counter(clip for dataset in sets for clip in dataset.clips)
         shared = {clip for clip, count in counts.items() if count > 1}
-        self.paths = {dataset.name: self._outputs_of_set(dataset, shared) for dataset in sets}
+        self.paths = {dataset.name: self._outputs_of_dataset(dataset, shared) for dataset in sets}
         if not any(self.paths.values()):
             first = sets[0]
             example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
@@ -191,12 +191,12 @@ class OutputsMethod(Method):
                 lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
                 yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
 
-    def _outputs_of_set(self, dataset: Dataset, shared: set[str]) -> dict[str, Path]:
+    def _outputs_of_dataset(self, dataset: Dataset, shared: set[str]) -> dict[str, Path]:
         inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
-        set_folders = [entry for entry in inside if entry.is_dir() and plain_name(entry.name) in dataset.spellings]
-        set_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
+        dataset_folders = [entry for entry in inside if entry.is_dir() and plain_name(entry.name) in dataset.spellings]
+        dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
         try:
-            paths = clips.find_clips(set_folders[0] if set_folders else self.folder)
+            paths = clips.find_clips(dataset_folders[0] if dataset_folders else self.folder)
             by_name = {name.replace("/", "-"): path for name, path in paths.items()}
             matched = layout.find_dataset_clips(dataset.card, self.folder, "outputs", clips_by_name=by_name).clips
         except (FileNotFoundError, ValueError):  # no clips, or none of this set
@@ -204,7 +204,7 @@ class OutputsMethod(Method):
         return {
             clip: path
             for clip, path in matched.items()
-            if clip in dataset.clips and (set_folders or clip not in shared)
+            if clip in dataset.clips and (dataset_folders or clip not in shared)
         }
 
     def applies_to(self, dataset: Dataset) -> bool:

@@ -51,8 +51,8 @@ class Bench:
     workers: int
     log: Log
     problems: dict[str, list[str]] = field(default_factory=dict, init=False)
-    unreachable: set[str] = field(default_factory=set, init=False)
-    has_run: set[Method] = field(default_factory=set, init=False)
+    failed_downloads: set[str] = field(default_factory=set, init=False)
+    working_methods: set[Method] = field(default_factory=set, init=False)
 
     def __post_init__(self) -> None:
         """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
@@ -62,23 +62,23 @@ class Bench:
         check_folders(self.out, self.work)
         self.methods = choose_methods(request, self.heads)
         output_folders = [
-            Path(what) for _, what in request.named if isinstance(what, str | Path) and os.path.isdir(what)
+            Path(source) for _, source in request.named if isinstance(source, str | Path) and os.path.isdir(source)
         ]
-        self.remarks = list(self._choose_sets([self.out, self.work, *output_folders]))
-        self.remarks += [remark for method in self.methods for remark in method.prepare(self.sets)]
-        self.paper = Paper(request, self.prepared_sets, self.log)
+        self.remarks = list(self._choose_datasets([self.out, self.work, *output_folders]))
+        self.remarks += [remark for method in self.methods for remark in method.prepare(self.datasets)]
+        self.paper = Paper(request, self.prepared_datasets, self.log)
 
-    def _choose_sets(self, ignored: Sequence[Path]) -> Iterator[str]:
-        """Set `sets` and `metrics`, and yield a sentence on everything in the data folder that is skipped."""
+    def _choose_datasets(self, ignored: Sequence[Path]) -> Iterator[str]:
+        """Set `datasets` and `metrics`, and yield a sentence on everything in the data folder that is skipped."""
         request = self.request
         datasets = find_datasets(
             request.data, names=request.sets, inputs=request.inputs, count=request.clips, ignored=ignored
         )
         self.metrics = {dataset.name: names for dataset in datasets if (names := metrics_for(dataset, request))}
-        self.sets = [dataset for dataset in datasets if dataset.name in self.metrics]
+        self.datasets = [dataset for dataset in datasets if dataset.name in self.metrics]
         if skipped := ", ".join(dataset.card.title for dataset in datasets if dataset.name not in self.metrics):
             reason = f"--metrics {request.metrics} needs ground truth. Add a no-reference metric such as niqe."
-            if not self.sets:
+            if not self.datasets:
                 raise UserError(f"{skipped} cannot be scored: {reason}")
             yield f"Skipping {skipped}: {reason}"
         is_subset = request.sets or request.clips
@@ -99,8 +99,8 @@ class Bench:
             self.results.reported = self.paper.reported
             self._time_networks()
             steps = self._steps()
-            for prepared, its_steps in itertools.groupby(steps, key=lambda step: step.prepared):
-                self._fill_table(prepared, list(its_steps), steps)
+            for prepared, dataset_steps in itertools.groupby(steps, key=lambda step: step.prepared):
+                self._fill_table(prepared, list(dataset_steps), steps)
             self._count_flops()
             if self.request.studies_heads:
                 self._publish()
@@ -122,48 +122,50 @@ class Bench:
         is_default = self.request.methods is None and not self.request.named
         networks = RECOMMENDED if is_default else [network.builtin.model for network in self.networks]
         metrics = itertools.chain(*self.metrics.values())
-        self.unreachable = required_weights.download_weights([*metrics, *networks], self.log)
+        self.failed_downloads = required_weights.download_weights([*metrics, *networks], self.log)
         if is_default:
             self.methods = choose_methods(self.request, self.heads)
-            for name in self.unreachable.intersection(RECOMMENDED):
+            for name in self.failed_downloads.intersection(RECOMMENDED):
                 self.log(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
 
     @cached_property
     def skipped_metrics(self) -> dict[str, str]:
         """For each metric that will be skipped, the reason."""
         missing = filter(required_weights.missing_weights, dict.fromkeys(itertools.chain(*self.metrics.values())))
-        return {name: required_weights.why_missing(name, name in self.unreachable) for name in missing}
+        return {name: required_weights.why_missing(name, name in self.failed_downloads) for name in missing}
 
     def _log_plan(self) -> None:
         """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
         for method in self.networks:
             if required_weights.missing_weights(model := method.builtin.model):
-                reason = required_weights.why_missing(model, model in self.unreachable)
+                reason = required_weights.why_missing(model, model in self.failed_downloads)
                 if len(self.methods) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
                 self.log(f"{model} is skipped: {reason}")
                 self.methods.remove(method)
-        for prepared in self.prepared_sets:
+        for prepared in self.prepared_datasets:
             self.log(_describe(prepared))
         self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
         for line in (*self.remarks, *required_weights.describe_skipped_metrics(self.skipped_metrics)):
             self.log(line)
-        steps = [step for prepared in self._with_provisional(self.prepared_sets) for step in self._steps_of(prepared)]
+        steps = [
+            step for prepared in self._with_provisional(self.prepared_datasets) for step in self._steps_of(prepared)
+        ]
         free = limits.free_disk(self.work)
         for line in self.forecast.describe(steps, studies_heads=self.request.studies_heads, free_bytes=free):
             self.log(line)
 
     @cached_property
-    def prepared_sets(self) -> list[PreparedDataset]:
+    def prepared_datasets(self) -> list[PreparedDataset]:
         """The datasets, cut to the requested length."""
         return [
             PreparedDataset(dataset, self.request.frames, self.work, self.request.allowed.matrix)
-            for dataset in self.sets
+            for dataset in self.datasets
         ]
 
     def _with_provisional(self, unfinished: Sequence[PreparedDataset]) -> list[PreparedDataset]:
         """Return the first frames of the unfinished datasets, for provisional tables, and then all datasets."""
-        return [*filter(None, (prepared.provisional_subset() for prepared in unfinished)), *self.prepared_sets]
+        return [*filter(None, (prepared.provisional_subset() for prepared in unfinished)), *self.prepared_datasets]
 
     def _steps_of(self, prepared: PreparedDataset) -> list[Step]:
         names = tuple(name for name in self.metrics[prepared.original.name] if name not in self.skipped_metrics)
@@ -175,7 +177,9 @@ class Bench:
         networks = sorted(self.networks, key=lambda network: self.forecast.seconds_for_frame(network) or 0.0)
         self.methods = [*custom, *networks]
         unfinished = [
-            prepared for prepared in self.prepared_sets if not all(map(self._is_published, self._steps_of(prepared)))
+            prepared
+            for prepared in self.prepared_datasets
+            if not all(map(self._is_published, self._steps_of(prepared)))
         ]
         return [step for prepared in self._with_provisional(unfinished) for step in self._steps_of(prepared)]
 
@@ -235,17 +239,17 @@ class Bench:
     def _run_method(self, step: Step, all_steps: list[Step]) -> list[Output]:
         """Return the outputs of all clips. A failure on the method's first clip is raised, and others are recorded."""
         method, prepared = step.method, step.prepared
-        left = [later for later in all_steps[all_steps.index(step) :] if not self._is_published(later)]
-        if step in left:
+        remaining = [later for later in all_steps[all_steps.index(step) :] if not self._is_published(later)]
+        if step in remaining:
             what = ", ".join(filter(None, (title(prepared.dataset), prepared.part, method.title)))
-            self.log(f"{what}: about {format_duration(self.forecast.seconds(left))} left in total")
+            self.log(f"{what}: about {format_duration(self.forecast.seconds(remaining))} left in total")
         outputs = []
         for clip in tqdm(prepared.clips, desc=method.title, unit="clip", disable=None, leave=False):
             try:
                 outputs.append(method.output(clip, self.log))
-                self.has_run.add(method)
+                self.working_methods.add(method)
             except ValueError as error:
-                if method not in self.has_run and method.gets_input:
+                if method not in self.working_methods and method.gets_input:
                     raise
                 outputs.append(Output(None, error=" ".join(str(error).split())))
         method.release()

@@ -59,10 +59,10 @@ def plans_on_common_region(
 ) -> dict[Method, Plan]:
     """Plan the scoring of several methods on the pixels and frames that all of their outputs show (--align common)."""
     plans = {}
-    for method, its_outputs in outputs.items():
-        plans[method] = _plan(method, prepared, its_outputs, request, request.allowed)
+    for method, method_outputs in outputs.items():
+        plans[method] = _plan(method, prepared, method_outputs, request, request.allowed)
         if _is_misaligned(method, plans[method].jobs, log):
-            plans[method] = _plan(method, prepared, its_outputs, request, replace(request.allowed, as_is=True))
+            plans[method] = _plan(method, prepared, method_outputs, request, replace(request.allowed, as_is=True))
     jobs = [job for plan in plans.values() for job in plan.jobs if job.output]
     regions = [(job.clip, job.output, find_region(job)) for job in jobs]
 

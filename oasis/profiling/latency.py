@@ -103,16 +103,16 @@ def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
         first_frame()
         calls["first"] = first_frame
     times = measure(calls, rounds, warm_up=0, clock=wall_clock(clip.device))
-    whole = times["clip"][TOTAL]
+    total = times["clip"][TOTAL]
     threads = f" ({torch.get_num_threads()} threads)" if clip.device.type == "cpu" else ""
     return Latency(
-        seconds=whole.p50,
-        seconds_p20=whole.p20,
-        seconds_p80=whole.p80,
-        frames_per_second=clip.shape[2] / whole.p50,
+        seconds=total.p50,
+        seconds_p20=total.p20,
+        seconds_p80=total.p80,
+        frames_per_second=clip.shape[2] / total.p50,
         first_frame_seconds=times.get("first", times["clip"])[TOTAL].p50,
         peak_bytes=None if any(map(is_external, model.modules())) else peak,
-        rounds=whole.rounds,
+        rounds=total.rounds,
         hardware=processor_name(clip.device) + threads,
         dtype=str(clip.dtype).removeprefix("torch."),
         tf32=tf32_enabled(),

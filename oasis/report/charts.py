@@ -258,11 +258,11 @@ def text_color(background: np.ndarray) -> str:
     return "black" if background[:3] @ luma.BT601 > 0.5 else "white"
 
 
-def _write_numbers(axes: Axes, cells: np.ndarray, grounds: np.ndarray, form: Callable[[float], str]) -> None:
-    """Annotate the cells of a heat map; `grounds` are their colours."""
+def _write_numbers(axes: Axes, cells: np.ndarray, backgrounds: np.ndarray, form: Callable[[float], str]) -> None:
+    """Annotate the cells of a heat map; `backgrounds` are their colours."""
     for (row, column), value in np.ndenumerate(cells):
         text = form(value) if np.isfinite(value) else ""
-        axes.text(column, row, text, ha="center", va="center", color=text_color(grounds[row, column]), fontsize=7)
+        axes.text(column, row, text, ha="center", va="center", color=text_color(backgrounds[row, column]), fontsize=7)
 
 
 def pair_matrices(
@@ -284,10 +284,10 @@ def pair_matrices(
 def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None:
     """Label the columns and rows of a heat map; long column labels are rotated."""
     is_long = max(map(len, columns)) > 4
-    turned: dict[str, Any] = {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if is_long else {}
-    every = -(-len(columns) // 24), -(-len(rows) // 20)
-    axes.set_xticks(range(0, len(columns), every[0]), [shorten(name) for name in columns[:: every[0]]], **turned)
-    axes.set_yticks(range(0, len(rows), every[1]), [shorten(name) for name in rows[:: every[1]]])
+    rotation: dict[str, Any] = {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if is_long else {}
+    steps = -(-len(columns) // 24), -(-len(rows) // 20)
+    axes.set_xticks(range(0, len(columns), steps[0]), [shorten(name) for name in columns[:: steps[0]]], **rotation)
+    axes.set_yticks(range(0, len(rows), steps[1]), [shorten(name) for name in rows[:: steps[1]]])
     axes.tick_params(length=0)
 
 

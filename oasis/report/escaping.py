@@ -3,8 +3,8 @@
 import re
 
 LATEX_CHARACTERS = {
-    **{one: f"\\{one}" for one in "{}$&#_%"},
-    **{one: f"{{{one}}}" for one in "*-[]"},  # \\* and \\[ have a meaning of their own
+    **{char: f"\\{char}" for char in "{}$&#_%"},
+    **{char: f"{{{char}}}" for char in "*-[]"},  # \\* and \\[ have a meaning of their own
     "\\": r"\textbackslash{}",
     "^": r"\textasciicircum{}",
     "~": r"\textasciitilde{}",
@@ -35,5 +35,5 @@ def escape_markdown(text: object) -> str:
 def escape_latex(text: object) -> str:
     """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
     line = " ".join(str(text).split())
-    replacements = {one: one for one in line if " " <= one <= "~" or "À" <= one <= "ÿ"} | LATEX_CHARACTERS
-    return "".join(replacements.get(one, f"{{[}}U+{ord(one):04X}{{]}}") for one in line)
+    replacements = {char: char for char in line if " " <= char <= "~" or "À" <= char <= "ÿ"} | LATEX_CHARACTERS
+    return "".join(replacements.get(char, f"{{[}}U+{ord(char):04X}{{]}}") for char in line)

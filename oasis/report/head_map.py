@@ -61,8 +61,8 @@ def _draw_needed(axes: Axes, needs: Needs, colors: np.ndarray) -> None:
     if has_numbers:
         for (layer, head), mass in np.ndenumerate(needs.kept_by(needed)):
             if needed[layer, head]:
-                ink = charts.text_color(colors[needed[layer, head]])
-                axes.text(head, layer, f"{100 * mass:.0f}", ha="center", va="center", color=ink, fontsize=9)
+                color = charts.text_color(colors[needed[layer, head]])
+                axes.text(head, layer, f"{100 * mass:.0f}", ha="center", va="center", color=color, fontsize=9)
 
 
 def _name_axes(axes: Axes, title: str) -> None:

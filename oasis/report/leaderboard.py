@@ -79,11 +79,11 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
         template,
         escape_markdown,
         **tables.contents(rows),
-        pictures=find_plots(rows),
+        plots=find_plots(rows),
         efficiency=rows.efficiency.fillna("").to_dict("records"),
         with_unit_prefix=with_unit_prefix,
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
-        here=KINDS["measured"],
+        measured_here=KINDS["measured"],
         board=markdown_board,
         meanings=_describe_columns,
     )
@@ -96,9 +96,9 @@ def latex(rows: Rows) -> str:
         escape_latex,
         measured=measured_tables(rows),
         papers=published_tables(rows),
-        wide=COLUMNS_PER_PAGE,
+        columns_per_page=COLUMNS_PER_PAGE,
         signs=SIGNS,
-        written=latex_cell,
+        latex_cell=latex_cell,
     )
 
 

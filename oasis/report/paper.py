@@ -31,9 +31,9 @@ def write_figures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path
     folder.mkdir(parents=True, exist_ok=True)
     written = []
     for theme, colors in THEMES.items():
-        inks = ("text.color", "axes.edgecolor", "axes.labelcolor", "xtick.color", "ytick.color")
-        grounds = ("figure.facecolor", "axes.facecolor")
-        style = STYLE | dict.fromkeys(inks, colors["ink"]) | dict.fromkeys(grounds, colors["page"])
+        foreground = ("text.color", "axes.edgecolor", "axes.labelcolor", "xtick.color", "ytick.color")
+        background = ("figure.facecolor", "axes.facecolor")
+        style = STYLE | dict.fromkeys(foreground, colors["ink"]) | dict.fromkeys(background, colors["page"])
         with matplotlib.rc_context(style):
             figures = {"table": draw_table(scores, colors), "teaser": draw_teaser(scores, runtimes, colors)}
             for name, figure in figures.items():

@@ -174,7 +174,7 @@ def as_markdown(boards: Sequence[BoardTable]) -> str:
 def as_latex(boards: Sequence[BoardTable]) -> str:
     r"""Return tables in LaTeX, in a file that compiles alone and that a paper can `\input`."""
     return render_template(
-        "table.tex.j2", escape_latex, tables=boards, shown=latex_cell, labels=_labels(boards), reported=KIND
+        "table.tex.j2", escape_latex, tables=boards, latex_cell=latex_cell, labels=_labels(boards), reported=KIND
     )
 
 

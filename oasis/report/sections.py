@@ -218,21 +218,26 @@ def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], open
     anchors = file_names(path.name for path in sections)
     parts = {
         path: {
-            "chapter": section,
+            "section": section,
             "anchor": anchors[path.name],
             "tables": [(table, *_preview_table(path / table["file"])) for table in section.tables],
-            "at": lambda name, path=path: quote(Path(os.path.relpath(path / name, folder)).as_posix()),
+            "url": lambda name, path=path: quote(Path(os.path.relpath(path / name, folder)).as_posix()),
             "record": records.flatten_record(section.record, " ").items(),
         }
         for path, section in sections.items()
     }
     answers = _choose_answers(sections, opening)
     first = [path for path in opening if _model(sections[path]) == _model(sections[opening[0]])]
-    pictured = parts[first[-1]] if answers and sections[first[-1]].pictures else None
+    opening_part = parts[first[-1]] if answers and sections[first[-1]].pictures else None
     trained = all(section.trained for section in sections.values())
     summary = [(sentence, parts[path]) for path, sentence in answers]
     page = render_template(
-        "chapters.html.j2", title=title, parts=list(parts.values()), trained=trained, answers=summary, pictured=pictured
+        "chapters.html.j2",
+        title=title,
+        parts=list(parts.values()),
+        trained=trained,
+        answers=summary,
+        opening_part=opening_part,
     )
     files.write_text(folder / "index.html", page)
     return folder / "index.html"

@@ -60,9 +60,9 @@ def check_rows(frame: pd.DataFrame) -> None:
             _check_field(frame, rows, "dataset", f"{datasets.canonical_name(dataset)!r}, the name on its dataset card")
         if names is not None:
             _check_field(frame, rows & ~frame["clip"].isin(names), "clip", f"a clip of the dataset {dataset}")
-    twice = frame.duplicated(["dataset", "measure", "kind", "method", "clip"])
-    if twice.any():
-        second = int(np.flatnonzero(twice)[0])
+    duplicates = frame.duplicated(["dataset", "measure", "kind", "method", "clip"])
+    if duplicates.any():
+        second = int(np.flatnonzero(duplicates)[0])
         first, row = frame.iloc[second - 1], frame.iloc[second]
         raise UserError(
             f"{file_and_line(row)}: clip {row['clip']!r} has a second {row['measure']} of {row['method']!r} on "
@@ -122,10 +122,12 @@ def _differs_from_majority(
     """Return which of `rows` differ in `field` from the most frequent value of their group."""
     part = scores.loc[rows, [*group, field]].assign(here=(scores.loc[rows, "kind"] == "measured here").astype(int))
     counts = part.groupby([*group, field], observed=True)["here"].agg(["sum", "size"]).reset_index()
-    rule = counts.sort_values([*group, "sum", "size", field], ascending=[*[True] * len(group), False, False, True])
-    rule = rule.drop_duplicates(group)
-    unlike = np.zeros(len(scores), dtype=bool)
-    if len(rule) < len(counts):
-        with_rule = part.merge(rule[[*group, field]], on=group, how="left", suffixes=("", "_rule"))
-        unlike[rows] = (with_rule[field].astype(object) != with_rule[f"{field}_rule"].astype(object)).to_numpy()
-    return unlike
+    majority = counts.sort_values([*group, "sum", "size", field], ascending=[*[True] * len(group), False, False, True])
+    majority = majority.drop_duplicates(group)
+    differs = np.zeros(len(scores), dtype=bool)
+    if len(majority) < len(counts):
+        with_majority = part.merge(majority[[*group, field]], on=group, how="left", suffixes=("", "_rule"))
+        differs[rows] = (
+            with_majority[field].astype(object) != with_majority[f"{field}_rule"].astype(object)
+        ).to_numpy()
+    return differs

@@ -99,7 +99,10 @@ def metric_columns(names: Collection[str], card: DatasetCard | None) -> list[Col
         else _no_reference_columns(present)
     )
     others = [registry.find(name) for name in sorted(names) if name not in {column.key for column in main}]
-    return [*main, *(Column(one.name, one.name, one.better, main=not main, measure=one) for one in others)]
+    return [
+        *main,
+        *(Column(metric.name, metric.name, metric.better, main=not main, measure=metric) for metric in others),
+    ]
 
 
 def _full_reference_columns(present: Sequence[Metric]) -> list[Column]:
@@ -113,7 +116,8 @@ def _no_reference_columns(present: Sequence[Metric]) -> list[Column]:
     first_by_family = {family(metric.name): metric for metric in reversed(present)}
     main = [first_by_family[name] for name in NO_REFERENCE_LABELS if name in first_by_family]
     return [
-        Column(_label(one, NO_REFERENCE_LABELS[family(one.name)]), one.name, one.better, measure=one) for one in main
+        Column(_label(metric, NO_REFERENCE_LABELS[family(metric.name)]), metric.name, metric.better, measure=metric)
+        for metric in main
     ]
 
 
@@ -126,5 +130,7 @@ def _label(metric: Metric, label: str = "") -> str:
 
 def sort_column(columns: Sequence[Column], counts: Counter[str]) -> Column | None:
     """Return the first main column that may sort a table among those with the most values (`counts`, by key)."""
-    eligible = (one for one in columns if one.main and counts[one.key] and family(one.key) not in _NEVER_LEADING)
+    eligible = (
+        column for column in columns if column.main and counts[column.key] and family(column.key) not in _NEVER_LEADING
+    )
     return max(eligible, key=lambda column: counts[column.key], default=None)

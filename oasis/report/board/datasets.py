@@ -65,10 +65,10 @@ def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
     """
     known = [*_cards_by_dataset()]
     card = card_of(dataset)
-    whole = dataset_name(dataset)
+    name = dataset_name(dataset)
     return (
         card is not None and card.task == "built-in",
-        CORE_DATASETS.index(whole) if whole in CORE_DATASETS else len(CORE_DATASETS),
+        CORE_DATASETS.index(name) if name in CORE_DATASETS else len(CORE_DATASETS),
         known.index(card.name) if card else len(known),
         dataset.removesuffix(PROVISIONAL),
         not dataset.endswith(PROVISIONAL),

@@ -13,8 +13,10 @@ from oasis.score import registry
 def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
     """Return the reported tables by source, largest source first, with one table per dataset and protocol."""
     papers: dict[str, list[BoardTable]] = {}
-    for source, mine in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
-        papers[str(source)] = [_published_table(part) for _, part in mine.groupby(["dataset", "protocol"], sort=True)]
+    for source, source_rows in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
+        papers[str(source)] = [
+            _published_table(part) for _, part in source_rows.groupby(["dataset", "protocol"], sort=True)
+        ]
     return papers
 
 
@@ -25,12 +27,12 @@ def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
 
 
 def _opinion_table() -> BoardTable:
-    people = registry.HUMAN_STUDY
+    study = registry.HUMAN_STUDY
     lines = tuple(
         Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
-        for method, (score, low, high) in people["methods"].items()
+        for method, (score, low, high) in study["methods"].items()
     )
-    inputs = f"36 inputs (360p and 720p) from {people['sources']} source videos"
+    inputs = f"36 inputs (360p and 720p) from {study['sources']} source videos"
     return BoardTable(
         name="People",
         title="Subjective study: mean opinion scores (MOS), 1 to 5",
@@ -100,9 +102,9 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
                 Cell(f"{same}; input: {row['card_note']}"),
             )
             lines.append(Line(card.name, card.title, card.venue, our_row["kind"], cells))
-    heads = (Column("Dataset"), Column("Metric"), Column("Reported"), Column("Measured"), Column("Comparable?"))
+    columns = (Column("Dataset"), Column("Metric"), Column("Reported"), Column("Measured"), Column("Comparable?"))
     title = "Reported and measured results"
-    return BoardTable(name="beside", title=title, columns=heads, lines=tuple(lines)) if lines else None
+    return BoardTable(name="beside", title=title, columns=columns, lines=tuple(lines)) if lines else None
 
 
 def _is_whole(rows: Rows, mean: dict[str, Any]) -> bool:

@@ -189,9 +189,9 @@ def _read_published_values(results: Path) -> pd.DataFrame:
     frame = pd.DataFrame(rows, columns=[*columns, "card", "card_note", "file", "line"])
     key = ["dataset", "protocol", "source", "metric", "method"]
     frame = frame.sort_values([*key, "file", "line"], kind="stable", ignore_index=True)
-    twice = frame.duplicated(key)
-    if twice.any():
-        row = frame[twice].iloc[0]
+    duplicates = frame.duplicated(key)
+    if duplicates.any():
+        row = frame[duplicates].iloc[0]
         raise UserError(
             f"{checks.file_and_line(row)}: {row['method']!r} has a second {row['metric']} on {row['dataset']!r} "
             "from the same source. Remove one of them."
@@ -205,5 +205,5 @@ def _csv_files(folder: Path) -> list[Path]:
 
 def path_in_report(path: Path, results: Path) -> str:
     """Return the path relative to the folder of the report, with / on every system; a file outside keeps its path."""
-    whole, root = path.resolve(), results.resolve().parent
-    return whole.relative_to(root).as_posix() if whole.is_relative_to(root) else str(path)
+    absolute, root = path.resolve(), results.resolve().parent
+    return absolute.relative_to(root).as_posix() if absolute.is_relative_to(root) else str(path)

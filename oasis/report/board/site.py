@@ -54,7 +54,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
             "board.html.j2",
             site="../site" if inside_report else "site",
             **contents,
-            pictures=[one for one in find_plots(rows) if (out / FOLDER / f"{one.name}.png").exists()],
+            plots=[plot for plot in find_plots(rows) if (out / FOLDER / f"{plot.name}.png").exists()],
             methods=methods,
             datasets=datasets,
             clips=clips,
@@ -177,6 +177,6 @@ def _best_method_with_frames(board_tables: list[BoardTable], clips: list[dict[st
 
 def _source_hashes(rows: Rows, root: Path) -> list[tuple[str, str]]:
     """Return name and hash of every file behind the page; the hash is "" for files outside the folder `root`."""
-    every = (rows.scores, rows.reported, rows.efficiency, rows.timings, rows.costs, rows.routings, rows.fidelity)
-    names = sorted({str(file) for table in every for file in pd.unique(table["file"])})
+    dataframes = (rows.scores, rows.reported, rows.efficiency, rows.timings, rows.costs, rows.routings, rows.fidelity)
+    names = sorted({str(file) for table in dataframes for file in pd.unique(table["file"])})
     return [(name, files.sha256(root / name) if (root / name).is_file() else "") for name in names]

@@ -195,7 +195,7 @@ def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
 
 def _comparisons_of_group(group: ComparedValues) -> pd.DataFrame:
     first, second = np.triu_indices(len(group.entries), 1)
-    has = (~np.isnan(group.values)).astype(float)
+    has_value = (~np.isnan(group.values)).astype(float)
     pair_columns = {name: np.full(len(first), np.nan) for name in ("difference", "low", "high", "p", "sign")}
     compared = group.compared
     if compared.sum() > 1:
@@ -210,7 +210,7 @@ def _comparisons_of_group(group: ComparedValues) -> pd.DataFrame:
             "dataset": group.dataset,
             "measure": group.measure.name,
             **{f"{name}_{side}": names[name][rows] for side, rows in (("a", first), ("b", second)) for name in names},
-            "n": np.rint((has @ has.T)[first, second]).astype(np.int64),
+            "n": np.rint((has_value @ has_value.T)[first, second]).astype(np.int64),
             **{name: pair_columns[name] for name in ("difference", "low", "high", "p")},
             "p_holm": corrected,
             "better": _better_of_pairs(group.measure, pair_columns["difference"], pair_columns["sign"], corrected),

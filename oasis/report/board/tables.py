@@ -67,8 +67,8 @@ def warn_of_few_clips(rows: Rows) -> str:
         min_p = 2.0 ** (1 - count)  # of Wilcoxon's test, when one method wins on every clip
         if min_p * pairs[pairs > 0].min() >= ALPHA:  # Holm's correction multiplies it by the number of pairs
             counts_by_title[datasets.title(str(dataset))] = count
-    every = len(counts_by_title) == rows.summary["dataset"].nunique()
-    titles = "any dataset here" if every else "; ".join(counts_by_title)
+    is_every_dataset = len(counts_by_title) == rows.summary["dataset"].nunique()
+    titles = "any dataset here" if is_every_dataset else "; ".join(counts_by_title)
     sentence = f"There are too few clips for a significant Wilcoxon test between pairs of methods on {titles}."
     return sentence if counts_by_title else ""
 
@@ -87,11 +87,11 @@ def routing_tables(rows: Rows) -> Iterator[BoardTable]:
             values += [losses.get((row["rule"], metric), math.nan) for metric in metric_names]
             cells = tuple(Cell(three_digits(value), f"{value:.6g}", float(value)) for value in values)
             lines.append(Line("", row["rule"], "control" if row["control"] else "", "", cells))
-        heads = (*COSTS.values(), *(f"{metric} lost" for metric in metric_names))
+        headings = (*COSTS.values(), *(f"{metric} lost" for metric in metric_names))
         yield BoardTable(
             name=str(model),
             title=f"Routings of {model}",
-            columns=tuple(Column(name, "", "lower") for name in heads),
+            columns=tuple(Column(name, "", "lower") for name in headings),
             lines=tuple(lines),
             notes=("Relative to dense attention on the same clips. A useful rule must beat its control baselines.",),
         )
@@ -103,17 +103,17 @@ def fidelity_table(rows: Rows) -> BoardTable | None:
         return None
     data = rows.fidelity.assign(ratio=rows.fidelity["attention_flops_ratio"].round(2))
     lines = []
-    for ratio, at_cost in data.groupby("ratio", sort=True):
-        near, lost = [], []
+    for ratio, ratio_rows in data.groupby("ratio", sort=True):
+        fidelities, drops = [], []
         for control in (0, 1):
-            part = at_cost[at_cost["control"] == control]
+            part = ratio_rows[ratio_rows["control"] == control]
             by_clip = part.groupby("clip")["psnr_to_dense"].mean()
             mean = intervals.mean_with_interval(by_clip)
-            near.append(Cell(f"{mean:.1f dB}", f"{len(by_clip)} clips", mean.value))
-            lost.append(Cell(f"{(part['psnr_y_dense'] - part['psnr_y']).mean() + 0.0:.2f} dB"))
-        cells = (Cell(f"{ratio:.2f}", "", float(ratio)), *near, *lost)
+            fidelities.append(Cell(f"{mean:.1f dB}", f"{len(by_clip)} clips", mean.value))
+            drops.append(Cell(f"{(part['psnr_y_dense'] - part['psnr_y']).mean() + 0.0:.2f} dB"))
+        cells = (Cell(f"{ratio:.2f}", "", float(ratio)), *fidelities, *drops)
         lines.append(Line("", str(data["model"].iloc[0]), "", "", cells))
-    heads = (
+    columns = (
         Column("Attention FLOPs, relative to dense"),
         Column("PSNR to dense, KL routing", "", "higher"),
         Column("PSNR to dense, random routing", "", "higher", "the same number of heads for each pattern"),
@@ -123,7 +123,7 @@ def fidelity_table(rows: Rows) -> BoardTable | None:
     return BoardTable(
         name="fidelity",
         title="Head routing: KL-based against random",
-        columns=heads,
+        columns=columns,
         lines=tuple(lines),
         notes=(
             "Heads are restricted to local attention patterns, chosen by KL divergence or at random at equal cost. "
