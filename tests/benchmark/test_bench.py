@@ -1,4 +1,4 @@
-"""The whole bench through its real path: a little network on copies of test sets, in the layouts of their makers."""
+"""The benchmark end to end: a small network on copies of datasets in their published layouts."""
 
 import functools
 import re
@@ -28,12 +28,12 @@ FRAMES = 5
 
 
 @dataclass(frozen=True)
-class Ran:
+class BenchRun:
     request: runner.BenchRequest
     out: Path
-    said: list[str]
+    log: list[str]
 
-    def again(self) -> None:
+    def repeat(self) -> None:
         runner.Bench(self.request, self.out, self.out / "work", 1, print).run()
 
     def rows(self, method: str, dataset: str) -> dict[str, tables.Score]:
@@ -48,7 +48,7 @@ def write_clip(folder: Path, seed: int, height: int = 96, width: int = 128) -> N
 
 
 @pytest.fixture(scope="module")
-def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-def]
+def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-def]
     folder = tmp_path_factory.mktemp("bench")
     write_clip(folder / "sets/REDS/train/train_sharp/015", 0)
     write_clip(folder / "sets/VideoLQ/000", 1, 32, 48)
@@ -74,71 +74,71 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
         output: list[str] = []
         assert runner.Bench(request, Path("out"), Path("out/work"), 1, output.append).run().complete
-        yield Ran(request, Path("out"), output)
+        yield BenchRun(request, Path("out"), output)
 
 
-def test_sets_are_found_and_missing_inputs_are_made(ran: Ran) -> None:
-    assert any(line.startswith("REDS4, bi: 1 of 4 clips") and "generated" in line for line in ran.said)
-    assert any(line.startswith("VideoLQ: 1 of 50 clips") and "with its LQ input" in line for line in ran.said)
-    assert any(line.startswith("Vid4, ") and " left" in line for line in ran.said)
+def test_datasets_are_found_and_missing_inputs_are_generated(run: BenchRun) -> None:
+    assert any(line.startswith("REDS4, bi: 1 of 4 clips") and "generated" in line for line in run.log)
+    assert any(line.startswith("VideoLQ: 1 of 50 clips") and "with its LQ input" in line for line in run.log)
+    assert any(line.startswith("Vid4, ") and " left" in line for line in run.log)
 
 
-def test_every_method_has_a_card_and_scores_on_every_set(ran: Ran) -> None:
-    assert set(cards.load_method_cards(ran.out / "methods")) == {"little-dense", "little-routed", "bicubic"}
-    dense, routed = (ran.rows(f"little-{kind}", "vid4-bi") for kind in ("dense", "routed"))
+def test_every_method_has_a_card_and_scores_on_every_dataset(run: BenchRun) -> None:
+    assert set(cards.load_method_cards(run.out / "methods")) == {"little-dense", "little-routed", "bicubic"}
+    dense, routed = (run.rows(f"little-{kind}", "vid4-bi") for kind in ("dense", "routed"))
     assert dense["psnr@y"].status == "ok" and dense["psnr@y"].value != routed["psnr@y"].value
-    assert {"psnr@rgb", "ssim@rgb"} < set(ran.rows("bicubic", "reds4-bi"))
-    assert set(ran.rows("bicubic", "videolq")) == set(columns.NO_REFERENCE)
+    assert {"psnr@rgb", "ssim@rgb"} < set(run.rows("bicubic", "reds4-bi"))
+    assert set(run.rows("bicubic", "videolq")) == set(columns.NO_REFERENCE)
 
 
-def test_an_empty_cell_says_why_and_which_command_fills_it(ran: Ran) -> None:
-    lpips = ran.rows("bicubic", "vid4-bi")["lpips@alex"]
+def test_an_empty_cell_says_why_and_which_command_fills_it(run: BenchRun) -> None:
+    lpips = run.rows("bicubic", "vid4-bi")["lpips@alex"]
     assert lpips.status == "unavailable" and "oasis fetch" in lpips.reason
-    page = (ran.out / "leaderboard.md").read_text(encoding="utf-8")
+    page = (run.out / "leaderboard.md").read_text(encoding="utf-8")
     assert re.search(r"LPIPS (is|was) .*fetch", page) and re.search(r"DOVER (is|was) ", page)
-    assert any("oasis fetch imdn" in line for line in ran.said)
+    assert any("oasis fetch imdn" in line for line in run.log)
 
 
-def test_the_page_has_a_table_for_each_set_and_pictures(ran: Ran) -> None:
-    page = (ran.out / "leaderboard.md").read_text(encoding="utf-8")
+def test_the_page_has_a_table_for_each_dataset_and_figures(run: BenchRun) -> None:
+    page = (run.out / "leaderboard.md").read_text(encoding="utf-8")
     titles = ("REDS4, bicubic, 1 of 4 clips", "VideoLQ, 1 of 50", "Vid4, bicubic, ")
     assert all(f"## {title}" in page for title in titles) and "UDM10" in page and "## UDM10" not in page
     for name in ("quality-time", "routings", "attention"):
-        assert f"pictures/{name}.png" in page and min(Image.open(ran.out / "pictures" / f"{name}.png").size) > 300
-    assert "random routing" in page.lower() and "little-routed" in (ran.out / "index.html").read_text()
+        assert f"pictures/{name}.png" in page and min(Image.open(run.out / "pictures" / f"{name}.png").size) > 300
+    assert "random routing" in page.lower() and "little-routed" in (run.out / "index.html").read_text()
 
 
-def test_networks_and_attention_are_timed_against_a_baseline(ran: Ran) -> None:
-    rows, about = tables.read_rows(ran.out / "results" / "timings" / "bench-cpu.csv", tables.Timing)
-    assert about["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= timing.TURNS
+def test_networks_and_attention_are_timed_against_a_baseline(run: BenchRun) -> None:
+    rows, fingerprint = tables.read_rows(run.out / "results" / "timings" / "bench-cpu.csv", tables.Timing)
+    assert fingerprint["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= timing.TURNS
     models = [row for row in rows if row.what == "model"]
     assert {row.subject for row in models} == {"little-dense", "little-routed", "bicubic"}
     assert next(row.ratio for row in models if row.subject == models[0].baseline) == 1
     assert {row.case for row in rows if row.what == "attention"} == {"1x4x6", "2x4x6"}
 
 
-def test_a_stopped_bench_goes_on_to_the_same_bytes_and_makes_only_what_is_missing(ran: Ran) -> None:
+def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_missing(run: BenchRun) -> None:
     def everything() -> dict[str, bytes]:
-        paths = [path for path in sorted(ran.out.rglob("*")) if path.is_file() and "work" not in path.parts]
-        return {str(path.relative_to(ran.out)): path.read_bytes() for path in paths}
+        paths = [path for path in sorted(run.out.rglob("*")) if path.is_file() and "work" not in path.parts]
+        return {str(path.relative_to(run.out)): path.read_bytes() for path in paths}
 
-    before, outputs = everything(), ran.out / "work" / "outputs" / "vid4-bi"
-    kept = (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns
+    before, outputs = everything(), run.out / "work" / "outputs" / "vid4-bi"
+    modified = (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns
     (outputs / "little-dense" / "city.mkv").unlink()
     for name in ("results", "methods", "frames", "pictures"):
-        shutil.rmtree(ran.out / name)
+        shutil.rmtree(run.out / name)
     with pytest.MonkeyPatch.context() as patch:  # it takes another time, which its rows tell
-        lap = Store(outputs / "little-dense" / "checked").get("city")["lap"]
-        patch.setattr(stopwatch.Stopwatch, "elapsed", lambda self: stopwatch.Elapsed(*lap))
-        ran.again()
+        elapsed = Store(outputs / "little-dense" / "checked").get("city")["lap"]
+        patch.setattr(stopwatch.Stopwatch, "elapsed", lambda self: stopwatch.Elapsed(*elapsed))
+        run.repeat()
     assert (outputs / "little-dense" / "city.mkv").exists()
-    assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == kept
+    assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == modified
 
 
-def test_routings_are_judged_again_where_their_rows_are_damaged_or_of_other_costs(
-    ran: Ran, monkeypatch: pytest.MonkeyPatch
+def test_routings_are_evaluated_again_if_their_rows_are_damaged_or_the_budgets_change(
+    run: BenchRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    work = ran.out / "work"
+    work = run.out / "work"
     (heads_csv,) = work.glob("heads/*/heads.csv")
     path = routing_fidelity.measure_fidelity("little", "cpu", heads_csv, work)
     whole = path.read_text(encoding="utf-8")
@@ -150,13 +150,13 @@ def test_routings_are_judged_again_where_their_rows_are_damaged_or_of_other_cost
     assert min(row.attention_flops_ratio for row in rows) > 0.6
 
 
-def test_a_folder_where_a_bench_is_at_work_is_refused(ran: Ran) -> None:
-    with files.locked_folder(ran.out / "work"), raises_about("work another"):
-        ran.again()
+def test_a_locked_work_folder_is_rejected(run: BenchRun) -> None:
+    with files.locked_folder(run.out / "work"), raises_about("work another"):
+        run.repeat()
 
 
 @pytest.mark.parametrize(
-    ("words", "facts"),
+    ("arguments", "facts"),
     [
         (["--clips", "0"], "--clips 0 1"),
         (["--frames", "1"], "--limit 1 2"),
@@ -167,10 +167,14 @@ def test_a_folder_where_a_bench_is_at_work_is_refused(ran: Ran) -> None:
     ],
 )
 def test_the_command_refuses_in_one_sentence(
-    words: list[str], facts: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    arguments: list[str],
+    facts: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert main(["bench", "--out", str(tmp_path / "out"), *words]) == 2
+    assert main(["bench", "--out", str(tmp_path / "out"), *arguments]) == 2
     error = capsys.readouterr().err
     assert_mentions(error, facts)
     assert error.startswith("error: ") and error.count("\n") == 1

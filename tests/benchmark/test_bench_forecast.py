@@ -1,4 +1,4 @@
-"""What a bench says beforehand of the time that it will take."""
+"""The estimate of a benchmark's run time."""
 
 from types import SimpleNamespace
 
@@ -9,7 +9,7 @@ from oasis.benchmark.forecast import Step
 
 
 @pytest.mark.parametrize(
-    ("measure", "frames", "measured"),
+    ("metric", "frames", "measured"),
     [
         ("niqe@pyiqa", 2, 2),
         ("niqe@pyiqa-every10", 2, 1),
@@ -18,7 +18,7 @@ from oasis.benchmark.forecast import Step
         ("psnr@y-skip2", 10, 6),
     ],
 )
-def test_it_counts_the_frames_that_a_measure_looks_at(measure: str, frames: int, measured: int) -> None:
-    material = SimpleNamespace(sizes={clip: ClipSize(frames, 180, 320) for clip in "abc"})
-    step = Step(method=None, prepared=material, metrics=(measure,))
-    assert (step.frames, step.measured_frames(measure)) == (3 * frames, 3 * measured)
+def test_it_counts_the_frames_that_a_metric_scores(metric: str, frames: int, measured: int) -> None:
+    prepared = SimpleNamespace(sizes={clip: ClipSize(frames, 180, 320) for clip in "abc"})
+    step = Step(method=None, prepared=prepared, metrics=(metric,))
+    assert (step.frames, step.measured_frames(metric)) == (3 * frames, 3 * measured)

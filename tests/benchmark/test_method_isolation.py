@@ -29,16 +29,16 @@ HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(
 def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
-    made = []
+    result = []
     for seed, name in enumerate("ab"):
         video.write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)
-        place = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
-        made.append(Clip(name=name, stem=name, lq=lq, size=ClipSize(3, 12, 16), **place))
-    return made
+        shared = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
+        result.append(Clip(name=name, stem=name, lq=lq, size=ClipSize(3, 12, 16), **shared))
+    return result
 
 
-def entrant(what: MethodSource, name: str = "mine", **options: object) -> Method:
-    return choose_methods(BenchRequest(named=((name, what),), **options), Path("heads"))[0]
+def choose_method(source: MethodSource, name: str = "mine", **options: object) -> Method:
+    return choose_methods(BenchRequest(named=((name, source),), **options), Path("heads"))[0]
 
 
 def output(method: Method, clip: Clip) -> Tensor:
@@ -62,7 +62,7 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Cli
             f"assert os.getpid() != {os.getpid()}\n"
             f"{change}\nnet = lambda x: model.interpolate(x, scale_factor=4)"
         )
-    for method in [entrant(f"{name}/infer.py:net", name) for name in ("vandal", "plain")]:
+    for method in [choose_method(f"{name}/infer.py:net", name) for name in ("vandal", "plain")]:
         assert torch.equal(output(method, clips[0]), expected(clips[0]))
 
 
@@ -78,7 +78,7 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Cli
 )
 def test_state_does_not_reach_the_next_clip(clips: list[Clip], code: str) -> None:
     Path("net.py").write_text(HEADER + code)
-    method = entrant("net.py:net")
+    method = choose_method("net.py:net")
     for clip in clips:
         assert torch.equal(output(method, clip), expected(clip))
 
@@ -89,8 +89,8 @@ def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[Cl
         "crash = lambda x: os._exit(7) if x.shape[2:] == (12, 16) else up(x)"
     )
     with pytest.raises(UserError, match=r"mine failed on a.*status 7"):
-        output(entrant("net.py:crash"), clips[0])
-    method = entrant(ModelSpec("net.py:up", stateful=False))
+        output(choose_method("net.py:crash"), clips[0])
+    method = choose_method(ModelSpec("net.py:up", stateful=False))
     Path("log").unlink()
     assert all(torch.equal(output(method, clip), expected(clip)) for clip in clips)
     method.release()
@@ -106,7 +106,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], 
     )
 
     def is_cached(**options: object) -> bool:
-        return entrant("net.py:net", **options).output(clips[0], print).cached
+        return choose_method("net.py:net", **options).output(clips[0], print).cached
 
     assert [is_cached(), is_cached(), is_cached(cache=False)] == [False, True, False]
     for name in ("helper.py", "gain-1.txt"):
@@ -118,15 +118,17 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], 
 
 def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[Clip]) -> None:
     def is_cached(version: str | None) -> bool:
-        return entrant(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
+        return choose_method(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
 
     assert [is_cached(item) for item in (None, None, "1", "1", "2")] == [False, False, False, True, False]
     with pytest.raises(UserError, match="'other'"):
-        entrant(nearest, versions=(("other", "1"),))
+        choose_method(nearest, versions=(("other", "1"),))
 
 
 def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[Clip]) -> None:
-    assert torch.equal(output(entrant(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0]))
+    assert torch.equal(
+        output(choose_method(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0])
+    )
 
 
 def test_datasets_of_another_scale_are_skipped() -> None:
@@ -134,7 +136,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
         SimpleNamespace(name=name, card=SimpleNamespace(title=name), sizes={"a": ClipSize(2, 8, 8, scale)})
         for name, scale in (("x4", 4), ("x1", 1))
     ]
-    method = entrant(nearest)
+    method = choose_method(nearest)
     list(method.prepare(sets))
     assert [method.applies_to(item) for item in sets] == [True, False]
     with pytest.raises(UserError, match=r"x4.*x1.*lq/"):
@@ -179,8 +181,8 @@ def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Cl
         ["b=net.py:Net('1 c t h w', low=-1)", "--value-range", "-1..1"],
         ["c=net.py:Net('t c h w', high=255, order=(2, 1, 0))", "--channels", "bgr"],
     ]
-    words = [word for method in grid for word in ("--method", *method, "--weights", "net.pth")]
-    assert main(["bench", "--data", "data", "--metrics", "psnr@rgb", "--workers", "1", *words]) == 0
+    arguments = [word for method in grid for word in ("--method", *method, "--weights", "net.pth")]
+    assert main(["bench", "--data", "data", "--metrics", "psnr@rgb", "--workers", "1", *arguments]) == 0
     rows = [
         line for line in Path("runs/bench/table.md").read_text(encoding="utf-8").splitlines() if f"{psnr:.2f}" in line
     ]

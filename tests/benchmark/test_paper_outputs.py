@@ -111,29 +111,29 @@ def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_pa
     outputs = {"same": save(tmp_path / "same", gt), "other": save(tmp_path / "other", other)}
     lq = save(tmp_path / "lq", gt[:, ::4, ::4])
     comparison = Comparison(name="a", size=ClipSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
-    place = complete_region([comparison], None)
-    assert place == Region("a", 2, Box(80, 40, 32, 32)) == Region.parse(str(place))
+    region = complete_region([comparison], None)
+    assert region == Region("a", 2, Box(80, 40, 32, 32)) == Region.parse(str(region))
     assert complete_region([comparison], Region.parse("a:1")).frame == 1
-    assert comparison.as_pdf(place) == comparison.as_pdf(place)
+    assert comparison.as_pdf(region) == comparison.as_pdf(region)
     panels = {}
     monkeypatch.setattr("oasis.benchmark.figures.draw_comparison", lambda *args: panels.update(args[2]))
     monkeypatch.setattr("oasis.benchmark.figures.as_pdf", lambda _: b"")
-    comparison.as_pdf(place)
+    comparison.as_pdf(region)
     assert list(panels) == ["LQ input", "same", "other", "Ground truth"]
     assert np.array_equal(panels["other"].crop, other[2, 40:72, 80:112])
     assert np.array_equal(panels["other"].xt_slice, other[:, 56, 80:112])
 
 
-@pytest.mark.parametrize("place", ["b", "a:3", "a:0:100,0,32x32", "a:0:0,0,0x5", "a:0:1,2"])
-def test_a_place_outside_the_clips_is_refused_before_any_work(place, tmp_path):
+@pytest.mark.parametrize("region", ["b", "a:3", "a:0:100,0,32x32", "a:0:0,0,0x5", "a:0:1,2"])
+def test_a_region_outside_the_clips_is_rejected_before_any_work(region, tmp_path):
     save(tmp_path / "clips" / "a", clip())
-    with pytest.raises(UserError, match=f"--figure {place}"):
-        bench("bicubic", data=tmp_path / "clips", metrics="psnr", figure=place, out=tmp_path / "out")
+    with pytest.raises(UserError, match=f"--figure {region}"):
+        bench("bicubic", data=tmp_path / "clips", metrics="psnr", figure=region, out=tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
 
 @pytest.mark.parametrize(
-    ("text", "named"),
+    ("text", "expected"),
     [
         ("name,psnr\nA,1\n", "name,psnr"),
         ("method,runtime\nA,1\n", "'runtime'"),
@@ -141,7 +141,7 @@ def test_a_place_outside_the_clips_is_refused_before_any_work(place, tmp_path):
         ("method,psnr\nA,1\nB,31,4\n", "line 3"),
     ],
 )
-def test_a_bad_file_of_reported_results_is_refused(text, named, tmp_path):
+def test_a_bad_file_of_reported_results_is_refused(text, expected, tmp_path):
     (tmp_path / "reported.csv").write_text(text)
-    with pytest.raises(UserError, match=named):
+    with pytest.raises(UserError, match=expected):
         read_reported(tmp_path / "reported.csv")

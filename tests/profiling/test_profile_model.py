@@ -226,7 +226,7 @@ def test_the_command_times_an_oasis_model_with_its_own_routing(capsys):
 
 
 @pytest.mark.parametrize(
-    ("words", "named"),
+    ("arguments", "expected"),
     [
         ("--model bicubic --rule uniform:pattern=frame", "--rule"),
         ("--model tiny --layout btchw", "--layout"),
@@ -234,6 +234,6 @@ def test_the_command_times_an_oasis_model_with_its_own_routing(capsys):
         ("--time --tile 17x48x80", "--tile"),
     ],
 )
-def test_options_that_do_not_apply_are_refused(words, named, capsys):
-    assert main(["flops", *words.split()]) == 2
-    assert named in capsys.readouterr().err
+def test_options_that_do_not_apply_are_refused(arguments, expected, capsys):
+    assert main(["flops", *arguments.split()]) == 2
+    assert expected in capsys.readouterr().err

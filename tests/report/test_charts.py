@@ -19,7 +19,7 @@ def test_dots_stand_beside_their_names_with_their_intervals() -> None:
     one, two, zero = axes.lines
     assert [tick.get_text() for tick in axes.get_yticklabels()] == ["a", "b"] and axes.get_xlabel() == "dB"
     assert one.get_xdata().tolist() == [0.5, 1.0] and two.get_xdata().tolist() == [2.0, 3.0]
-    assert [round(place) for place in one.get_ydata()] == [0, 1] and one.get_ydata()[0] < two.get_ydata()[0]
+    assert [round(y) for y in one.get_ydata()] == [0, 1] and one.get_ydata()[0] < two.get_ydata()[0]
     ends = [segment[:, 0].tolist() for segment in axes.collections[0].get_segments()]
     assert ends == [[0, 1], [1, 1]]  # no interval: the value itself
     assert [text.get_text() for text in figure.legends[0].get_texts()] == ["one", "two"] and list(zero.get_xdata()) == [
@@ -29,14 +29,14 @@ def test_dots_stand_beside_their_names_with_their_intervals() -> None:
 
 
 @pytest.mark.parametrize("band", [False, True])
-def test_lines_have_a_panel_for_each_measure(band: bool) -> None:
+def test_lines_have_a_panel_for_each_metric(band: bool) -> None:
     figure = charts.line_chart(BOUNDED.assign(panel=["p", "p", "q", "q"]), band=band)
     assert [axes.get_title() for axes in figure.axes] == ["p", "q"]
     assert [axes.lines[0].get_ydata().tolist() for axes in figure.axes] == [[0.5, 1.0], [2.0, 3.0]]
     assert not charts.line_chart(ROWS.drop(columns="series")).legends
 
 
-def test_points_are_coloured_by_layer_and_held_against_the_diagonal() -> None:
+def test_points_are_coloured_by_layer_and_drawn_with_the_diagonal() -> None:
     figure = charts.scatter_chart(ROWS.assign(layer=[0, 1, 0, 1]), diagonal=True)
     one, two = figure.axes[0].collections
     assert one.get_offsets().tolist() == [[1, 0.5], [2, 1.0]] and two.get_array().tolist() == [0, 1]
@@ -60,5 +60,5 @@ def test_pairs_fill_both_halves_of_a_matrix() -> None:
     assert cells[0, 1] == cells[1, 0] == 0.7 and np.ma.count(np.ma.masked_invalid(cells)) == 2
 
 
-def test_every_thing_has_a_colour_of_its_own() -> None:
+def test_palette_colours_are_distinct() -> None:
     assert all(len(set(charts.palette(count))) == count for count in (1, 10, 11, 60))

@@ -33,28 +33,28 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "TEXTS_FOLDER", tmp_path)
 
 
-def _write(folder: Path, name: str = "first", about: str = "tiny", **kwargs: Any) -> Section:
+def _write(folder: Path, name: str = "first", model: str = "tiny", **kwargs: Any) -> Section:
     folder.mkdir()
     (folder / "rows 1.csv").write_text("clip,value\n<i>,0.123456\nNA,3\n", encoding="utf-8")
     findings = [Finding("rho 0.5 (0.2 to 0.7) <b>", "shown"), Finding("none", "not shown")]
     figure = Figure(figsize=(2, 1))
     figure.subplots().plot([0, 1])
     links = {"../other/index.html": "the heads"}
-    record = {**RECORD, "model": about}
+    record = {**RECORD, "model": model}
     return sections.write_section(folder, name, findings, {"map": figure}, record, links=links, what="heads", **kwargs)
 
 
-def test_a_chapter_comes_back_as_it_was_written(tmp_path: Path) -> None:
-    chapter = _write(tmp_path / "one", answer=["It does."])
-    assert sections.read_section(tmp_path / "one") == chapter and chapter.trained
-    assert chapter.pictures == [{"name": "map", "alt": "a map", "caption": "a caption of heads"}]
-    assert chapter.tables == [{"file": "rows 1.csv", "caption": "all rows"}]
+def test_a_section_is_read_back_as_it_was_written(tmp_path: Path) -> None:
+    section = _write(tmp_path / "one", answer=["It does."])
+    assert sections.read_section(tmp_path / "one") == section and section.trained
+    assert section.pictures == [{"name": "map", "alt": "a map", "caption": "a caption of heads"}]
+    assert section.tables == [{"file": "rows 1.csv", "caption": "all rows"}]
     assert {path.name for path in (tmp_path / "one").iterdir()} == {
         *("rows 1.csv", "map.png", "map.svg", "chapter.json", "index.html")
     }
 
 
-def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
+def test_a_failed_figure_or_sentence_does_not_affect_the_rest(tmp_path: Path) -> None:
     def output() -> Iterator[Finding]:
         yield Finding("first", "shown")
         raise KeyError("second")
@@ -66,10 +66,10 @@ def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
         texts.read_text(encoding="utf-8").replace("  map:", "  other: {alt: '', caption: ''}\n  map:"), encoding="utf-8"
     )
     with pytest.warns(UserWarning) as warned:
-        chapter = sections.write_section(tmp_path, "first", output(), figures, RECORD, what="heads")
+        section = sections.write_section(tmp_path, "first", output(), figures, RECORD, what="heads")
     assert [str(item.message).partition(" could")[0] for item in warned] == ["first: some sentences", "map.png"]
-    assert [image["name"] for image in chapter.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
-    assert [finding.text for finding in chapter.findings] == ["first"] and not (tmp_path / "map.png").exists()
+    assert [image["name"] for image in section.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
+    assert [finding.text for finding in section.findings] == ["first"] and not (tmp_path / "map.png").exists()
     page = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert "rows%201.csv" in page and "other.png" in page and "map.png" not in page
 
@@ -81,7 +81,7 @@ def test_texts_and_cells_of_files_are_escaped(tmp_path: Path) -> None:
     assert "0.1235" in page and ">NA<" in page and 'href="rows%201.csv"' in page
 
 
-def test_a_book_links_into_the_folders_of_its_chapters(tmp_path: Path) -> None:
+def test_a_report_links_into_the_folders_of_its_sections(tmp_path: Path) -> None:
     first, second = tmp_path / "a #1", tmp_path / "two"
     _write(first)
     _write(second, "second", trained=False)
@@ -92,37 +92,37 @@ def test_a_book_links_into_the_folders_of_its_chapters(tmp_path: Path) -> None:
     assert "UNTRAINED WEIGHTS" in page
 
 
-def test_a_page_opens_with_the_answer_and_the_first_picture(tmp_path: Path) -> None:
+def test_a_page_opens_with_the_answer_and_the_first_figure(tmp_path: Path) -> None:
     first, second = tmp_path / "one", tmp_path / "two"
     _write(first, answer=["It costs 1 dB.", "Others cost more."])
     _write(second, answer=["Any may be narrowed."])
     page = (first / "index.html").read_text(encoding="utf-8")
     texts = ("It costs 1 dB.", 'src="map.png"', "Others cost more.", "Whether &amp; why.")
-    places = [page.index(text) for text in texts]
-    assert places == sorted(places) and page.count('src="map.png"') == 1
-    book = sections.write_report(tmp_path, "All", [first, second], [second, first]).read_text(encoding="utf-8")
-    places = [book.index(text) for text in ("Any may be narrowed.", 'src="one/map.png"', "It costs 1 dB.", "<nav")]
-    assert places == sorted(places) and book.count('src="one/map.png"') == 1
+    positions = [page.index(text) for text in texts]
+    assert positions == sorted(positions) and page.count('src="map.png"') == 1
+    report = sections.write_report(tmp_path, "All", [first, second], [second, first]).read_text(encoding="utf-8")
+    positions = [report.index(text) for text in ("Any may be narrowed.", 'src="one/map.png"', "It costs 1 dB.", "<nav")]
+    assert positions == sorted(positions) and report.count('src="one/map.png"') == 1
 
 
-def test_answers_about_several_models_name_theirs_and_the_picture_is_of_the_first(tmp_path: Path) -> None:
+def test_answers_about_several_models_name_theirs_and_the_figure_is_of_the_first(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in ("a", "b")]
     for folder in folders:
-        _write(folder, answer=["It costs 1 dB.", "Others cost more."], about=folder.name)
+        _write(folder, answer=["It costs 1 dB.", "Others cost more."], model=folder.name)
     page = sections.write_report(tmp_path, "All", folders, folders).read_text(encoding="utf-8")
     texts = ("a: It costs", 'src="a/map.png"', "a: Others", "b: It costs", "b: Others", "<nav")
-    places = [page.index(text) for text in texts]
-    assert places == sorted(places)
+    positions = [page.index(text) for text in texts]
+    assert positions == sorted(positions)
 
 
-def test_equal_chapters_give_equal_bytes(tmp_path: Path) -> None:
+def test_equal_sections_give_equal_bytes(tmp_path: Path) -> None:
     _write(tmp_path / "one")
     _write(tmp_path / "two")
     for name in ("map.png", "map.svg", "chapter.json", "index.html"):
         assert (tmp_path / "one" / name).read_bytes() == (tmp_path / "two" / name).read_bytes()
 
 
-def test_a_file_that_is_no_chapter_is_named(tmp_path: Path) -> None:
+def test_an_invalid_section_file_is_named(tmp_path: Path) -> None:
     (tmp_path / "chapter.json").write_text('{"format": 1, "findings": [], "titel": "x"}', encoding="utf-8")
     with raises_about("chapter.json 'titel' title"):
         sections.read_section(tmp_path)

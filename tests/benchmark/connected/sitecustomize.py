@@ -42,9 +42,9 @@ def install_stand_ins(folder: Path) -> None:
     WEIGHTS["dover"] = dataclasses.replace(
         WEIGHTS["dover"], sha256=files.sha256(folder / "DOVER.pth"), sources=on_the_hub
     )
-    for measure in registry.metrics_of_family("dover"):
-        example = dataclasses.replace(measure.example, sha256=files.sha256(folder / "17734.mp4"))
-        registry.METRICS[measure.name] = dataclasses.replace(measure, example=example)
+    for metric in registry.metrics_of_family("dover"):
+        example = dataclasses.replace(metric.example, sha256=files.sha256(folder / "17734.mp4"))
+        registry.METRICS[metric.name] = dataclasses.replace(metric, example=example)
     for name in ("vgg16", "realesr-general-x4v3"):  # the mirror lacks the first, and may have the second converted
         WEIGHTS[name] = dataclasses.replace(WEIGHTS[name], sources=())
     BenchRequest.__init__.__kwdefaults__["timed"] = False  # timing takes minutes, and downloads nothing

@@ -1,4 +1,4 @@
-"""A small folder of reports, as `oasis score` and people would fill it."""
+"""A small folder of reports, as `oasis score` and users would fill it."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,7 +13,7 @@ CLIPS = tuple(f"{number:03d}" for number in range(8))
 
 
 def score(**more: Any) -> Score:
-    """Return a good row of a data set without a card."""
+    """Return a valid row of a dataset without a card."""
     row = {
         "method": "one",
         "dataset": "own-set",
@@ -75,7 +75,7 @@ def scores(
 
 
 def reported(root: Path, *lines: str) -> None:
-    """Write rows of printed numbers."""
+    """Write rows of reported values."""
     folder = root / "results" / "reported"
     folder.mkdir(parents=True, exist_ok=True)
     head = "method,venue,dataset,metric,value,higher_is_better,protocol,source"

@@ -25,22 +25,22 @@ def write_reports(folder: Path) -> None:
     """Write score files, cards, timings, routings and reported numbers; one method has a failed clip."""
     for name in ("reported", "timings", "routings"):
         (folder / "results" / name).mkdir(parents=True)
-    about = {"venue": "CVPR <2025>", "link": "https://example.org/?a=1&b=2"}
+    publication = {"venue": "CVPR <2025>", "link": "https://example.org/?a=1&b=2"}
     for number, method in enumerate(METHODS):
         title = method.title() if method != HOSTILE else HOSTILE
-        board_rows.card(folder, method, title=title, parameters=10**number if number else None, **about)
-        for place, dataset in enumerate(DATASETS):
+        board_rows.card(folder, method, title=title, parameters=10**number if number else None, **publication)
+        for index, dataset in enumerate(DATASETS):
             kind = "others" if method == "tiny-dense" else "measured"
             rows = list(_scores(number, dataset))
-            board_rows.scores(folder, f"{number}-{place}.csv", rows, kind=kind, fingerprint={"machine": "<b>fast</b>"})
+            board_rows.scores(folder, f"{number}-{index}.csv", rows, kind=kind, fingerprint={"machine": "<b>fast</b>"})
     reported = ROOT / "reports" / "results" / "reported"
     published = pd.read_csv(reported / "published.csv", dtype=str, keep_default_na=False)
-    one_set_of_each = published[published["dataset"] == published.groupby("source")["dataset"].transform("first")]
-    one_set_of_each.to_csv(folder / "results" / "reported" / "published.csv", index=False)
-    printed = (reported / "efficiency.csv").read_text(encoding="utf-8").splitlines(keepends=True)
-    one_table = [line for line in printed if line.startswith("method,") or "DOVE supplementary" in line]
+    first_datasets = published[published["dataset"] == published.groupby("source")["dataset"].transform("first")]
+    first_datasets.to_csv(folder / "results" / "reported" / "published.csv", index=False)
+    efficiency = (reported / "efficiency.csv").read_text(encoding="utf-8").splitlines(keepends=True)
+    one_table = [line for line in efficiency if line.startswith("method,") or "DOVE supplementary" in line]
     (folder / "results" / "reported" / "efficiency.csv").write_text("".join(one_table), encoding="utf-8")
-    timings = [board_rows.timing(method, "8x64x96", 0.01 * 3**place, frames=8) for place, method in enumerate(METHODS)]
+    timings = [board_rows.timing(method, "8x64x96", 0.01 * 3**index, frames=8) for index, method in enumerate(METHODS)]
     tables.write_rows(folder / "results" / "timings" / "cpu.csv", Timing, timings, {"processor": "a CPU"})
     result = [
         Routing(
@@ -67,20 +67,20 @@ def write_reports(folder: Path) -> None:
 
 def _scores(number: int, dataset: str) -> Iterator[Score]:
     clips = DATASETS[dataset] or cards.clip_names(dataset)
-    for place, clip in enumerate(clips):
-        for measure in NAMES:
-            failed = METHODS[number] == "STAR" and dataset != "udm10" and place == 1 and measure == "ssim@rgb"
-            step = {"psnr@rgb": 1.0, "ssim@rgb": 0.02, "lpips@alex": -0.02}[measure]
+    for index, clip in enumerate(clips):
+        for metric in NAMES:
+            failed = METHODS[number] == "STAR" and dataset != "udm10" and index == 1 and metric == "ssim@rgb"
+            step = {"psnr@rgb": 1.0, "ssim@rgb": 0.02, "lpips@alex": -0.02}[metric]
             yield board_rows.score(
                 method=METHODS[number],
                 dataset=dataset,
                 clip=clip,
-                measure=measure,
-                version=registry.find(measure).version,
+                measure=metric,
+                version=registry.find(metric).version,
                 status="failed" if failed else "ok",
-                value=0.5 + 25 * (step == 1.0) + step * (number + place % 4),
+                value=0.5 + 25 * (step == 1.0) + step * (number + index % 4),
                 frames=8,
-                reference_sha256=f"{place:064x}",
+                reference_sha256=f"{index:064x}",
                 reason="<script>window.hacked=2</script> is broken" if failed else "",
             )
 

@@ -29,16 +29,16 @@ def column(page, name: str) -> list[str]:
     return page.locator(f"{TABLE} tbody tr > :nth-child({index + 1}) > a").all_inner_texts()
 
 
-@pytest.mark.parametrize(("measure", "first"), [("psnr@rgb", "descending"), ("lpips@alex", "ascending")])
-def test_a_heading_sorts_the_best_first_then_the_worst_and_says_so(page, measure: str, first: str) -> None:
-    head = page.locator(f"{TABLE} th[data-measure='{measure}']")
+@pytest.mark.parametrize(("metric", "first"), [("psnr@rgb", "descending"), ("lpips@alex", "ascending")])
+def test_a_heading_sorts_the_best_first_then_the_worst_and_says_so(page, metric: str, first: str) -> None:
+    head = page.locator(f"{TABLE} th[data-measure='{metric}']")
     if head.get_attribute("aria-sort") is None:
         head.get_by_role("button").click()
-    best = column(page, measure)
+    best = column(page, metric)
     assert best == sorted(best, key=float, reverse=first == "descending")
     assert head.get_attribute("aria-sort") == first
     head.get_by_role("button").press("Enter")  # the keyboard does the same
-    assert column(page, measure) == best[::-1]
+    assert column(page, metric) == best[::-1]
     assert head.get_attribute("aria-sort") == {"ascending": "descending", "descending": "ascending"}[first]
     assert page.locator(f"{TABLE} th[aria-sort]").count() == 1
 
@@ -50,15 +50,15 @@ def test_what_has_no_mean_is_last_in_both_directions(page) -> None:
         assert column(page, "ssim@rgb")[-1] == "5 of 6 clips"
 
 
-def test_a_tab_shows_its_data_set_by_pointer_and_by_keyboard(page) -> None:
-    shown = page.locator("section.dataset:visible")
-    assert shown.count() == 1 and shown.get_attribute("aria-label") == "toy's <set>"
+def test_a_tab_shows_its_dataset_by_pointer_and_by_keyboard(page) -> None:
+    visible = page.locator("section.dataset:visible")
+    assert visible.count() == 1 and visible.get_attribute("aria-label") == "toy's <set>"
     page.locator("[role=tab][aria-selected=true]").press("ArrowLeft")
-    assert shown.get_attribute("aria-label") == "UDM10"
+    assert visible.get_attribute("aria-label") == "UDM10"
     assert page.evaluate("document.activeElement.textContent") == "UDM10"
 
 
-def test_details_and_other_measures_come_when_they_are_asked_for(page) -> None:
+def test_details_and_other_metrics_are_shown_on_request(page) -> None:
     details = page.locator(f"{TABLE} tbody small")
     assert details.first.is_hidden()
     page.check("#exact")
@@ -66,7 +66,7 @@ def test_details_and_other_measures_come_when_they_are_asked_for(page) -> None:
     assert page.locator(f"{TABLE} thead small:visible").all_inner_texts() == ["lpips@alex", "psnr@rgb", "ssim@rgb"]
 
 
-def test_the_plot_follows_the_data_set_and_the_measure(page) -> None:
+def test_the_plot_follows_the_dataset_and_the_metric(page) -> None:
     output = page.locator("#speed figcaption")
     page.get_by_role("tab", name="UDM10").click()
     assert page.locator("#speed").is_visible()  # one time holds for all data sets
@@ -79,11 +79,11 @@ def test_the_plot_follows_the_data_set_and_the_measure(page) -> None:
     assert "Bicubic" in names and len(names) == len(set(names))
 
 
-def test_printed_tables_come_one_source_at_a_time(page) -> None:
-    shown = page.locator("section.paper:visible")
-    first = shown.get_attribute("aria-label")
+def test_reported_tables_are_shown_one_source_at_a_time(page) -> None:
+    visible = page.locator("section.paper:visible")
+    first = visible.get_attribute("aria-label")
     page.select_option("#paper", index=1)
-    assert shown.count() == 1 and shown.get_attribute("aria-label") != first
+    assert visible.count() == 1 and visible.get_attribute("aria-label") != first
 
 
 def test_a_protocol_is_read_by_pointer_and_by_keyboard(page) -> None:
@@ -204,7 +204,7 @@ def _luminance(text: str) -> float:
     return sum(weight * value for weight, value in zip((0.2126, 0.7152, 0.0722), linear, strict=True))
 
 
-def test_everything_that_is_pressed_has_a_name(page) -> None:
+def test_every_control_has_an_accessible_name(page) -> None:
     nameless = """[...document.querySelectorAll('button, select, input, a, [role=slider], img')].filter(one =>
         !(one.labels?.length || one.textContent.trim() || one.alt || one.ariaLabel)).map(one => one.outerHTML)"""
     assert page.evaluate(nameless) == []

@@ -84,7 +84,7 @@ def test_all_details_of_a_number_are_kept_beside_it(board: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("other", "shown"),
+    ("other", "expected"),
     [
         (None, "31.00"),
         ([29.0, 30.1, 30.9], "**31.00**"),
@@ -94,11 +94,11 @@ def test_all_details_of_a_number_are_kept_beside_it(board: Path) -> None:
     ],
     ids=["alone", "ahead on every clip", "ahead by the choice of clips", "equal in its digits", "second"],
 )
-def test_a_lead_that_the_clips_cannot_carry_is_marked(
-    tmp_path: Path, other: list[float | None] | None, shown: str
+def test_a_lead_that_is_not_significant_is_marked(
+    tmp_path: Path, other: list[float | None] | None, expected: str
 ) -> None:
     root = board_rows.board(tmp_path, {"one": [30.0, 31.0, 32.0]} | ({"two": other} if other else {}))
-    assert cells(leaderboard.markdown(rows.load(root / "results", root / "methods")), "One")[0] == shown
+    assert cells(leaderboard.markdown(rows.load(root / "results", root / "methods")), "One")[0] == expected
 
 
 @pytest.mark.parametrize(
@@ -226,7 +226,7 @@ def test_a_board_without_any_row_says_so(tmp_path: Path) -> None:
     assert "Nothing" in page and "| Method" not in page
 
 
-def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -> None:
+def test_reported_values_are_compared_with_measured_ones_of_the_same_metric(tmp_path: Path) -> None:
     board_rows.card(tmp_path, "dove", title="DOVE")
     value = {"psnr@pyiqa": 25.0, "dover@technical": 0.5, "ewarp@dove-exact-half-occ-x1000": 1.5}
     result = [
@@ -256,7 +256,7 @@ def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -
     assert texts["PSNR"][2].startswith("same definition; input:") and texts["E_warp"][2].startswith("may differ:")
 
 
-def test_a_routing_says_what_it_saves_and_what_it_loses_in_every_measure() -> None:
+def test_a_routing_shows_its_savings_and_its_loss_in_every_metric() -> None:
     shared = {"model": "m", "attention_flops_ratio": 0.5, "kl_total": 12.0, "seconds_ratio": 0.8}
     result = [
         {**shared, "rule": "budget", "control": 0, "measure": "psnr@y", "quality": 29.9, "quality_dense": 30.0},
@@ -286,7 +286,7 @@ def test_a_routing_says_what_it_saves_and_what_it_loses_in_every_measure() -> No
         (partial(rounded_text, digits=6), math.nan, ""),
     ],
 )
-def test_people_read_three_digits_and_programs_a_fixed_number(
+def test_tables_have_three_digits_and_csv_files_fixed_decimals(
     write: Callable[[float], str], value: float, text: str
 ) -> None:
     assert write(value) == text
@@ -327,7 +327,7 @@ def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
     assert len(loaded.problems) == 1 and "Inner" in table.caveats[0]
 
 
-def test_a_table_opens_on_real_video_with_its_main_measures_and_time_per_frame(tmp_path: Path) -> None:
+def test_real_video_comes_first_with_its_main_metrics_and_time_per_frame(tmp_path: Path) -> None:
     root = board_rows.board(tmp_path, {})
     clips = {
         "vid4-bd": "calendar city foliage walk",
@@ -337,9 +337,9 @@ def test_a_table_opens_on_real_video_with_its_main_measures_and_time_per_frame(t
         board_rows.card(root, method)
         for dataset, names in clips.items():
             values = [
-                board_rows.score(method=method, dataset=dataset, clip=clip, measure=measure, value=0.5)
+                board_rows.score(method=method, dataset=dataset, clip=clip, measure=metric, value=0.5)
                 for clip in names.split()
-                for measure in ("ssim@rgb", "lpips@alex", "ssim@y")
+                for metric in ("ssim@rgb", "lpips@alex", "ssim@y")
             ]
             board_rows.scores(root, f"{method}-{dataset}.csv", values)
     (root / "results" / "timings").mkdir()

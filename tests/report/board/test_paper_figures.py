@@ -36,12 +36,12 @@ def overlaps(figure: Figure) -> list[tuple[str, str]]:
 def test_nothing_overlaps_in_the_committed_numbers() -> None:
     results = REPORTS / "results"
     reported = rows._read_published_values(results)
-    printed = reported[reported["protocol"] == paper.PROTOCOL].sort_values("line")
+    scores = reported[reported["protocol"] == paper.PROTOCOL].sort_values("line")
     efficiency = pd.read_csv(results / rows.EFFICIENCY)
     runtimes = efficiency[efficiency["source"].str.startswith(paper.TEASER)]
     table, teaser = (
-        paper.draw_table(printed, paper.THEMES["dark"]),
-        paper.draw_teaser(printed, runtimes, paper.THEMES["dark"]),
+        paper.draw_table(scores, paper.THEMES["dark"]),
+        paper.draw_teaser(scores, runtimes, paper.THEMES["dark"]),
     )
     assert overlaps(table) == overlaps(teaser) == []
     assert re.findall(r"\d+", table.axes[0].get_title()) == ["18", "30", "9"]  # first places, rows, second places

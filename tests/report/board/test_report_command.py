@@ -27,8 +27,8 @@ def pair(folder: Path, method: str, **more: object) -> tuple[str, str]:
 
 def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(board) == 0
-    printed = capsys.readouterr().out.split()
-    assert [Path(line).name for line in printed if "leaderboard" in line or "comparisons" in line] == [
+    lines = capsys.readouterr().out.split()
+    assert [Path(line).name for line in lines if "leaderboard" in line or "comparisons" in line] == [
         "leaderboard.md",
         "leaderboard.csv",
         "leaderboard.tex",
@@ -65,8 +65,8 @@ def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: 
 def test_rows_and_cards_may_lie_in_folders_of_other_names(board: Path, tmp_path: Path) -> None:
     shutil.copytree(board / "results", tmp_path / "mine" / "rows")
     shutil.copytree(board / "methods", tmp_path / "mine" / "cards")
-    places = ("--results", str(tmp_path / "mine" / "rows"), "--methods", str(tmp_path / "mine" / "cards"))
-    assert main(["report", *places, "--out", str(tmp_path / "out")]) == run(board) == 0
+    options = ("--results", str(tmp_path / "mine" / "rows"), "--methods", str(tmp_path / "mine" / "cards"))
+    assert main(["report", *options, "--out", str(tmp_path / "out")]) == run(board) == 0
     assert (tmp_path / "out" / "leaderboard.csv").read_bytes() == (board / "out" / "leaderboard.csv").read_bytes()
 
 
@@ -90,7 +90,7 @@ def test_a_bad_row_writes_nothing(board: Path, capsys: pytest.CaptureFixture[str
 
 
 @pytest.mark.parametrize("reference", ["b", "c"])
-def test_check_of_a_good_pair_says_what_it_holds_and_tells_another_reference(
+def test_check_summarises_a_submission_and_notes_a_different_ground_truth(
     board: Path, tmp_path: Path, reference: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(board, "--check", *pair(tmp_path / "mine", "three", reference_sha256=reference * 64)) == 0
@@ -102,7 +102,7 @@ def test_check_of_a_good_pair_says_what_it_holds_and_tells_another_reference(
         assert_mentions(note, "s.csv 8 ground truth")
 
 
-def test_check_of_a_pair_that_is_in_its_place(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_of_a_submission_that_is_already_in_the_report(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     card = board_rows.card(board, "three")
     scores = board_rows.scores(board, "three.csv", board_rows.of_values("three", [31.0] * 7), kind="others")
     assert run(board, "--check", str(card), str(scores)) == 0
@@ -110,7 +110,7 @@ def test_check_of_a_pair_that_is_in_its_place(board: Path, capsys: pytest.Captur
 
 
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("arguments", "facts"),
     [
         ("--check cut.yaml scores", "cut.yaml missing title"),
         ("--check four scores", "s.csv 'three' 'four'"),
@@ -124,20 +124,20 @@ def test_check_of_a_pair_that_is_in_its_place(board: Path, capsys: pytest.Captur
     ],
 )
 def test_check_and_compare_refuse_in_a_sentence(
-    board: Path, tmp_path: Path, given: str, said: str, capsys: pytest.CaptureFixture[str]
+    board: Path, tmp_path: Path, arguments: str, facts: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     mine = tmp_path / "mine"
     card, scores = pair(mine, "three")
-    places = {"card": card, "scores": scores, "four": board_rows.card(mine, "four")}
-    places |= {"taken": board_rows.card(mine, "one", title="Another")}
-    places |= {name: mine / name for name in ("cut.yaml", "nan", "again", "nowhere")}
+    paths = {"card": card, "scores": scores, "four": board_rows.card(mine, "four")}
+    paths |= {"taken": board_rows.card(mine, "one", title="Another")}
+    paths |= {name: mine / name for name in ("cut.yaml", "nan", "again", "nowhere")}
     (mine / "cut.yaml").write_text("name: three\n", encoding="utf-8")
     text = Path(scores).read_text(encoding="utf-8")
     (mine / "again").write_text(text, encoding="utf-8")
     (mine / "nan").write_text(text.replace("001,psnr@y,1,ok,31.0", "001,psnr@y,1,ok,nan"), encoding="utf-8")
-    assert run(board, *(str(places.get(word, word)) for word in given.split())) == 2
+    assert run(board, *(str(paths.get(argument, argument)) for argument in arguments.split())) == 2
     err = capsys.readouterr().err
-    assert_mentions(err, said)
+    assert_mentions(err, facts)
     assert err.count("\n") == 1
 
 
@@ -156,6 +156,6 @@ def test_compare_prints_both_ways_alike(board: Path, capsys: pytest.CaptureFixtu
     one = capsys.readouterr().out
     assert run(board, "--compare", "one", "two") == 0
     assert capsys.readouterr().out == one
-    name, measure, difference, low, _, high, *rest = one.splitlines()[1].split()
-    assert (name, measure, difference, rest) == ("own-set", "psnr@y", "-4.3500", ["8", "0.00781", "two"])
+    name, metric, difference, low, _, high, *rest = one.splitlines()[1].split()
+    assert (name, metric, difference, rest) == ("own-set", "psnr@y", "-4.3500", ["8", "0.00781", "two"])
     assert -4.6 < float(low) < -4.35 < float(high) < -4.1

@@ -63,7 +63,7 @@ def test_the_order_of_rows_and_files_changes_no_byte(
 
 
 @pytest.mark.parametrize(
-    ("good", "changed", "said"),
+    ("good", "changed", "facts"),
     [
         (1, {"measure": "psnr@z"}, "'psnr@z'"),
         (1, {"measure": "ssim@y", "value": 85.3}, "value 85.3 -1 1 ssim@y unit"),
@@ -76,16 +76,18 @@ def test_the_order_of_rows_and_files_changes_no_byte(
         (0, {"method": "two"}, "method 'two' card"),
     ],
 )
-def test_a_bad_row_is_refused_with_its_place(tmp_path: Path, good: int, changed: dict[str, Any], said: str) -> None:
+def test_a_bad_row_is_rejected_with_its_file_and_line(
+    tmp_path: Path, good: int, changed: dict[str, Any], facts: str
+) -> None:
     board_rows.card(tmp_path, "one")
     bad = board_rows.score(**{"clip": "001"} | changed)
     board_rows.scores(tmp_path, "a.csv", [board_rows.score()] * good + [bad])
-    place, _, reason = refused(tmp_path).partition(": ")
-    assert place == f"results/measured/a.csv, line {2 + good}"
-    assert_mentions(reason, said)
+    location, _, reason = refused(tmp_path).partition(": ")
+    assert location == f"results/measured/a.csv, line {2 + good}"
+    assert_mentions(reason, facts)
 
 
-def test_nan_is_refused_with_its_place(tmp_path: Path) -> None:
+def test_nan_is_rejected_with_its_file_and_line(tmp_path: Path) -> None:
     path = board_rows.board(tmp_path, {"one": [1.0, 2.5]}) / "results" / "measured" / "one.csv"
     path.write_text(path.read_text(encoding="utf-8").replace(",2.5,", ",nan,"), encoding="utf-8")
     assert_mentions(refused(tmp_path), "one.csv line 3 value 'nan'")
@@ -126,7 +128,9 @@ def test_a_folder_that_is_not_there_is_refused(tmp_path: Path) -> None:
         ({"version": 7}, "other version"),
     ],
 )
-def test_rows_of_another_protocol_are_told_and_set_apart(tmp_path: Path, changed: dict[str, Any], reason: str) -> None:
+def test_rows_of_another_protocol_are_reported_and_not_compared(
+    tmp_path: Path, changed: dict[str, Any], reason: str
+) -> None:
     board_rows.board(tmp_path, {name: [30.0, 31.0] for name in ("one", "two", "three")})
     board_rows.card(tmp_path, "odd")
     board_rows.scores(tmp_path, "odd.csv", board_rows.of_values("odd", [50.0, 51.0], **changed))
@@ -155,7 +159,9 @@ NIQE = {"measure": "niqe@pyiqa"}
         ),
     ],
 )
-def test_what_is_set_apart(tmp_path: Path, methods: dict[str, dict[str, str]], reasons: dict[str, str]) -> None:
+def test_which_rows_are_not_compared(
+    tmp_path: Path, methods: dict[str, dict[str, str]], reasons: dict[str, str]
+) -> None:
     for name, more in methods.items():
         board_rows.card(tmp_path, name)
         changed = {key: value for key, value in more.items() if key not in ("lq", "kind")}
@@ -183,7 +189,7 @@ def test_reported_numbers_say_what_they_mean(tmp_path: Path) -> None:
     assert result["measure"].isna().tolist() == [True, False]
 
 
-def test_the_committed_rows_load_and_every_printed_number_has_its_cell() -> None:
+def test_the_committed_rows_load_and_every_reported_value_has_its_cell() -> None:
     committed = load(Path(__file__).parents[3] / "reports")
     papers = published_tables(committed)
     lines = [line for result in papers.values() for table in result for line in table.lines]

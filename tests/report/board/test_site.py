@@ -31,18 +31,18 @@ def test_equal_rows_give_equal_bytes_in_any_folder(site: Path, rows, tmp_path: P
     assert not list(tmp_path.rglob(".*"))
 
 
-def test_every_link_leads_to_a_file_and_a_place_in_it(site: Path) -> None:
+def test_every_link_leads_to_a_file_and_an_anchor_in_it(site: Path) -> None:
     pages = {path: path.read_text(encoding="utf-8") for path in site.rglob("*.html")}
-    places = {path: {unescape(text) for text in re.findall(r' id="([^"]*)"', html)} for path, html in pages.items()}
+    anchors = {path: {unescape(text) for text in re.findall(r' id="([^"]*)"', html)} for path, html in pages.items()}
     checked = 0
     for path, html in pages.items():
         for text in re.findall(r'(?:src|href)="([^"]*)"', html):
-            link, _, place = unescape(text).partition("#")
+            link, _, anchor = unescape(text).partition("#")
             if link.startswith("https://example.org/") or link == "comparisons.csv":
                 continue
             target = (path.parent / unquote(link)).resolve() if link else path
             assert target.is_file() and target.is_relative_to(site.resolve()), f"{path.name}: {text}"
-            assert not place or unquote(place) in places[target], f"{path.name}: {text}"
+            assert not anchor or unquote(anchor) in anchors[target], f"{path.name}: {text}"
             checked += 1
     assert checked > 80
 
@@ -59,21 +59,21 @@ def test_names_from_files_are_escaped_everywhere(site: Path) -> None:
 
 def test_every_number_of_the_rows_is_on_its_page(site: Path, rows) -> None:
     html = (site / "rows" / "bicubic" / "udm10.html").read_text(encoding="utf-8")
-    mine = rows.scores[(rows.scores["method"] == "bicubic") & (rows.scores["dataset"] == "udm10")]
-    shown = [float(text) for text in re.findall(r'data-v="([^"]+)"', html)]
-    assert sorted(shown) == sorted(mine["value"]) and len(shown) == 30
+    scores = rows.scores[(rows.scores["method"] == "bicubic") & (rows.scores["dataset"] == "udm10")]
+    values = [float(text) for text in re.findall(r'data-v="([^"]+)"', html)]
+    assert sorted(values) == sorted(scores["value"]) and len(values) == 30
 
 
-def test_printed_numbers_share_no_table_with_measured_ones_or_with_another_source(rows) -> None:
+def test_reported_values_share_no_table_with_measured_ones_or_with_another_source(rows) -> None:
     papers = published_tables(rows)
     assert {line.kind for table in measured_tables(rows) for line in table.lines} == {
         "measured here",
         "measured by others",
     }
-    printed = sum(
+    count = sum(
         bool(cell.text) for result in papers.values() for table in result for line in table.lines for cell in line.cells
     )
-    assert printed == len(rows.reported) and set(papers) == set(rows.reported["source"])
+    assert count == len(rows.reported) and set(papers) == set(rows.reported["source"])
 
 
 def test_a_failure_leaves_the_old_page_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,7 +88,7 @@ def test_a_failure_leaves_the_old_page_whole(tmp_path: Path, monkeypatch: pytest
     assert {path.name: path.read_text(encoding="utf-8") for path in out.iterdir()} == {"index.html": "old"}
 
 
-def test_a_page_of_printed_numbers_alone_or_of_infinite_values_is_written(rows, tmp_path: Path) -> None:
+def test_a_page_of_reported_values_alone_or_of_infinite_values_is_written(rows, tmp_path: Path) -> None:
     for name, scores in {
         "a": rows.scores.head(0),
         "b": rows.scores.assign(value=np.where(rows.scores["measure"] == "psnr@rgb", np.inf, rows.scores["value"])),
@@ -106,9 +106,9 @@ def test_a_report_inside_another_uses_its_scripts_and_styles(site: Path, rows, t
     for path in written:
         if path.suffix == ".html":
             html = path.read_text(encoding="utf-8")
-            place = inside / path.relative_to(tmp_path / "new").parent
+            folder = inside / path.relative_to(tmp_path / "new").parent
             for link in re.findall(r'(?:src|href)="([^"]*/site/[^"]*)"', html):
-                assert Path(os.path.normpath(place / link)).is_file()
+                assert Path(os.path.normpath(folder / link)).is_file()
 
 
 def test_cards_are_named_and_a_hash_stands_beside_each_file(site: Path) -> None:

@@ -76,15 +76,15 @@ def test_ranks_are_competition_ranks_and_lie_in_their_intervals(
 
 
 @pytest.mark.parametrize(
-    ("measure", "best"), [("psnr@y", "high"), ("lpips@alex", "low"), ("ewarp_excess@dis-full-occ-x1000", "zero")]
+    ("metric", "best"), [("psnr@y", "high"), ("lpips@alex", "low"), ("ewarp_excess@dis-full-occ-x1000", "zero")]
 )
-def test_the_direction_is_the_measures(tmp_path: Path, measure: str, best: str) -> None:
+def test_ranks_follow_the_direction_of_the_metric(tmp_path: Path, metric: str, best: str) -> None:
     values = {"low": [0.01] * 8, "high": [0.9] * 8, "zero": [0.0, 0.001] * 4}
     if best == "zero":
         values |= {"cancels": [-0.5, 0.5] * 4}
     elif best == "low":
         values.pop("zero")
-    root = board_rows.board(tmp_path, values, measure=measure)
+    root = board_rows.board(tmp_path, values, measure=metric)
     summary = statistics.summary(scores(root)).set_index("method")
     assert summary["rank"].idxmin() == best
     result = statistics.comparisons(scores(root))
@@ -159,7 +159,7 @@ def test_pairs_are_those_of_plain_code(tmp_path: Path) -> None:
     assert order["p_holm"].iloc[0] == pytest.approx(6 * order["p"].iloc[0])
 
 
-def test_a_mean_that_one_clip_turns_round_shows_no_winner(tmp_path: Path) -> None:
+def test_a_mean_that_one_outlier_reverses_shows_no_winner(tmp_path: Path) -> None:
     board = {
         "steady": [30.0 + clip / 100 for clip in range(8)],
         "lucky": [29.0 - clip / 50 for clip in range(7)] + [95.0],
