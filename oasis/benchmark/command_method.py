@@ -42,9 +42,7 @@ class ScriptMethod(UserCodeMethod):
         output_dir.mkdir(parents=True)
         video.write_clip(input_dir, video.frame_tensors(clip.lq), video.FPS)
         log = clip.output_path(self.name, ".log")
-        arguments = [
-            argument.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for argument in self.arguments
-        ]
+        arguments = [arg.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for arg in self.arguments]
         stopwatch = Stopwatch()
         with log.open("wb") as stream:
             process = subprocess.run(arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False)

@@ -69,18 +69,17 @@ class Dataset:
     def spellings(self) -> set[str]:
         """All names of the dataset, normalised by `plain_name`."""
         gt_card = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
-        names = (
-            self.name,
-            gt_card.name,
-            gt_card.title,
-            *gt_card.aliases,
-            *(("builtin",) if self.name == BUILTIN else ()),
-        )
-        return set(map(plain_name, names))
+        names = [self.name, gt_card.name, gt_card.title, *gt_card.aliases]
+        return set(map(plain_name, [*names, "builtin"] if self.name == BUILTIN else names))
+
+    @property
+    def paths(self) -> list[Path]:
+        """The files of its ground truth and of its LQ input."""
+        return [*self.gt_paths.values(), *self.inputs.values()]
 
     @cached_property
     def _infos(self) -> dict[Path, video.Info]:
-        return {path: video.clip_info(path) for path in (*self.gt_paths.values(), *self.inputs.values())}
+        return {path: video.clip_info(path) for path in self.paths}
 
     @cached_property
     def sizes(self) -> dict[str, ClipSize]:
@@ -102,7 +101,7 @@ class Dataset:
     @cached_property
     def hashes(self) -> dict[Path, str]:
         """The SHA-256 of each file. Hashing is faster than decoding."""
-        return {path: folders.hash_clip_files(path) for path in (*self.gt_paths.values(), *self.inputs.values())}
+        return {path: folders.hash_clip_files(path) for path in self.paths}
 
     @property
     def content(self) -> str:
@@ -178,10 +177,7 @@ def unused_folders(data: Path, datasets: Sequence[Dataset], ignored: Collection[
     """Return the folders directly in `data` that belong to none of these datasets and are not `ignored`."""
     if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in datasets):
         return []
-    used = [
-        *ignored,
-        *(path for dataset in datasets for path in (*dataset.gt_paths.values(), *dataset.inputs.values())),
-    ]
+    used = [*ignored, *(path for dataset in datasets for path in dataset.paths)]
     taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
     others = (entry for entry in folders.visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
     return [entry for entry in others if not pairs.role_of_name(entry.name)]
@@ -215,11 +211,9 @@ def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: 
         if any(dataset.inputs or dataset.folder == data for dataset in custom):
             return custom
         return [_custom_dataset(data, data, _clips_in(data, ignored), {})]
-    candidates = [
-        _published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)
-    ]
+    choices = [_published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
     by_name: dict[str, Dataset] = {}
-    for dataset in candidates:  # a downloaded input takes precedence over one that would be made
+    for dataset in choices:  # a downloaded input takes precedence over one that would be made
         if dataset.name not in by_name or (dataset.inputs and not by_name[dataset.name].inputs):
             by_name[dataset.name] = dataset
     if not by_name:

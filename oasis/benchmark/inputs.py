@@ -73,10 +73,8 @@ class PreparedDataset:
     @cached_property
     def sizes(self) -> dict[str, ClipSize]:
         """The sizes of its clips, each with its own length."""
-        original = self.original.sizes
-        return {
-            clip: size._replace(frames=min(size.frames, self.limit or size.frames)) for clip, size in original.items()
-        }
+        full = self.original.sizes
+        return {clip: size._replace(frames=min(size.frames, self.limit or size.frames)) for clip, size in full.items()}
 
     @property
     def frames(self) -> int:

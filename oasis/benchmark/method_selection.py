@@ -33,8 +33,8 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     names = () if request.methods is None and request.named else request.methods  # None selects the defaults
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
-    builtin_choices = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
-    methods: list[Method] = [NetworkMethod(method, request.device) for method in builtin_choices]
+    builtins = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
+    methods: list[Method] = [NetworkMethod(method, request.device) for method in builtins]
     for title, source in (*(("", name) for name in code), *request.named):
         methods += _resolve(title, source, request, heads)
     for method in methods:
@@ -59,9 +59,8 @@ def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Pat
         raise UserError(
             f"the method {title!r} is a {type(source).__name__}; pass a callable, a ModelSpec, text or a path"
         )
-    title = title or (
-        source.name if isinstance(source, LoadedModel) else getattr(source, "__name__", type(source).__name__)
-    )
+    default = source.name if isinstance(source, LoadedModel) else getattr(source, "__name__", type(source).__name__)
+    title = title or default
     versions = dict(request.versions)
     return [FunctionMethod(file_name(title), title, source, request.device, versions.get(title, versions.get("")))]
 
@@ -86,8 +85,8 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
         title = title or Path(text).resolve().name
         return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
     if _is_network(source):
-        builtin_choices = builtin_methods.choose_builtin_methods([text], request.model, heads)
-        return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtin_choices, title)]
+        builtins = builtin_methods.choose_builtin_methods([text], request.model, heads)
+        return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtins, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
         return [ScriptMethod(file_name(title), title, text)]
@@ -118,11 +117,8 @@ def _is_network(source: str | Path) -> bool:
     return builtin_methods.is_known(text) and not is_namesake
 
 
-def _renamed(builtin_choices: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
+def _renamed(builtins: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
     if not title:
-        return builtin_choices
-    titles = [title] if len(builtin_choices) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [
-        replace(method, name=file_name(label), title=label)
-        for method, label in zip(builtin_choices, titles, strict=True)
-    ]
+        return builtins
+    titles = [title] if len(builtins) == 1 else [f"{title}-dense", f"{title}-routed"]
+    return [replace(method, name=file_name(label), title=label) for method, label in zip(builtins, titles, strict=True)]

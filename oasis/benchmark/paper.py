@@ -27,10 +27,10 @@ PLOT_SIZE = (3.3, 2.7)
 class Paper:
     """Checks `--reported` and `--figure` before any work, collects the outputs, and draws the figures at the end."""
 
-    def __init__(self, request: BenchRequest, prepared_datasets: Sequence[PreparedDataset], log: Log) -> None:
-        self.prepared_datasets, self.log = prepared_datasets, log
+    def __init__(self, request: BenchRequest, datasets: Sequence[PreparedDataset], log: Log) -> None:
+        self.datasets, self.log = datasets, log
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
-        self.regions = {prepared.dataset: list[Region]() for prepared in prepared_datasets}
+        self.regions = {prepared.dataset: list[Region]() for prepared in datasets}
         self.outputs = defaultdict[tuple[str, str], dict[Method, Path]](dict)  # by dataset and clip
         for text in request.figure:
             self._add_region(Region.parse(text))
@@ -39,12 +39,12 @@ class Paper:
     def _add_region(self, region: Region) -> None:
         matches = [
             (prepared, clip)
-            for prepared in self.prepared_datasets
+            for prepared in self.datasets
             for clip in prepared.sizes
             if region.clip in _names(prepared, clip)
         ]
         if not matches:
-            clips = ", ".join([clip for prepared in self.prepared_datasets for clip in prepared.sizes][:8])
+            clips = ", ".join([clip for prepared in self.datasets for clip in prepared.sizes][:8])
             raise UserError(f"--figure {region}: expected CLIP[:FRAME[:X,Y,WxH]] with a clip such as {clips}")
         for prepared, clip in matches:
             region.check(prepared.sizes[clip])
@@ -69,7 +69,7 @@ class Paper:
             The result with the paths of the figures. A figure that cannot be drawn becomes a warning.
         """
         paths = []
-        for prepared in self.prepared_datasets:
+        for prepared in self.datasets:
             name = file_name(prepared.dataset)
             regions: Sequence[Region | None] = self.regions[prepared.dataset] or [None]
             for number, region in enumerate(regions, start=1):

@@ -228,16 +228,11 @@ def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], open
     }
     answers = _choose_answers(sections, opening)
     first = [path for path in opening if _model(sections[path]) == _model(sections[opening[0]])]
-    opening_part = parts[first[-1]] if answers and sections[first[-1]].pictures else None
+    featured = parts[first[-1]] if answers and sections[first[-1]].pictures else None
     trained = all(section.trained for section in sections.values())
     summary = [(sentence, parts[path]) for path, sentence in answers]
     page = render_template(
-        "chapters.html.j2",
-        title=title,
-        parts=list(parts.values()),
-        trained=trained,
-        answers=summary,
-        opening_part=opening_part,
+        "chapters.html.j2", title=title, parts=list(parts.values()), trained=trained, answers=summary, featured=featured
     )
     files.write_text(folder / "index.html", page)
     return folder / "index.html"

@@ -126,8 +126,6 @@ def _differs_from_majority(
     majority = majority.drop_duplicates(group)
     differs = np.zeros(len(scores), dtype=bool)
     if len(majority) < len(counts):
-        with_majority = part.merge(majority[[*group, field]], on=group, how="left", suffixes=("", "_rule"))
-        differs[rows] = (
-            with_majority[field].astype(object) != with_majority[f"{field}_rule"].astype(object)
-        ).to_numpy()
+        merged = part.merge(majority[[*group, field]], on=group, how="left", suffixes=("", "_rule"))
+        differs[rows] = (merged[field].astype(object) != merged[f"{field}_rule"].astype(object)).to_numpy()
     return differs

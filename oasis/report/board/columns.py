@@ -93,44 +93,33 @@ def metric_columns(names: Collection[str], card: DatasetCard | None) -> list[Col
     preferred = [*(dataset_metrics(card) if card else ()), *registry.PROFILES["leaderboard"].measures]
     by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
     present = [registry.find(name) for name in by_use]
-    main = (
-        _full_reference_columns(present)
-        if any(metric.needs_gt for metric in present)
-        else _no_reference_columns(present)
-    )
+    has_gt = any(metric.needs_gt for metric in present)
+    main = _full_reference_columns(present) if has_gt else _no_reference_columns(present)
     others = [registry.find(name) for name in sorted(names) if name not in {column.key for column in main}]
-    return [
-        *main,
-        *(Column(metric.name, metric.name, metric.better, main=not main, measure=metric) for metric in others),
-    ]
+    return main + [Column(metric.name, metric.name, metric.better, main=not main, measure=metric) for metric in others]
 
 
 def _full_reference_columns(present: Sequence[Metric]) -> list[Column]:
     first_by_position = {metric.place: metric for metric in reversed(present) if metric.place}
     main = [first_by_position[position] for position in sorted(first_by_position)]
     main += [metric for metric in present if metric.name.startswith("clipiqa@dove")][:1]
-    return [Column(_label(metric), metric.name, metric.better, measure=metric) for metric in main]
+    return [_main_column(metric, metric.label or NO_REFERENCE_LABELS[family(metric.name)]) for metric in main]
 
 
 def _no_reference_columns(present: Sequence[Metric]) -> list[Column]:
     first_by_family = {family(metric.name): metric for metric in reversed(present)}
     main = [first_by_family[name] for name in NO_REFERENCE_LABELS if name in first_by_family]
-    return [
-        Column(_label(metric, NO_REFERENCE_LABELS[family(metric.name)]), metric.name, metric.better, measure=metric)
-        for metric in main
-    ]
+    return [_main_column(metric, NO_REFERENCE_LABELS[family(metric.name)]) for metric in main]
 
 
-def _label(metric: Metric, label: str = "") -> str:
-    """Return the label of a metric, with its colour space where protocols differ in it."""
-    label = label or metric.label or NO_REFERENCE_LABELS[family(metric.name)]
+def _main_column(metric: Metric, label: str) -> Column:
+    """Return the column of a metric, whose name includes the colour space where protocols differ in it."""
     variant = _VARIANTS.get(registry.split_name(metric.name).base)
-    return f"{label} ({variant})" if variant else label
+    return Column(f"{label} ({variant})" if variant else label, metric.name, metric.better, measure=metric)
 
 
 def sort_column(columns: Sequence[Column], counts: Counter[str]) -> Column | None:
     """Return the first main column that may sort a table among those with the most values (`counts`, by key)."""
-    eligible = (
-        column for column in columns if column.main and counts[column.key] and family(column.key) not in _NEVER_LEADING
-    )
+    filled = [column for column in columns if column.main and counts[column.key]]
+    eligible = [column for column in filled if family(column.key) not in _NEVER_LEADING]
     return max(eligible, key=lambda column: counts[column.key], default=None)

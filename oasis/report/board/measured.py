@@ -105,10 +105,8 @@ class ScoredDataset:
     @cached_property
     def table(self) -> BoardTable:
         """The table, without empty columns."""
-        all_columns: list[ColumnWithCells] = [
-            (column, self._metric_cells(column.key)) for column in self.metric_columns
-        ]
-        all_columns += [self._times(), self._flops(), self._parameters()]
+        scores = [(column, self._metric_cells(column.key)) for column in self.metric_columns]
+        all_columns: list[ColumnWithCells] = [*scores, self._times(), self._flops(), self._parameters()]
         filled = [(column, cells) for column, cells in all_columns if any(cell.text for cell in cells.values())]
         cells_by_key = {column.key: cells for column, cells in filled}
         sorted_by = self.sort_column.key if self.sort_column else ""

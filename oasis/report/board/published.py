@@ -13,10 +13,8 @@ from oasis.score import registry
 def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
     """Return the reported tables by source, largest source first, with one table per dataset and protocol."""
     papers: dict[str, list[BoardTable]] = {}
-    for source, source_rows in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
-        papers[str(source)] = [
-            _published_table(part) for _, part in source_rows.groupby(["dataset", "protocol"], sort=True)
-        ]
+    for source, values in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
+        papers[str(source)] = [_published_table(part) for _, part in values.groupby(["dataset", "protocol"], sort=True)]
     return papers
 
 

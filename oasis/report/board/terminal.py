@@ -65,26 +65,24 @@ def _describe_scores(report_rows: Rows, summary: pd.DataFrame, names: set[str] |
             yield f"note: {problem}"
 
 
-def compare_methods(rows: Rows, method_a: str, method_b: str) -> Iterator[str]:
+def compare_methods(rows: Rows, one: str, other: str) -> Iterator[str]:
     """Yield the lines of a table that compares two methods on every dataset and metric that they share.
 
     Raises:
         UserError: If a method is unknown, or the two have nothing in common.
     """
     method_names = list(rows.scores["method"].cat.categories)
-    for name in (method_a, method_b):
+    for name in (one, other):
         if name not in method_names:
             scored = ", ".join(method_names) or "none"
             raise UserError(f"--compare: there are no scores for {name!r}. Methods with scores: {scored}")
-    if method_a == method_b:
-        raise UserError(f"--compare needs two different methods, but both are {method_a!r}.")
+    if one == other:
+        raise UserError(f"--compare needs two different methods, but both are {one!r}.")
     comparisons = rows.comparisons
-    first, second = sorted((method_a, method_b))
+    first, second = sorted((one, other))
     comparisons = comparisons[(comparisons["method_a"] == first) & (comparisons["method_b"] == second)]
     if comparisons.empty:
-        raise UserError(
-            f"{method_a!r} and {method_b!r} share no metric on any dataset. Score both on the same dataset first."
-        )
+        raise UserError(f"{one!r} and {other!r} share no metric on any dataset. Score both on the same dataset first.")
     header = ("dataset", "metric", f"{first} - {second}", "95 % CI", "clips", "p (Holm)", "better")
     yield from tables.align_columns([header, *map(_comparison_row, comparisons.to_dict("records"))])
     yield "Mean difference over clips, bootstrap confidence interval (CI), Wilcoxon test with Holm's correction."
