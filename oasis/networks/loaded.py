@@ -1,4 +1,9 @@
-"""The result of loading a model."""
+"""The result of `oasis.load_model`.
+
+`oasis.model.checkpoint.Loaded` is a step below: a reader of weights returns it, and it says only which weights a
+network has. `LoadedModel` adds what only the loader knows: how to load the model again, which code it runs, and what
+was assumed about it.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -12,7 +17,7 @@ from oasis.runs import user_code
 
 @dataclass(frozen=True)
 class LoadedModel:
-    """A model that is ready for inference.
+    """A model that is ready for inference, and where it came from.
 
     Attributes:
         model: Maps ``(1, 3, t, h, w)`` RGB in [-1, 1] to the same at `model.scale` times the size. It is in eval mode
@@ -37,5 +42,5 @@ class LoadedModel:
     scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
 
     def __iter__(self) -> Iterator[Any]:
-        """Unpack as ``model, weights_sha256, trained``, like the results of the loaders that came before."""
+        """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.Loaded`."""
         return iter((self.model, self.weights_sha256, self.trained))

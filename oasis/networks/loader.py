@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 import torch
 from torch import nn
 
-from oasis import networks, runs
+from oasis import networks
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model import tensors
@@ -100,7 +100,9 @@ def _load_spec(
         location, expression = user_code.split_reference(spec.source) or ("", "")
         return load_user_code(spec, UserCode(location, expression), device, name)
     if kind == "onnx":
-        return _load_onnx(spec, device, dtype, name)
+        from oasis.networks.onnx_model import load_onnx
+
+        return load_onnx(spec, device, dtype, name)
     check_no_options(spec, spec.source, takes_weights=kind == "published")
     if kind == "reduced":
         from oasis.networks.reduced.recipe import load_reduced
@@ -118,15 +120,6 @@ def _load_spec(
         loaded = LoadedModel(model, model.name, sha256, trained, assumed=getattr(model, "assumed", ()))
     loaded.model.to(device)
     return replace(loaded, spec=with_absolute_paths(spec))
-
-
-def _load_onnx(spec: ModelSpec, device: str | torch.device, dtype: str | None, name: str | None) -> LoadedModel:
-    from oasis.networks.onnx_model import load_onnx
-
-    model = load_onnx(spec, device, dtype, name)
-    convention = model.convention.declared()
-    spec, code = with_absolute_paths(replace(spec, **convention)), runs.hash_of_values(convention=convention)
-    return LoadedModel(model, model.name, model.weights_sha256, spec=spec, assumed=model.assumed, code_sha256=code)
 
 
 def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:

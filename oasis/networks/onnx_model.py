@@ -11,13 +11,15 @@ import onnx
 import torch
 from torch import Tensor, nn
 
-from oasis import files
+from oasis import files, runs
 from oasis.deploy import runtime
 from oasis.errors import UserError
 from oasis.networks import detection
 from oasis.networks.base import OVERLAP
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.onnx_graph import GraphCost, OnnxGraph
+from oasis.networks.sources import with_absolute_paths
 from oasis.networks.spec import Convention, ModelSpec, describe
 
 CONVENTION_KEY = "oasis.convention"
@@ -65,9 +67,7 @@ class OnnxUpscaler(nn.Module):
     def __init__(self, model: bytes, path: Path) -> None:
         super().__init__()
         self.graph, self.path = OnnxModule(model), path
-        input_type = _check_input(self.graph.graph, path)
-        self.input_type = input_type.elem_type
-        self.dims = tuple(dim.dim_value if dim.dim_value > 0 else None for dim in input_type.shape.dim)
+        self.input_type, self.dims = _input_type_and_dims(self.graph.graph, path)
         self.spatial_axes = (-3, -2) if self.dims[-1] in (1, 3) else (-2, -1)
 
     def forward(self, frames: Tensor) -> Tensor:
@@ -104,21 +104,9 @@ class OnnxUpscaler(nn.Module):
             raise UserError(f"{self.path} failed on an input of {_format_dims(frames.shape)}: {error}") from error
 
 
-class OnnxNetwork(CustomNetwork):
-    """An ``.onnx`` file behind the common call.
-
-    Attributes:
-        weights_sha256: Identifies the graph and its weights.
-        assumed: Lines for the user about what was detected or assumed.
-    """
-
-    weights_sha256: str
-    assumed: tuple[str, ...]
-
-
 def load_onnx(
     spec: ModelSpec, device: str | torch.device = "cpu", dtype: str | None = None, name: str | None = None
-) -> OnnxNetwork:
+) -> LoadedModel:
     """Load an ONNX file, and find out how it is called.
 
     The options in `spec` come first, then the file's metadata, then the shape of its input, then a short trial.
@@ -130,7 +118,7 @@ def load_onnx(
         name: The name for messages and tables; by default that of the file.
 
     Returns:
-        The model, in eval mode.
+        The model, with its complete calling convention in `spec`.
 
     Raises:
         UserError: If the file is damaged, or if it is not an upscaler with one input.
@@ -141,19 +129,25 @@ def load_onnx(
     content, stored = _read(path)
     upscaler = OnnxUpscaler(content, path)
     declared = replace(stored, **spec.declared())
-    model = OnnxNetwork(name or path.stem, upscaler, _with_input_shape(declared, upscaler)).eval()
+    model = CustomNetwork(name or path.stem, upscaler, _with_input_shape(declared, upscaler)).eval()
     if model.convention.is_complete:
         side = model.convention.padded_side(_TRIAL_SIDE)
         model(torch.zeros(1, 3, 1, side, side))
         problems = []
     else:
         problems = _detect(model, path)
-    model.weights_sha256 = hashlib.sha256(content).hexdigest()
     tiles = [upscaler.dims[axis] for axis in upscaler.spatial_axes]
     how = f", in tiles of its fixed size {_format_dims(tiles)}" if any(tiles) else ""
     line = f"{model.name}: {describe(model.convention, declared)}; runs on the CPU in OpenVINO{how}"
-    model.assumed = (line, *(f"warning: {problem}" for problem in problems))
-    return model
+    convention = model.convention.declared()
+    return LoadedModel(
+        model,
+        model.name,
+        hashlib.sha256(content).hexdigest(),
+        spec=with_absolute_paths(replace(spec, **convention)),
+        assumed=(line, *(f"warning: {problem}" for problem in problems)),
+        code_sha256=runs.hash_of_values(convention=convention),
+    )
 
 
 def _check_options(spec: ModelSpec, device: torch.device, dtype: str | None) -> None:
@@ -199,8 +193,8 @@ def _read(path: Path) -> tuple[bytes, Convention]:
     return content, convention
 
 
-def _check_input(graph: OnnxGraph, path: Path) -> onnx.TypeProto.Tensor:
-    """Return the type of the graph's only input, or raise UserError if that cannot be frames."""
+def _input_type_and_dims(graph: OnnxGraph, path: Path) -> tuple[int, tuple[int | None, ...]]:
+    """Return the element type and the sizes of the graph's only input, or raise UserError if it cannot be frames."""
     if len(graph.inputs) != 1:
         names = ", ".join(repr(value.name) for value in graph.inputs) or "none"
         raise UserError(
@@ -208,7 +202,7 @@ def _check_input(graph: OnnxGraph, path: Path) -> onnx.TypeProto.Tensor:
             "from a function and pass that as file.py:name"
         )
     input_type = graph.inputs[0].type.tensor_type
-    dims = [dim.dim_value if dim.dim_value > 0 else None for dim in input_type.shape.dim]
+    dims = tuple(dim.dim_value if dim.dim_value > 0 else None for dim in input_type.shape.dim)
     if len(dims) not in (4, 5) or dims[0] not in (None, 1) or max(size or 0 for size in dims) > _MAX_SIDE:
         raise UserError(
             f"{path} takes an input of shape {_format_dims(dims) or '()'}; an upscaler takes 1 x channels x height x "
@@ -217,7 +211,7 @@ def _check_input(graph: OnnxGraph, path: Path) -> onnx.TypeProto.Tensor:
     if input_type.elem_type not in (*_FLOAT_TYPES, onnx.TensorProto.UINT8):
         type_name = onnx.TensorProto.DataType.Name(input_type.elem_type).lower()
         raise UserError(f"{path} takes an input of type {type_name}; export it for float32, float16 or uint8")
-    return input_type
+    return input_type.elem_type, dims
 
 
 def _with_input_shape(declared: Convention, upscaler: OnnxUpscaler) -> Convention:
@@ -237,7 +231,7 @@ def _with_input_shape(declared: Convention, upscaler: OnnxUpscaler) -> Conventio
     return Convention(**(implied | declared.declared()))
 
 
-def _detect(model: OnnxNetwork, path: Path) -> list[str]:
+def _detect(model: CustomNetwork, path: Path) -> list[str]:
     """Complete the convention by trial, and return warnings."""
     upscaler: Any = model.network
     declared = model.convention

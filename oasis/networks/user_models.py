@@ -110,7 +110,7 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     state = {name: x for name, x in state.items() if x.layout == torch.strided and not (x.is_quantized or x.is_meta)}
     sha256 = tensors.sha256_of_state(state) if state else ""
     lines += [f"warning: {warning}" for warning in problems]
-    return LoadedModel(model, model.name, sha256, trained, None, tuple(lines), secrets.token_hex(32))
+    return LoadedModel(model, model.name, sha256, trained, assumed=tuple(lines), code_sha256=secrets.token_hex(32))
 
 
 def load_checkpoint(network: nn.Module, path: Path, key: str | None) -> str:

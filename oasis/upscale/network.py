@@ -14,7 +14,7 @@ from oasis.routing import RoutingTable
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
 LoadedNetwork: TypeAlias = LoadedModel | Loaded
-"""The result of `oasis.load_model`, or the bare weights that it builds on."""
+"""Either result that has `model` and `weights_sha256`: that of `oasis.load_model`, or that of a reader of weights."""
 
 
 def load_network(
