@@ -3,6 +3,7 @@
 import contextlib
 import functools
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -15,14 +16,15 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
 from oasis.networks import cells, cuda_calls, recomputation, sampling
-from oasis.networks.base import OVERLAP, PublishedNetwork
+from oasis.networks.base import PublishedNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
 from oasis.runs.user_code import ImportScope
+from oasis.video.luma import BT601_LIMITED
 
 CHUNK_FRAMES = 33
 """Frames that `oasis upscale` passes to a video model at a time, unless --tile says otherwise."""
-_LUMA = (65.481 / 255, 128.553 / 255, 24.966 / 255)
+_LUMA: list[float] = BT601_LIMITED.tolist()
 
 
 class FunctionModule(nn.Module):
@@ -30,12 +32,12 @@ class FunctionModule(nn.Module):
 
     def __init__(self, function: Callable[..., Any], reload: Callable[[], Callable[..., Any]] | None = None) -> None:
         super().__init__()
-        self.function, self.reload = lambda *inputs: function(*inputs), reload  # a lambda is shared by deep copies
-        self.owner = lambda: function
+        self.owner = lambda: function  # deep copies share a lambda, so the callable is never copied
+        self.reload = reload
 
     def forward(self, *inputs: Any) -> Any:
         """Call the function."""
-        return self.function(*inputs)
+        return self.owner()(*inputs)
 
     @contextlib.contextmanager
     def temporary_state(self) -> Iterator[None]:
@@ -47,7 +49,7 @@ class FunctionModule(nn.Module):
         finally:
             if self.reload is not None:
                 fresh = self.reload()
-                self.function, self.owner = lambda *inputs: fresh(*inputs), lambda: fresh
+                self.owner = lambda: fresh
             elif callable(reset := getattr(owner, "reset", None)):
                 reset()
 
@@ -80,8 +82,9 @@ class CustomNetwork(PublishedNetwork):
         """Provide the user's imports for one clip, and reset a stateful model afterwards."""
         with contextlib.ExitStack() as stack:
             if self.convention.stateful:
-                is_function = isinstance(self.network, FunctionModule)
-                stack.enter_context(self.network.temporary_state() if is_function else preserved_state(self.network))  # type: ignore[operator]
+                network = self.network
+                state = network.temporary_state() if isinstance(network, FunctionModule) else preserved_state(network)
+                stack.enter_context(state)
             stack.enter_context(self.environment())
             yield
 
@@ -160,13 +163,12 @@ class CustomNetwork(PublishedNetwork):
 
     def tiling(self, height: int, width: int) -> Tiling:
         """Return whole frames, in chunks that overlap if the model looks at neighbouring frames."""
-        convention = self.convention
-        if not (convention.takes_clips or convention.window or convention.stateful):
-            return super().tiling(height, width)
+        convention, whole_frames = self.convention, super().tiling(height, width)
+        if convention.is_frame_wise:
+            return whole_frames
         frames = convention.max_frames or convention.padded_length(max(CHUNK_FRAMES, 4 * (convention.window or 0)))
         shared = min(max(4, convention.window or 0), frames // 4)
-        overlap = min(OVERLAP, height // 4, width // 4)
-        return Tiling(frames=frames, height=height, width=width, overlap_frames=shared, overlap=overlap)
+        return replace(whole_frames, frames=frames, overlap_frames=shared)
 
     def padded(self, size: tuple[int, int, int]) -> tuple[int, int, int]:
         """Return the size that the model really processes."""

@@ -22,10 +22,7 @@ def root_of(model: nn.Module) -> nn.Module:
 
 def is_frame_wise(model: nn.Module) -> bool:
     """Return whether a model is known to see one frame at a time."""
-    if isinstance(model, CustomNetwork):
-        convention = model.convention
-        return not (convention.takes_clips or convention.window or convention.stateful)
-    return isinstance(model, SingleImage)
+    return model.convention.is_frame_wise if isinstance(model, CustomNetwork) else isinstance(model, SingleImage)
 
 
 def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:

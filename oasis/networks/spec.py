@@ -117,6 +117,11 @@ class Convention:
         return bool(self.cell) or ("t" in (self.layout or "t") and not self.window)
 
     @property
+    def is_frame_wise(self) -> bool:
+        """Whether the output for a frame depends on that frame alone."""
+        return not (self.takes_clips or self.window or self.stateful)
+
+    @property
     def target_index(self) -> int:
         """The index of the restored frame within a sliding window."""
         return (self.window or 1) // 2 if self.window_target is None else self.window_target

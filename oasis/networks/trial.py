@@ -274,7 +274,7 @@ def _tensors_in(
     yield key, custom.as_tensor(result)
     if dataclasses.is_dataclass(result) and not isinstance(result, Mapping):
         result = {field.name: getattr(result, field.name) for field in dataclasses.fields(result)}
-    if isinstance(result, tuple | list) and not isinstance(result, Mapping):
+    if isinstance(result, tuple | list):
         result = dict(enumerate(result))
     for name, value in result.items() if depth and isinstance(result, Mapping) else ():
         yield from _tensors_in(value, str(name) if key is None else f"{key}.{name}", depth - 1)
