@@ -34,9 +34,8 @@ def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     assert original.spec is not None
     spec = replace(original.spec, weights=None, weights_key=None)
     if _is_built_by_spandrel(spec.source):  # spandrel reads the architecture off the tensors
-        save_weights(
-            root_of(networks.load(original.spec.source).model), folder / ARCHITECTURE
-        )  # as it was before folding
+        before_folding = networks.load(original.spec.source).model
+        save_weights(root_of(before_folding), folder / ARCHITECTURE)
         spec = ModelSpec(ARCHITECTURE)
     elif (kind := kind_of(spec.source)) == "code":
         spec, code = save_code(folder, original, spec)

@@ -66,9 +66,9 @@ def round_inputs(values: Tensor) -> Tensor:
     return ((values.float() / step).round() * step).to(values.dtype)
 
 
-def round_weights(weight: Tensor, largest: int = MAX_WEIGHT) -> Tensor:
-    """Round symmetrically to integers up to `largest`, with one scale for each output channel."""
-    step = _weight_steps(weight.float(), largest)
+def round_weights(weight: Tensor) -> Tensor:
+    """Round symmetrically to integers up to `MAX_WEIGHT`, with one scale for each output channel."""
+    step = _weight_steps(weight.float())
     return ((weight.float() / step).round() * step).to(weight.dtype)
 
 
@@ -144,12 +144,12 @@ def _pack(weight: Tensor, layout: tuple[Any, ...]) -> tuple[Tensor, Tensor, Tens
     # The sum notices writes through `.data`, which the version counter misses.
     version = (weight.data_ptr(), 0 if weight.is_inference() else weight._version, float(weight.detach().sum()), layout)
     if _packed.get(weight, (None,))[0] != version:
-        steps = _weight_steps(weight.detach(), MAX_WEIGHT)
+        steps = _weight_steps(weight.detach())
         levels = (weight.detach() / steps).round().to(torch.int8).contiguous()
         packed = torch.ops.onednn.qconv_prepack(levels, steps.flatten(), 1.0, 1, *layout, None)
         _packed[weight] = version, (packed, steps.flatten(), torch.zeros(len(weight), dtype=torch.long))
     return _packed[weight][1]
 
 
-def _weight_steps(weight: Tensor, largest: int) -> Tensor:
-    return (weight.abs().amax(dim=tuple(range(1, weight.ndim)), keepdim=True) / largest).clamp(min=1e-30)
+def _weight_steps(weight: Tensor) -> Tensor:
+    return (weight.abs().amax(dim=tuple(range(1, weight.ndim)), keepdim=True) / MAX_WEIGHT).clamp(min=1e-30)

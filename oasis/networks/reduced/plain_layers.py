@@ -4,8 +4,7 @@ The module is called once on a synthetic input, and the torch functions that tou
 module arrives at the weights that it passes to them does not matter.
 """
 
-import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import torch
@@ -108,15 +107,9 @@ def has_computed_weights(module: nn.Module, input_shape: Sequence[int]) -> bool:
     matrices = [parameter for parameter in module.parameters() if parameter.ndim > 1]
     if not isinstance(weight, nn.Parameter):
         return bool(matrices)
-    with _training(module):
-        return len(matrices) > 1 and not _record(module, input_shape)
-
-
-@contextlib.contextmanager
-def _training(module: nn.Module) -> Iterator[None]:
     module.train()
     try:
-        yield
+        return len(matrices) > 1 and not _record(module, input_shape)
     finally:
         module.eval()
 

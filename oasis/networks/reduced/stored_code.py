@@ -13,7 +13,7 @@ import shutil
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -118,20 +118,9 @@ def _working_source(root: Path, scope: user_code.ImportScope, expression: str) -
 
 
 def _try_building(root: Path, scope: user_code.ImportScope, module: str, expression: str) -> None:
-    with _empty_working_directory(), warnings.catch_warnings():
+    with tempfile.TemporaryDirectory() as empty_folder, contextlib.chdir(empty_folder), warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the original has given them
         UserCode(module, expression, root=root, deferred=scope.deferred.names, is_restricted=True).load()
-
-
-@contextlib.contextmanager
-def _empty_working_directory() -> Iterator[None]:
-    previous = os.getcwd()
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
-        try:
-            yield
-        finally:
-            os.chdir(previous)
 
 
 def _with_copied_arguments(expression: str, root: Path) -> str:
