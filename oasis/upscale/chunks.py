@@ -169,11 +169,12 @@ def retry_in_smaller_tiles(
     failed_at: str,
     log: Callable[[str], Any],
     *,
-    next_smaller: Callable[[Tiling], Tiling | None] = Tiling.halved,
+    can_tile: bool = True,
 ) -> tuple[_Result, Tiling]:
     """Call `attempt` with a tiling, and with smaller ones while memory runs out; return its result and the tiling.
 
-    `failed_at` names the clip and the frame for messages, which go to `log`. ValueError if there is no smaller tiling.
+    `failed_at` names the clip and the frame for messages, which go to `log`. Raises UserError if there is no smaller
+    tiling, or at the first failure without `can_tile`.
     """
     while True:
         try:
@@ -183,7 +184,7 @@ def retry_in_smaller_tiles(
                 raise
         # Outside the except block, where the error no longer keeps tensors alive.
         failure = f"{failed_at} with tiles of {tiling}"
-        smaller_tiling = next_smaller(tiling)
+        smaller_tiling = tiling.halved() if can_tile else None
         if smaller_tiling is None:
             raise UserError(
                 f"{failure}, and the tiles cannot be made smaller automatically; try fewer frames, such as --tile "

@@ -19,7 +19,7 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
     if model.device.type != "cpu":
         return tiling
     free = limits.available_memory()
-    output = output_bytes(model, size)
+    output = _BYTES_OF_PIXEL * size[0] * size[1] * model.scale**2
     if output > free:
         raise UserError(
             f"{name}: a {size[1]}x{size[0]} frame needs {output / 1e9:.1f} GB after {model.scale}x upscaling, but "
@@ -31,11 +31,6 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
             break
         tiling = smaller
     return tiling
-
-
-def output_bytes(model: PublishedNetwork, size: tuple[int, int]) -> int:
-    """Return the memory of an upscaled frame, which is the same for every network."""
-    return _BYTES_OF_PIXEL * size[0] * size[1] * model.scale**2
 
 
 def network_bytes(model: PublishedNetwork, size: tuple[int, int], frames: int = 1) -> int:

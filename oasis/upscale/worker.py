@@ -69,9 +69,10 @@ class SegmentWorker:
         """Make this process's segments that are missing; return the number of all segments."""
         number = -1
         for number, segment in enumerate(segments):
-            if note := self._note_if_finished(number, segment):
+            note, frames = self.notes.get(number, {}), frame_range(segment)
+            if note.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
                 self.tiling = _recorded_tiling(self.job.tiling, note["tile"])
-                self.progress(sum(chunk.final_count for chunk in segment))
+                self.progress(len(frames))
                 self.tail = None
             elif self.ranks.shares_segments or number % self.ranks.world == self.ranks.rank:
                 self._make_segment(number, segment)
@@ -79,12 +80,6 @@ class SegmentWorker:
                 self.tail = None
             self.before = segment[-1]
         return number + 1
-
-    def _note_if_finished(self, number: int, segment: Segment) -> dict[str, Any] | None:
-        """Return the record of a finished segment, or None if it is missing or covers different frames."""
-        note = self.notes.get(number, {})
-        frames = frame_range(segment)
-        return note if note.get("frames") == [frames.start, frames.stop] else None
 
     def _make_segment(self, number: int, segment: Segment) -> None:
         if isinstance(self.model, SingleImage) and not self.fits:
@@ -106,7 +101,7 @@ class SegmentWorker:
             self.model,
             f"{self.job.source.path}: out of memory at frame {segment[0].first}",
             self.log,
-            next_smaller=lambda tiling: None if self.whole_clip else tiling.halved(),
+            can_tile=self.whole_clip is None,
         )
 
     def _try_tiling(self, number: int, segment: Segment, tiling: Tiling) -> None:
