@@ -106,8 +106,9 @@ def replace_modules(root: nn.Module, stand_ins: Mapping[str, nn.Module]) -> None
     """Replace modules in place, under every name that they have."""
     replacements = {root.get_submodule(name): stand_in for name, stand_in in stand_ins.items()}
     for parent in list(root.modules()):
-        children = parent._modules
-        children.update({name: replacements[child] for name, child in children.items() if child in replacements})
+        for name, child in list(parent._modules.items()):  # not a dict in a TorchScript module
+            if child in replacements:
+                parent._modules[name] = replacements[child]
 
 
 def is_inside(name: str, parents: Collection[str]) -> bool:
