@@ -26,6 +26,7 @@ from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
+from oasis.networks.reduced.stand_ins import replace_modules
 from oasis.networks.state import copy_module, seeded
 
 Folds = dict[str, dict[str, Any]]
@@ -73,12 +74,13 @@ def apply_folds(model: nn.Module, folds: Mapping[str, Mapping[str, Any]]) -> Non
     for name, fold in folds.items():
         try:
             with _environment(model):
-                _apply_fold(root, root.get_submodule(name), fold)
+                _apply_fold(root, name, fold)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise UserError(f"{name!r} cannot be folded ({error}); run `oasis redundancy` again") from error
 
 
-def _apply_fold(root: nn.Module, module: nn.Module, fold: Mapping[str, Any]) -> None:
+def _apply_fold(root: nn.Module, name: str, fold: Mapping[str, Any]) -> None:
+    module = root.get_submodule(name)
     if fold["kind"] == "parametrization":
         _remove_parametrizations(module)
     elif fold["kind"] == "mode":
@@ -88,10 +90,7 @@ def _apply_fold(root: nn.Module, module: nn.Module, fold: Mapping[str, Any]) -> 
         layer = as_plain_layer(module, fold["input_shape"])
         if layer is None:
             raise ValueError("it is not a single convolution or linear layer")
-        for name, other in list(root.named_modules(remove_duplicate=False)):
-            if other is module:
-                parent, _, attribute = name.rpartition(".")
-                setattr(root.get_submodule(parent), attribute, layer)
+        replace_modules(root, {name: layer})
     else:
         raise ValueError(f"unknown kind {fold['kind']!r}")
 
