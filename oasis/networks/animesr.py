@@ -23,7 +23,7 @@ class AnimeSR(nn.Module):
     Frames are RGB in [-1, 1], of any size.
     """
 
-    kept = 0
+    stored_channels = 0
 
     def __init__(self) -> None:
         super().__init__()

@@ -71,8 +71,8 @@ class SingleImage(PublishedNetwork):
 class Recurrent(PublishedNetwork):
     """A recurrent network, which implements `features_ahead` and `upscale_forward`.
 
-    The network's attribute `kept` is the number of channels that it stores per frame until that frame is upscaled, or 0
-    if it looks only one frame ahead.
+    The network's attribute `stored_channels` is the number of channels that it stores per frame until that frame is
+    upscaled, or 0 if it looks only one frame ahead.
     """
 
     network: Any

@@ -33,7 +33,7 @@ class BasicVSR(nn.Module):
     Frames are RGB in [-1, 1], of any size. `features_ahead` and `upscale_forward` are the two passes over a clip.
     """
 
-    kept = WIDTH
+    stored_channels = WIDTH
 
     def __init__(self) -> None:
         super().__init__()

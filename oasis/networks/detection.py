@@ -82,11 +82,11 @@ class _Detection(Trial):
 
         self.model.convention = replace(fit.convention, stateful=not self.is_function)
         with self.model.running():  # leaves a module as it was
-            self.again(fit, other, stateful=False)
-            stateful = not _agree(fit, self.again(fit, fit.inputs, stateful=False))
+            self.rerun(fit, other, stateful=False)
+            stateful = not _agree(fit, self.rerun(fit, fit.inputs, stateful=False))
         if not stateful:
             return replace(fit, convention=replace(fit.convention, stateful=False))
-        with_resets = [self.again(fit, inputs, stateful=True) for inputs in (fit.inputs, fit.inputs, other, fit.inputs)]
+        with_resets = [self.rerun(fit, inputs, stateful=True) for inputs in (fit.inputs, fit.inputs, other, fit.inputs)]
         can_reset = _agree(with_resets[1], with_resets[3])
         if not can_reset and not self._is_only_noisy(fit, other):
             raise StateLeakError(
@@ -97,7 +97,7 @@ class _Detection(Trial):
 
     def _is_only_noisy(self, fit: Fit, other: Tensor) -> bool:
         """Return whether results vary as much after the same clip as after another one."""
-        runs = [self.again(fit, inputs, stateful=False) for inputs in (other, fit.inputs, fit.inputs, fit.inputs)]
+        runs = [self.rerun(fit, inputs, stateful=False) for inputs in (other, fit.inputs, fit.inputs, fit.inputs)]
         outputs = [run.output.float() for run in runs[1:] if run]
         if len(outputs) < 3:
             return False
@@ -127,7 +127,7 @@ class _Detection(Trial):
     def _with_window(self, fit: Fit) -> Fit:
         length, _, height, width = fit.inputs.shape
         longer = trial_clip(length + 2, height, width)
-        if self.declared.window is None and self.again(fit, longer, window=length + 2):
+        if self.declared.window is None and self.rerun(fit, longer, window=length + 2):
             raise UserError(
                 f"{self.model.name} returns one frame for any number of input frames; set the window length with "
                 "--window N"
@@ -145,7 +145,7 @@ class _Detection(Trial):
             return fit
         if fit.convention.cell or not fit.convention.takes_clips or fit.convention.frame_multiple:
             return fit
-        singles = [self.again(fit, frame[None]) for frame in fit.inputs]
+        singles = [self.rerun(fit, frame[None]) for frame in fit.inputs]
         pairs = zip(singles, fit.output, strict=True)
         if not all(single and _same(single.output[0], frame, strictness=10) for single, frame in pairs):
             return fit
@@ -180,8 +180,8 @@ class _Detection(Trial):
         swapped = replace(fit, output=fit.output.flip(1))
         if fit.output.shape[1] == 3 and swapped.fidelity() > max(score + 5, _FAITHFUL_DB):
             raise UserError(f"{name} swaps red and blue; it must return the channel order (RGB or BGR) that it gets")
-        # Among equally exact readings, the first wins.
-        best = max(self._readings(fit), key=lambda reading: min(reading.fidelity(), _EXACT_DB))
+        # Among equally exact candidates, the first wins.
+        best = max(self._range_candidates(fit), key=lambda candidate: min(candidate.fidelity(), _EXACT_DB))
         gain = best.fidelity() - score if best.fidelity() >= _FAITHFUL_DB else 0.0
         # A moderate constant offset also shrinks in a wider range, so it is no evidence of one.
         has_offset = score > _OFFSET_DB and fit.fidelity(centred=True) >= _FAITHFUL_DB
@@ -201,10 +201,10 @@ class _Detection(Trial):
             ]
         return fit, []
 
-    def _readings(self, fit: Fit) -> Iterator[Fit]:
+    def _range_candidates(self, fit: Fit) -> Iterator[Fit]:
         """Yield the result under every pair of ranges that was not ruled out, equal ranges first."""
         ranges = [self.declared.value_range] if self.declared.value_range else list(RANGES)
-        runs = [self.again(fit, fit.inputs, value_range=name) for name in ranges]
+        runs = [self.rerun(fit, fit.inputs, value_range=name) for name in ranges]
         yield from filter(None, runs)
         yield fit
         for run in filter(None, () if self.declared.output_range else runs):

@@ -76,7 +76,7 @@ def preserved_state(root: object) -> Iterator[None]:
         value = todo.pop()
         if id(value) not in visited:
             visited.add(id(value))
-            todo += _remember(value, restore)
+            todo += _snapshot(value, restore)
     try:
         yield
     finally:
@@ -84,7 +84,7 @@ def preserved_state(root: object) -> Iterator[None]:
             action()
 
 
-def _remember(value: Any, restore: list[Callable[[], object]]) -> list[Any]:
+def _snapshot(value: Any, restore: list[Callable[[], object]]) -> list[Any]:
     """Add an action that restores `value`, and return the objects that it refers to."""
     if isinstance(value, nn.Parameter | type | ModuleType | FunctionType | ImportScope):
         return []

@@ -96,11 +96,11 @@ class Trial:
         if convention.cell:
             parts = [(convention.output_key, result)]
         elif convention.output_key is None:
-            parts = list(_tensors_in(result))
+            parts = list(_tensors_by_key(result))
         else:
             parts = [(convention.output_key, custom.as_tensor(custom.select(result, convention.output_key)))]
         tensors = {key: part.cpu() for key, part in parts if part is not None}
-        fits = (_read(replace(convention, output_key=key), inputs, part) for key, part in tensors.items())
+        fits = (_interpret(replace(convention, output_key=key), inputs, part) for key, part in tensors.items())
         shapes = ", ".join(str(tuple(part.shape)) for part in tensors.values()) or f"a {type(result).__name__}"
         valid = [fit for fit in fits if fit]
         if not valid:
@@ -112,7 +112,7 @@ class Trial:
         is_undecided = convention.redirect_cuda is None and self.model.device.type != "cuda"
         return is_undecided and cuda_calls.is_cuda_error(error)
 
-    def again(self, fit: Fit, inputs: Tensor, **changes: Any) -> Fit | None:
+    def rerun(self, fit: Fit, inputs: Tensor, **changes: Any) -> Fit | None:
         """Run a known convention on other input; return None unless the result has the same form."""
         convention = replace(fit.convention, **changes)
         fits = self.run(convention, inputs)
@@ -121,7 +121,7 @@ class Trial:
 
     def works(self, fit: Fit, frames: int, height: int, width: int) -> bool:
         """Return whether a known convention also works for a clip of another size."""
-        return self.again(fit, trial_clip(frames, height, width)) is not None
+        return self.rerun(fit, trial_clip(frames, height, width)) is not None
 
     def first_fit(self) -> Fit:
         """Return the first call that works.
@@ -132,7 +132,7 @@ class Trial:
         declared = self.declared
         start = replace(declared, stateful=not self.is_function if declared.stateful is None else declared.stateful)
         conventions = [start] if declared.channels else [start, replace(start, channels="y")]
-        names, required = cells.argument_names(self._step())
+        names, required = cells.argument_names(self._callable())
         is_cell = bool(declared.cell) or required > 1
         fit = None
         if is_cell or (len(names) > 1 and not declared.window):
@@ -144,7 +144,7 @@ class Trial:
             raise NoConventionError(self._cell_advice(names) if is_cell else self._advice())
         return fit
 
-    def _step(self) -> Callable[..., Any]:
+    def _callable(self) -> Callable[..., Any]:
         network = self.model.network
         if isinstance(network, FunctionModule):
             return network.owner()
@@ -182,13 +182,13 @@ class Trial:
         best = None
         for layout in [convention.layout] if convention.layout else _LAYOUTS:
             if fits := self.run(replace(convention, layout=layout), inputs):
-                fit = self._one_output(fits)
+                fit = self._select_output(fits)
                 best = fit if best is None or fit.best_fidelity() > best.best_fidelity() + 3 else best
                 if best.best_fidelity() > 40:
                     break
         return best
 
-    def _one_output(self, fits: list[Fit]) -> Fit:
+    def _select_output(self, fits: list[Fit]) -> Fit:
         largest = max(fit.output.numel() for fit in fits)
         fits = [fit for fit in fits if fit.output.numel() == largest]
         fits = [fit for fit in fits if fit.best_fidelity() > BROKEN_DB] or fits
@@ -211,7 +211,7 @@ class Trial:
     def _best_frame_order(self, fit: Fit) -> Fit:
         """Swap two joined frames if the output then resembles its own frame clearly more."""
         swapped = str(fit.convention.cell).replace("previous+frame", "frame+previous")
-        other = self.again(fit, fit.inputs, cell=swapped) if swapped != fit.convention.cell else None
+        other = self.rerun(fit, fit.inputs, cell=swapped) if swapped != fit.convention.cell else None
         return other if other and other.best_fidelity() > fit.best_fidelity() + 3 else fit
 
     def _causes(self) -> str:
@@ -248,7 +248,7 @@ class Trial:
     def _wrapper(self, body: list[str]) -> str:
         """Return the code of a subclass or function with the given body, in which ``{call}`` calls the model."""
         if self.is_function:
-            call, header, indent = getattr(self._step(), "__name__", "model"), "def wrapper(clip):", 4
+            call, header, indent = getattr(self._callable(), "__name__", "model"), "def wrapper(clip):", 4
         else:
             call, indent = f"super().{self.model.method or 'forward'}", 8
             header = f"class Wrapper({type(self.model.network).__name__}):\n    def forward(self, clip):"
@@ -267,7 +267,7 @@ def _cell_conventions(convention: Convention) -> Iterator[Convention]:
             yield replace(convention, layout=layout, scale=scale)
 
 
-def _tensors_in(
+def _tensors_by_key(
     result: Any, key: str | None = None, depth: int = 3
 ) -> Iterator[tuple[int | str | None, Tensor | None]]:
     """Yield the tensors in a result with their `output_key`."""
@@ -277,10 +277,10 @@ def _tensors_in(
     if isinstance(result, tuple | list):
         result = dict(enumerate(result))
     for name, value in result.items() if depth and isinstance(result, Mapping) else ():
-        yield from _tensors_in(value, str(name) if key is None else f"{key}.{name}", depth - 1)
+        yield from _tensors_by_key(value, str(name) if key is None else f"{key}.{name}", depth - 1)
 
 
-def _read(convention: Convention, inputs: Tensor, result: Tensor) -> Fit | None:
+def _interpret(convention: Convention, inputs: Tensor, result: Tensor) -> Fit | None:
     """Interpret a tensor as the upscaled frames of `inputs`, or as one of them."""
     if convention.cell:
         scale = _scale_of(convention, inputs, result)

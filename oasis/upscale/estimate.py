@@ -37,9 +37,9 @@ CALLS = 3
 RECURRENT_FRAMES = 3
 """Frames on which a recurrent network is timed."""
 _LONG_CALL = 2.0  # seconds; the first call is slower than the others, but not by that much
-_PIECE = 128  # side of the crop on which whole-frame networks are timed on a CPU
+_CROP_SIDE = 128  # side of the crop on which whole-frame networks are timed on a CPU
 _WRITTEN_PIXELS = 4_000_000  # input pixels used to time encoding; at least two frames
-_MOMENTS = 6  # positions in the video at which frame-to-frame change is sampled
+_POSITIONS = 6  # positions in the video at which frame-to-frame change is sampled
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,7 +65,7 @@ class Estimate:
 
 
 class _Sample(NamedTuple):
-    """Measurements on a sample. `network_seconds` is per frame in `_try_piece`, and a total in `_try_tiles`."""
+    """Measurements on a sample. `network_seconds` is per frame in `_sample_crop`, and a total in `_sample_tiles`."""
 
     tiling: Tiling
     network_seconds: float
@@ -84,47 +84,47 @@ def estimate(
     of `upscale_clip`.
     """
     frames = frames or len(job.times)
-    longer = frames / len(job.times)  # extrapolation factor from the sample
+    length_ratio = frames / len(job.times)  # extrapolation factor from the sample
     start = time.perf_counter()
     lengths = Counter[int]()
-    first = scenes = 0
+    sample_frames = scenes = 0
     for segment in segments(job):
-        first = first or segment[-1].span.stop
+        sample_frames = sample_frames or segment[-1].span.stop
         lengths.update(len(chunk.frames) for chunk in segment)
         scenes = segment[-1].scene + 1
     reading_seconds = (time.perf_counter() - start) / len(job.times)
     size = (job.source.height, job.source.width)
     computed = 1.0
-    first = min(first, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
+    sample_frames = min(sample_frames, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
     if isinstance(model, SingleImage) or (isinstance(model, Recurrent) and job.whole_clip):
-        part = _try_piece(model, job, first, log)
+        sample = _sample_crop(model, job, sample_frames, log)
         if isinstance(model, SingleImage):
             computed = _computed_share(model, job, frames)
-        network_seconds = part.network_seconds * computed * len(job.times)
+        network_seconds = sample.network_seconds * computed * len(job.times)
     else:
-        part = _try_tiles(model, job, first, lengths, log)
-        network_seconds = part.network_seconds
+        sample = _sample_tiles(model, job, sample_frames, lengths, log)
+        network_seconds = sample.network_seconds
     feature_mib = 0.0
     if job.whole_clip and isinstance(model, Recurrent):
         feature_mib = frames * feature_bytes(model, job.source) / 2**20
     on_cpu = model.device.type == "cpu"
     return Estimate(
         frames=frames,
-        scenes=round(scenes * longer),
-        chunks=round(lengths.total() * longer),
-        tiles=round(lengths.total() * longer) * part.tiling.calls((1, *size)).total(),
-        network_seconds=network_seconds * longer,
+        scenes=round(scenes * length_ratio),
+        chunks=round(lengths.total() * length_ratio),
+        tiles=round(lengths.total() * length_ratio) * sample.tiling.calls((1, *size)).total(),
+        network_seconds=network_seconds * length_ratio,
         # A run decodes the video twice; the first pass checks it for damage.
-        other_seconds=(reading_seconds + max(part.writing_seconds, reading_seconds)) * frames,
-        host_mib=part.host_mib + feature_mib if on_cpu else part.host_mib,
-        device_mib=None if on_cpu else part.device_mib + feature_mib,
+        other_seconds=(reading_seconds + max(sample.writing_seconds, reading_seconds)) * frames,
+        host_mib=sample.host_mib + feature_mib if on_cpu else sample.host_mib,
+        device_mib=None if on_cpu else sample.device_mib + feature_mib,
         memory_grows=feature_mib > 0,
         computed=computed,
         exact=frames == len(job.times),
     )
 
 
-def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str], Any]) -> _Sample:
+def _sample_crop(model: PublishedNetwork, job: Job, sample_frames: int, log: Callable[[str], Any]) -> _Sample:
     """Time the network on a crop, and decoding and encoding on the first frames; return seconds per frame.
 
     The memory for whole frames is estimated without computing them.
@@ -135,27 +135,29 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
     if isinstance(model, SingleImage):
         tiling = tiles_that_fit(model, job.source.path, size, tiling)
     stand_in = SingleImage(model.name, model.scale, nn.Upsample(scale_factor=model.scale)).to(device, model.dtype)
-    writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), first, log)
+    writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), sample_frames, log)
     tiles = tiling.calls((1, *size))
     frames = 1 if isinstance(model, SingleImage) else RECURRENT_FRAMES
     _, height, width = max(tiles)
-    sides = [min(side, _PIECE) if device.type == "cpu" else side for side in (height, width)]
-    piece = (torch.rand(1, 3, frames, *sides) * 2 - 1).to(device, model.dtype)
-    seconds = _time_calls(partial(model, piece), device)
+    sides = [min(side, _CROP_SIDE) if device.type == "cpu" else side for side in (height, width)]
+    crop = (torch.rand(1, 3, frames, *sides) * 2 - 1).to(device, model.dtype)
+    seconds = _time_calls(partial(model, crop), device)
     pixels = sum(rows * columns * count for (_, rows, columns), count in tiles.items())
     needed_mib = network_bytes(model, (height, width), frames) / 2**20
     peaks = peak_memory_mib(device)
     used_mib = psutil.Process().memory_info().rss / 2**20
     return _Sample(
         tiling=tiling,
-        network_seconds=seconds * pixels / (piece.numel() / 3),
+        network_seconds=seconds * pixels / (crop.numel() / 3),
         writing_seconds=writing_seconds,
         host_mib=max(peaks["host"], used_mib + needed_mib if device.type == "cpu" else used_mib),
         device_mib=max(peaks.get("device", 0.0), needed_mib),
     )
 
 
-def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log: Callable[[str], Any]) -> _Sample:
+def _sample_tiles(
+    model: Network, job: Job, sample_frames: int, lengths: Counter[int], log: Callable[[str], Any]
+) -> _Sample:
     """Upscale the first frames, timing the network on each tile size; return the total seconds for `lengths`.
 
     Peak memory is extrapolated to the longest chunk of the run.
@@ -163,7 +165,7 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
     timed = _TimedNetwork(model)
     used_mib = psutil.Process().memory_info().rss / 2**20
     with sdpa.use_backends(fastest_kernels(model, job)):
-        writing_seconds, tiling = _write_frames(timed, job, first, log)
+        writing_seconds, tiling = _write_frames(timed, job, sample_frames, log)
         calls = Counter[tuple[int, int, int]]()
         for length, count in lengths.items():
             for (_, height, width), tiles in tiling.calls((1, job.source.height, job.source.width)).items():
@@ -171,33 +173,33 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
         for size in calls.keys() - timed.seconds.keys():
             timed(torch.zeros(1, 3, *size).to(model.device, model.dtype))
     peaks = peak_memory_mib(model.device)
-    longer = max(1.0, max(lengths) / first)  # ratio of the longest chunk to the sample
+    length_ratio = max(1.0, max(lengths) / sample_frames)  # ratio of the longest chunk to the sample
     return _Sample(
         tiling=tiling,
         network_seconds=sum(count * timed.seconds[size] for size, count in calls.items()),
-        writing_seconds=max(0.0, writing_seconds - timed.spent / first),
-        host_mib=used_mib + (peaks["host"] - used_mib) * (longer if "device" not in peaks else 1.0),
-        device_mib=peaks.get("device", 0.0) * longer,
+        writing_seconds=max(0.0, writing_seconds - timed.spent / sample_frames),
+        host_mib=used_mib + (peaks["host"] - used_mib) * (length_ratio if "device" not in peaks else 1.0),
+        device_mib=peaks.get("device", 0.0) * length_ratio,
     )
 
 
-def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any]) -> tuple[float, Tiling]:
+def _write_frames(model: Network, job: Job, sample_frames: int, log: Callable[[str], Any]) -> tuple[float, Tiling]:
     """Upscale the first frames to a temporary output; return the seconds per frame, and the tiling."""
     with tempfile.TemporaryDirectory() as folder:
-        first_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=first)
-        parts = FinishedSegments(Path(folder))
-        worker = SegmentWorker(model, first_job, parts, SINGLE_PROCESS, progress=lambda count: None, log=log)
-        seconds = wall_clock(model.device)(lambda: worker.run(segments(first_job)))[TOTAL]
-        return seconds / first, worker.tiling
+        sample_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=sample_frames)
+        store = FinishedSegments(Path(folder))
+        worker = SegmentWorker(model, sample_job, store, SINGLE_PROCESS, progress=lambda count: None, log=log)
+        seconds = wall_clock(model.device)(lambda: worker.run(segments(sample_job)))[TOTAL]
+        return seconds / sample_frames, worker.tiling
 
 
 def _computed_share(model: SingleImage, job: Job, frames: int) -> float:
     """Estimate the fraction of a video that must be computed, from a few sampled positions."""
-    view = usable_receptive_field(model)
+    radius = usable_receptive_field(model)
     source = replace(job.source, frames=frames)
-    numbers = sorted({frames * (2 * moment + 1) // (2 * _MOMENTS) for moment in range(_MOMENTS)})
-    moments = [read_frames(source, number) for number in numbers]
-    shares = [share_to_compute(moment, view) for moment in moments if len(moment) > 1]
+    numbers = sorted({frames * (2 * index + 1) // (2 * _POSITIONS) for index in range(_POSITIONS)})
+    excerpts = [read_frames(source, number) for number in numbers]
+    shares = [share_to_compute(excerpt, radius) for excerpt in excerpts if len(excerpt) > 1]
     whole = 1 / (CHUNKS_PER_SEGMENT * job.tiling.frames)  # the first frame of each segment
     return whole + (1 - whole) * fmean(shares or [1.0])
 

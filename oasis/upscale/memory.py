@@ -6,7 +6,7 @@ from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.runs import limits
 
-_BYTES_OF_PIXEL = 28
+_BYTES_PER_PIXEL = 28
 """Bytes per output pixel during tile blending and rounding: two copies and a weight."""
 
 
@@ -19,7 +19,7 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
     if model.device.type != "cpu":
         return tiling
     free = limits.available_memory()
-    output = _BYTES_OF_PIXEL * size[0] * size[1] * model.scale**2
+    output = _BYTES_PER_PIXEL * size[0] * size[1] * model.scale**2
     if output > free:
         raise UserError(
             f"{name}: a {size[1]}x{size[0]} frame needs {output / 1e9:.1f} GB after {model.scale}x upscaling, but "

@@ -14,11 +14,11 @@ from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.upscale.network import Network
 
 ROUNDS = 3
-PIECE = (3, 96, 96)
+TRIAL_SIZE = (3, 96, 96)
 """Frames, rows and columns on which both precisions are timed."""
-LARGEST_COPIED = 200_000_000
+MAX_COPIED_PARAMETERS = 200_000_000
 """Parameters up to which a model is copied in order to time it in bfloat16."""
-WORTHWHILE = 1.1
+MIN_SPEEDUP = 1.1
 ESTIMATED_GAIN = (
     "this CPU computes bfloat16 natively: --dtype bfloat16 may be about twice as fast (estimated from BasicVSR and "
     "Real-ESRGAN on such a CPU, where it cost at most 0.02 dB)"
@@ -54,10 +54,10 @@ def measured_gain(model: Network) -> str | None:
     """Time a model in both precisions, in interleaved rounds, and return the advice of `oasis estimate`."""
     if not could_use_bfloat16(model):
         return None
-    if sum(parameter.numel() for parameter in model.parameters()) > LARGEST_COPIED:
+    if sum(parameter.numel() for parameter in model.parameters()) > MAX_COPIED_PARAMETERS:
         return ESTIMATED_GAIN
-    frames = 1 if isinstance(model, SingleImage) else PIECE[0]
-    lq = trial_clip(frames, *PIECE[1:]).transpose(0, 1)[None] * 2 - 1
+    frames = 1 if isinstance(model, SingleImage) else TRIAL_SIZE[0]
+    lq = trial_clip(frames, *TRIAL_SIZE[1:]).transpose(0, 1)[None] * 2 - 1
     try:
         reduced = copy_module(model).to(torch.bfloat16)
         mse = float((reduced(lq.bfloat16()).float() - model(lq)).square().mean())  # also the warm-up
@@ -67,8 +67,8 @@ def measured_gain(model: Network) -> str | None:
         return f"{model.name} returns NaN or infinity with --dtype bfloat16"
     calls = {"bfloat16": partial(reduced, lq.bfloat16()), "float32": partial(model, lq)}
     gain = measure(calls, ROUNDS, warm_up=0)["float32"][TOTAL].ratio or 1.0
-    measured = f"measured here on a {PIECE[2]}x{PIECE[1]} clip"
-    if gain < WORTHWHILE:
+    measured = f"measured here on a {TRIAL_SIZE[2]}x{TRIAL_SIZE[1]} clip"
+    if gain < MIN_SPEEDUP:
         return f"--dtype bfloat16 is not worthwhile: it is {gain:.2f} times as fast as float32 ({measured})"
     psnr = psnr_from_mse(mse, data_range=2, max_psnr=100)
     return (

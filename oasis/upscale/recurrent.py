@@ -21,7 +21,7 @@ from oasis.video.source import Source
 
 def feature_bytes(model: Recurrent, clip: Source) -> int:
     """Return the bytes of features that a recurrent network stores per frame until that frame is upscaled."""
-    return int(model.network.kept) * clip.height * clip.width * model.dtype.itemsize
+    return int(model.network.stored_channels) * clip.height * clip.width * model.dtype.itemsize
 
 
 class WholeClipUpscaler:
@@ -68,7 +68,7 @@ class WholeClipUpscaler:
             video.to_network(video.frames_to_tensor(frame)[None]).to(self.model.device, self.model.dtype)
             for frame in islice(source.upright_frames(self.clip), first, self.frames)
         )
-        if self.model.network.kept:
+        if self.model.network.stored_channels:
             count = self.frames - first
             self._check_memory(count)
             frames = list(frames)

@@ -59,7 +59,7 @@ def upscale_clip(
     settings = _settings(loaded, job) | {"context": process.world if process.shares_segments else None}
     if (record := job.finished(settings)) is not None:
         return UpscaledClip(record=record, new=False) if process.is_first else None
-    if _has_its_frames(job, settings) and process.world == 1:
+    if _can_reuse_frames(job, settings) and process.world == 1:
         return _remux(job, settings, log)
     finished_segments = FinishedSegments.beside(job.out)
     with contextlib.ExitStack() as cleanup:
@@ -78,7 +78,7 @@ def upscale_clip(
         return _join_segments(worker, count, settings, start) if process.is_first else None
 
 
-def _has_its_frames(job: Job, settings: dict[str, Any]) -> bool:
+def _can_reuse_frames(job: Job, settings: dict[str, Any]) -> bool:
     """Return whether the existing output differs only in its copied streams, so that its frames can be reused."""
     if job.target.suffix != ".mkv" and viewing_elements(job.source, job.target.suffix):  # added to Matroska alone
         return False
@@ -87,9 +87,9 @@ def _has_its_frames(job: Job, settings: dict[str, Any]) -> bool:
 
 def _remux(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
     """Remux a finished output with the streams that the job requests."""
-    before = json.loads(job.record.read_text(encoding="utf-8"))
+    previous_record = json.loads(job.record.read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:
-        record = before | job.write_output([job.out], Path(folder), settings)
+        record = previous_record | job.write_output([job.out], Path(folder), settings)
     job.write_record(record)
     for note in ("the upscaled frames were reused, and remuxed with the requested streams", *record["notes"]):
         log(f"{job.out}: {note}")
@@ -97,18 +97,18 @@ def _remux(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> Ups
 
 
 def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], start: float) -> UpscaledClip:
-    job, parts = worker.job, worker.parts
-    if worker.before is None or worker.before.span.stop < len(job.times):
+    job, store = worker.job, worker.store
+    if worker.previous_chunk is None or worker.previous_chunk.span.stop < len(job.times):
         raise UserError(
             f"{job.source.path}: the video had {len(job.times)} frames when the run started, but now has fewer; make "
             "sure that the file is not being changed, and run again"
         )
-    record = job.write_output([parts.path(number) for number in range(count)], parts.folder, settings) | {
+    record = job.write_output([store.path(number) for number in range(count)], store.folder, settings) | {
         "frames": len(job.times),
-        "scenes": worker.before.scene + 1,
-        "kernels": {pattern.name: name for pattern, name in parts.kernels().items()},
-        "computed": round(parts.computed_share(), 4),
-        "tiles": list(dict.fromkeys(note["tile"] for note in parts.notes().values())),
+        "scenes": worker.previous_chunk.scene + 1,
+        "kernels": {pattern.name: name for pattern, name in store.kernels().items()},
+        "computed": round(store.computed_share(), 4),
+        "tiles": list(dict.fromkeys(note["tile"] for note in store.notes().values())),
         "seconds": round(time.monotonic() - start, 3),
         "peak_mib": peak_memory_mib(worker.model.device),
     }
@@ -119,23 +119,23 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
         worker.log(
             f"{job.out}: the source grew during the run; the output contains only the frames that existed at the start"
         )
-    shutil.rmtree(parts.folder)
+    shutil.rmtree(store.folder)
     return UpscaledClip(record=record, new=True)
 
 
-def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
+def _check_disk_space(job: Job, store: FinishedSegments) -> None:
     """Raise UserError if the disk cannot hold even the key frames.
 
     Intra-only codecs store every frame as a key frame, and others at least one per segment. The size of a key frame is
     estimated from a nearest-neighbour upscale of the first frame.
     """
     count = len(job.times)
-    free = shutil.disk_usage(parts.folder).free
+    free = shutil.disk_usage(store.folder).free
     if free > 2 * count * job.target.height * job.target.width * 6:  # twice as much as raw frames of 16 bits
         return
     frame = next(upright_frames(job.source.path))
-    write_segment(parts.path(0), [frame.repeat(job.scale, axis=0).repeat(job.scale, axis=1)], job.target)
-    size = sum(path.stat().st_size for path in (parts.path(0), *parts.path(0).glob("*.png")))
+    write_segment(store.path(0), [frame.repeat(job.scale, axis=0).repeat(job.scale, axis=1)], job.target)
+    size = sum(path.stat().st_size for path in (store.path(0), *store.path(0).glob("*.png")))
     if job.target.codec not in ("ffv1", "png", "prores_ks"):
         count = -(-count // (CHUNKS_PER_SEGMENT * job.tiling.frames))
     copies = 2 if job.target.suffix or job.source.profile else 1  # the segments and the joined output
@@ -166,8 +166,8 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
         "overlap": [job.tiling.overlap_frames, job.tiling.overlap],
         "limit": job.frames,
     }
-    noted_otherwise = ("source", "out", "tiling", "frames", "target")
-    settings |= {field.name: getattr(job, field.name) for field in fields(job) if field.name not in noted_otherwise}
+    handled_separately = ("source", "out", "tiling", "frames", "target")
+    settings |= {field.name: getattr(job, field.name) for field in fields(job) if field.name not in handled_separately}
     settings["target"] = asdict(job.target)
     del settings["target"]["notes"]  # informational only
     return json.loads(json.dumps(settings, default=str))

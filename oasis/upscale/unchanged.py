@@ -57,11 +57,11 @@ class FrameUpscaler:
 
     def __init__(self, model: SingleImage) -> None:
         self.model = model
-        self.forget()
+        self.reset()
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Reset the state, so that the next frame is computed in full."""
-        self._before: tuple[Tensor, Tensor] | None = None  # the last frame and its output
+        self._previous: tuple[Tensor, Tensor] | None = None  # the last frame and its output
         self._computed = self._total = 0  # pixels
 
     @property
@@ -78,42 +78,42 @@ class FrameUpscaler:
         height, width = lq.shape[2:]
         self._total += height * width
         boxes = None
-        if self._before is not None and self._before[0].shape == lq.shape:
-            changed = (lq != self._before[0]).any(dim=1)[0]
+        if self._previous is not None and self._previous[0].shape == lq.shape:
+            changed = (lq != self._previous[0]).any(dim=1)[0]
             if not changed.any():
                 return None
             is_whole = tiling.height >= height and tiling.width >= width
             # With camera motion, skip even measuring the receptive field.
-            if is_whole and changed.float().mean() <= WORTHWHILE / 2 and self._view is not None:
-                boxes = boxes_to_compute(changed.cpu().numpy(), self._view)
+            if is_whole and changed.float().mean() <= WORTHWHILE / 2 and self._radius is not None:
+                boxes = boxes_to_compute(changed.cpu().numpy(), self._radius)
         if boxes is None:
-            self._before = None  # free its memory
+            self._previous = None  # free its memory
             size = (tiling.height, tiling.width)
             output = run_in_tiles(
                 lambda tile: [self.model(tile)], lq[:, :, None], size, tiling.overlap, self.model.scale, frames=1
             )[:, :, 0]
             self._computed += height * width
         else:
-            assert self._before is not None
-            output = self._before[1]
+            assert self._previous is not None
+            output = self._previous[1]
             for changed_box in boxes:
-                self._renew(output, lq, changed_box)
-        self._before = lq, output
+                self._recompute(output, lq, changed_box)
+        self._previous = lq, output
         return output
 
     @cached_property
-    def _view(self) -> int | None:
+    def _radius(self) -> int | None:
         return usable_receptive_field(self.model)
 
-    def _renew(self, output: Float[Tensor, "1 3 y x"], lq: Float[Tensor, "1 3 h w"], changed: Box) -> None:
-        assert self._view is not None
+    def _recompute(self, output: Float[Tensor, "1 3 y x"], lq: Float[Tensor, "1 3 h w"], changed: Box) -> None:
+        assert self._radius is not None
         height, width = lq.shape[2:]
-        renewed = changed.grown(self._view, height, width)
-        context = renewed.grown(self._view, height, width)
+        affected = changed.grown(self._radius, height, width)
+        context = affected.grown(self._radius, height, width)
         part = self.model(lq[:, :, None, *context.slices()])[:, :, 0]
         top, left = context.top, context.left
-        inner = Box(renewed.top - top, renewed.bottom - top, renewed.left - left, renewed.right - left)
-        output[:, :, *renewed.slices(self.model.scale)] = part[:, :, *inner.slices(self.model.scale)]
+        inner = Box(affected.top - top, affected.bottom - top, affected.left - left, affected.right - left)
+        output[:, :, *affected.slices(self.model.scale)] = part[:, :, *inner.slices(self.model.scale)]
         self._computed += context.area
 
 
@@ -122,22 +122,22 @@ def usable_receptive_field(model: SingleImage) -> int | None:
     return measure_receptive_field(model) if model.dtype == torch.float32 else None
 
 
-def share_to_compute(frames: Sequence[Pixels], view: int | None) -> float:
-    """Return the fraction that `FrameUpscaler` computes after the first frame, for receptive field radius `view`."""
+def share_to_compute(frames: Sequence[Pixels], radius: int | None) -> float:
+    """Return the fraction that `FrameUpscaler` computes after the first frame, for a receptive field of this radius."""
     shares = []
-    for before, frame in pairwise(frames):
-        changed = (frame != before).any(axis=2)
-        boxes = boxes_to_compute(changed, view) if view is not None and changed.any() else None
-        areas = [box.grown(2 * (view or 0), *changed.shape).area for box in boxes or ()]
+    for previous, frame in pairwise(frames):
+        changed = (frame != previous).any(axis=2)
+        boxes = boxes_to_compute(changed, radius) if radius is not None and changed.any() else None
+        areas = [box.grown(2 * (radius or 0), *changed.shape).area for box in boxes or ()]
         shares.append(sum(areas) / changed.size if boxes else float(changed.any()))
     return fmean(shares)
 
 
-def boxes_to_compute(changed: Bool[ndarray, "h w"], view: int) -> list[Box] | None:
-    """Cover all changed pixels with boxes that are cheap to recompute for receptive field radius `view`.
+def boxes_to_compute(changed: Bool[ndarray, "h w"], radius: int) -> list[Box] | None:
+    """Cover all changed pixels with boxes that are cheap to recompute for a receptive field of this radius.
 
-    Each box needs a margin of `2 * view`: outputs within `view` of a change are affected, and they depend on inputs up
-    to `view` further away. Returns None if the whole frame costs hardly more.
+    Each box needs a margin of `2 * radius`: outputs within `radius` of a change are affected, and they depend on inputs
+    up to `radius` further away. Returns None if the whole frame costs hardly more.
     """
     height, width = changed.shape
     rows, columns = -(-height // CELL), -(-width // CELL)
@@ -145,7 +145,7 @@ def boxes_to_compute(changed: Bool[ndarray, "h w"], view: int) -> list[Box] | No
     cells: ndarray = np.any(padded.reshape(rows, CELL, columns, CELL), axis=(1, 3))
     if cells.mean() > WORTHWHILE / 2:  # spread over the frame, as by a camera that moves
         return None
-    margin = -(-2 * view // CELL)
+    margin = -(-2 * radius // CELL)
     boxes = _cheapest_boxes(cells, Box(0, rows, 0, columns), margin)
     if _cost(boxes, cells, margin) > WORTHWHILE * cells.size:
         return None

@@ -35,8 +35,8 @@ class SegmentWorker:
         self,
         model: Network,
         job: Job,
-        parts: FinishedSegments,
-        ranks: ProcessRank,
+        store: FinishedSegments,
+        process: ProcessRank,
         progress: Callable[[int], Any],
         log: Callable[[str], Any],
     ) -> None:
@@ -44,24 +44,24 @@ class SegmentWorker:
             raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
         self.whole_clip: WholeClipUpscaler | None = None
         if job.whole_clip:
-            if ranks.world > 1:
+            if process.world > 1:
                 raise UserError(
-                    f"{model.name} processes whole clips, which cannot be split across {ranks.world} processes; pass "
+                    f"{model.name} processes whole clips, which cannot be split across {process.world} processes; pass "
                     "--tile, or use one process"
                 )
             assert isinstance(model, Recurrent)
-            self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), parts.folder, log)
+            self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), store.folder, log)
         self.model = model
         self.job = job
-        self.parts = parts
-        self.ranks = ranks
+        self.store = store
+        self.process = process
         self.progress = progress
         self.log = log
         self.tiling = job.tiling
         self.finished_frames = 0  # frames finished in the current segment
-        self.fits = False  # whether the tile size was checked against free memory
-        self.notes = parts.intact_notes()  # read once: segments that others finish meanwhile must not change the plan
-        self.before: Chunk[Pixels] | None = None
+        self.checked_memory = False  # whether the tile size was checked against free memory
+        self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
+        self.previous_chunk: Chunk[Pixels] | None = None
         self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
         self.frame_upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
 
@@ -69,21 +69,21 @@ class SegmentWorker:
         """Make this process's segments that are missing; return the number of all segments."""
         number = -1
         for number, segment in enumerate(segments):
-            note, frames = self.notes.get(number, {}), frame_range(segment)
-            if note.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
-                self.tiling = _recorded_tiling(self.job.tiling, note["tile"])
+            record, frames = self.records.get(number, {}), frame_range(segment)
+            if record.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
+                self.tiling = _recorded_tiling(self.job.tiling, record["tile"])
                 self.progress(len(frames))
                 self.tail = None
-            elif self.ranks.shares_segments or number % self.ranks.world == self.ranks.rank:
-                self._make_segment(number, segment)
+            elif self.process.shares_segments or number % self.process.world == self.process.rank:
+                self._upscale_segment(number, segment)
             else:
                 self.tail = None
-            self.before = segment[-1]
+            self.previous_chunk = segment[-1]
         return number + 1
 
-    def _make_segment(self, number: int, segment: Segment) -> None:
-        if isinstance(self.model, SingleImage) and not self.fits:
-            self.fits = True  # check only once: it takes seconds for some networks
+    def _upscale_segment(self, number: int, segment: Segment) -> None:
+        if isinstance(self.model, SingleImage) and not self.checked_memory:
+            self.checked_memory = True  # check only once: it takes seconds for some networks
             size = (self.job.source.height, self.job.source.width)
             fitting = tiles_that_fit(self.model, self.job.source.path, size, self.tiling)
             if fitting != self.tiling:
@@ -92,11 +92,11 @@ class SegmentWorker:
                     f"{segment[0].first} on; continuing with tiles of {fitting}"
                 )
                 self.tiling = fitting
-        if self.ranks.shares_segments:  # no retry: the other processes would not know that memory ran out in this one
-            self._try_tiling(number, segment, self.tiling)
+        if self.process.shares_segments:  # no retry: the other processes would not know that memory ran out in this one
+            self._attempt_segment(number, segment, self.tiling)
             return
         _, self.tiling = retry_in_smaller_tiles(
-            lambda tiling: self._try_tiling(number, segment, tiling),
+            lambda tiling: self._attempt_segment(number, segment, tiling),
             self.tiling,
             self.model,
             f"{self.job.source.path}: out of memory at frame {segment[0].first}",
@@ -104,13 +104,13 @@ class SegmentWorker:
             can_tile=self.whole_clip is None,
         )
 
-    def _try_tiling(self, number: int, segment: Segment, tiling: Tiling) -> None:
+    def _attempt_segment(self, number: int, segment: Segment, tiling: Tiling) -> None:
         self.progress(-self.finished_frames)  # take back the frames of a failed attempt
         self.tiling = tiling
         self.finished_frames = 0
-        if self.ranks.is_first or not self.ranks.shares_segments:
+        if self.process.is_first or not self.process.shares_segments:
             upscaler = self.frame_upscaler
-            self.parts.add(
+            self.store.add(
                 number,
                 self._upscaled_frames(segment),
                 self.job.target,
@@ -143,7 +143,7 @@ class SegmentWorker:
 
     def _frame_by_frame(self, upscaler: FrameUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"] | None]:
         """Yield upscaled frames, or None for a frame that equals the previous one."""
-        upscaler.forget()  # makes a segment independent of process and order
+        upscaler.reset()  # makes a segment independent of process and order
         for chunk in segment:
             for number, frame in zip(chunk.span, chunk.frames[: chunk.final_count], strict=False):
                 yield run_frame(upscaler, video.frames_to_tensor(frame), self.job.source.path, number, self.tiling)
@@ -160,8 +160,8 @@ class SegmentWorker:
         """Yield the upscaled frames of chunks, whose shared frames are blended."""
         tail = self.tail
         if segment[0].overlap_before and tail is None:
-            assert self.before is not None
-            tail = self._upscale(self.before)[:, :, self.before.final_count :].clone()
+            assert self.previous_chunk is not None
+            tail = self._upscale(self.previous_chunk)[:, :, self.previous_chunk.final_count :].clone()
         for chunk in segment:
             ready, tail = blend_chunk(chunk, self._upscale(chunk), tail)
             yield from ready.unbind(2)

@@ -138,7 +138,7 @@ def test_a_stopped_run_goes_on_with_the_same_bits(
 def test_a_clip_whose_features_fit_nowhere_is_refused(
     loaded: Loaded, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(type(loaded.model.network), "kept", 2**40)
+    monkeypatch.setattr(type(loaded.model.network), "stored_channels", 2**40)
     monkeypatch.setattr(
         "oasis.upscale.recurrent.source.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"])
     )

@@ -106,7 +106,7 @@ def test_a_network_that_needs_more_memory_gets_smaller_tiles(monkeypatch) -> Non
     whole = network.tiling(1080, 1920)
     needed = memory.network_bytes(network, (1080, 1920))
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed)
-    monkeypatch.setattr(memory, "_BYTES_OF_PIXEL", 0)
+    monkeypatch.setattr(memory, "_BYTES_PER_PIXEL", 0)
     assert memory.tiles_that_fit(network, "film", (1080, 1920), whole) == whole
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed - 1)
     assert str(memory.tiles_that_fit(network, "film", (1080, 1920), whole)) == "16x1080x960"

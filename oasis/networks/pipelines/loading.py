@@ -142,11 +142,11 @@ def find_snapshot(folder: Path) -> Path:
 def find_transformer_folder(folder: Path, timestep: float) -> Path:
     """Return the folder of the transformer that runs at a timestep: Wan2.2 has a second one for the last steps."""
     index_file = folder / "model_index.json"
-    share = read_config(index_file).get("boundary_ratio") if index_file.is_file() else None
-    if share is None:
+    boundary_ratio = read_config(index_file).get("boundary_ratio") if index_file.is_file() else None
+    if boundary_ratio is None:
         return folder / "transformer"
     schedule = read_config(folder / SCHEDULE) if (folder / SCHEDULE).is_file() else {}
-    name = "transformer_2" if timestep < share * schedule.get("num_train_timesteps", 1000) else "transformer"
+    name = "transformer_2" if timestep < boundary_ratio * schedule.get("num_train_timesteps", 1000) else "transformer"
     warnings.warn(f"{folder}: this pipeline uses {name} at timestep {timestep:g}, so {name} is measured", stacklevel=2)
     return folder / name
 

@@ -83,13 +83,13 @@ class Wan:
 
     def add_noise(self, latents: Tensor, noise: Tensor, timestep: float) -> Tensor:
         """Return (1 - s) x + s noise, s = timestep / steps; a shift of the schedule only changes which s it visits."""
-        return torch.lerp(latents, noise, self._share(timestep))
+        return torch.lerp(latents, noise, self._noise_level(timestep))
 
     def predict_clean_latents(self, states: Tensor, predicted: Tensor, timestep: float) -> Tensor:
         """Return the clean latents that a prediction implies: x = x_s - s v, because v is noise - x."""
-        return states - self._share(timestep) * predicted
+        return states - self._noise_level(timestep) * predicted
 
-    def _share(self, timestep: float) -> float:
+    def _noise_level(self, timestep: float) -> float:
         """Return s, the share of noise in the latents at a timestep."""
         kind = self.scheduler.get("_class_name")
         if "FlowMatch" not in str(kind) and self.scheduler.get("prediction_type") != "flow_prediction":

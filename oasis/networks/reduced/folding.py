@@ -49,8 +49,8 @@ def find_folds(model: nn.Module, example: Tensor) -> Folds:
         return {}
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the model has given its warnings before
-        candidates, rewritten = _survey(model, example)
-        folds, rewritten = _select(model, example, candidates, rewritten) if candidates or rewritten else ({}, [])
+        candidates, rewritten = _find_candidates(model, example)
+        folds, rewritten = _select_folds(model, example, candidates, rewritten) if candidates or rewritten else ({}, [])
     if rewritten:
         warnings.warn(
             f"the model recomputes {len(rewritten)} of its weights while it runs, such as {rewritten[0]}, and they "
@@ -127,7 +127,7 @@ def _remove_parametrizations(module: Any) -> None:
     module.requires_grad_(requires_grad)
 
 
-def _survey(model: nn.Module, example: Tensor) -> tuple[Folds, list[str]]:
+def _find_candidates(model: nn.Module, example: Tensor) -> tuple[Folds, list[str]]:
     """Return the folds that look possible, and the parameters that the model rewrites."""
     trial = copy_module(model)
     root = root_of(trial)
@@ -189,7 +189,9 @@ def _rewritten_parameters(trial: nn.Module, example: Tensor) -> list[str]:
     return [name for name, checksum in checksums().items() if checksum != before.get(name)]
 
 
-def _select(model: nn.Module, example: Tensor, candidates: Folds, rewritten: list[str]) -> tuple[Folds, list[str]]:
+def _select_folds(
+    model: nn.Module, example: Tensor, candidates: Folds, rewritten: list[str]
+) -> tuple[Folds, list[str]]:
     """Return the folds that keep the output, and the parameters that are still rewritten after them."""
     root, expected = root_of(model), forward_clip(model, example)
     modes: Folds = {name: {"kind": "mode"} for name, module in root.named_modules() if _overrides_mode(module)}
