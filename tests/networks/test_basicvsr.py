@@ -61,7 +61,7 @@ class RampFlow(nn.Module):
         return torch.cat([(first - second)[:, :1], torch.zeros_like(first[:, :1])], dim=1)
 
 
-def test_features_are_carried_from_where_the_neighbour_has_what_a_frame_shows() -> None:
+def test_features_are_warped_along_the_flow() -> None:
     frame = torch.arange(9.0).expand(1, 3, 5, 9)
     neighbour = frame - 2  # the same two columns further on
     network = BasicVSR()
@@ -71,9 +71,9 @@ def test_features_are_carried_from_where_the_neighbour_has_what_a_frame_shows() 
 
 
 def job(source: Path, out: Path, whole_clip: bool = True) -> Job:
-    about, tiling = describe_source(source), Tiling(frames=2, height=99, width=99, overlap_frames=0, overlap=0)
-    target = choose_target(out, about, scale=4)
-    return Job(source=about, target=target, out=out, scale=4, find_cuts=False, tiling=tiling, whole_clip=whole_clip)
+    info, tiling = describe_source(source), Tiling(frames=2, height=99, width=99, overlap_frames=0, overlap=0)
+    target = choose_target(out, info, scale=4)
+    return Job(source=info, target=target, out=out, scale=4, find_cuts=False, tiling=tiling, whole_clip=whole_clip)
 
 
 @pytest.fixture(scope="module")
@@ -91,12 +91,12 @@ def expected(loaded: Loaded, clip: Path) -> Tensor:
         return video.from_network(loaded.model(lq.movedim(1, 0)[None])[0].movedim(1, 0))
 
 
-def test_a_whole_clip_keeps_times_that_vary(loaded: Loaded, tmp_path: Path) -> None:
+def test_a_whole_clip_keeps_variable_timestamps(loaded: Loaded, tmp_path: Path) -> None:
     first, *others = (Image.fromarray(frame.numpy()) for frame in rearrange(moving(3, 12, 16), "t c h w -> t h w c"))
     first.save(tmp_path / "in.webp", save_all=True, append_images=others, duration=[40, 120, 300], lossless=True)
     upscale_clip(loaded, job(tmp_path / "in.webp", tmp_path / "out.mp4"))
-    about = describe_source(tmp_path / "out.mp4")
-    assert [1000 * pts * about.time_base for pts, _ in about.times] == [0, 40, 160]
+    info = describe_source(tmp_path / "out.mp4")
+    assert [1000 * pts * info.time_base for pts, _ in info.times] == [0, 40, 160]
 
 
 def test_chunks_of_a_whole_clip_are_the_clip(loaded: Loaded, clip: Path, expected: Tensor, tmp_path: Path) -> None:
@@ -114,15 +114,15 @@ class Stop(Exception):
 
 
 @pytest.mark.parametrize("lost", [(), (1,)])
-def test_a_stopped_run_goes_on_with_the_same_bits(
+def test_an_interrupted_run_resumes_bit_identically(
     loaded: Loaded, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
 ) -> None:
-    made = 0
+    finished_frames = 0
 
     def tick(count: int) -> None:
-        nonlocal made
-        made += count
-        if made == 9:
+        nonlocal finished_frames
+        finished_frames += count
+        if finished_frames == 9:
             raise Stop
 
     with pytest.raises(Stop):

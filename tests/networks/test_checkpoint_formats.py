@@ -121,7 +121,7 @@ def test_two_fitting_state_dicts_need_a_key(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "named"),
+    ("content", "message"),
     [
         (lambda: {"params": network(width=5).state_dict()}, r"0\.weight is \(5, 5, 1, 1\)"),
         (lambda: network().state_dict() | {"9.weight": torch.zeros(1)}, r"lacks 9\.weight"),
@@ -130,7 +130,7 @@ def test_two_fitting_state_dicts_need_a_key(tmp_path: Path) -> None:
         (network, "state_dict"),
     ],
 )
-def test_a_checkpoint_is_never_loaded_in_part(content: Callable[[], Any], named: str, tmp_path: Path) -> None:
+def test_a_checkpoint_is_never_loaded_in_part(content: Callable[[], Any], message: str, tmp_path: Path) -> None:
     torch.save(content(), tmp_path / "net.pth")
-    with pytest.raises(UserError, match=named):
+    with pytest.raises(UserError, match=message):
         load_weights(network(), tmp_path / "net.pth")

@@ -39,8 +39,8 @@ def upscaled(loaded: LoadedModel, clip: Tensor = CLIP) -> Tensor:
         return (loaded.model(clip.transpose(0, 1)[None] * 2 - 1)[0].transpose(0, 1) + 1) / 2
 
 
-def assert_same(found: Tensor, expected: Tensor) -> None:
-    torch.testing.assert_close(found, expected, rtol=0, atol=1e-5)
+def assert_same(actual: Tensor, expected: Tensor) -> None:
+    torch.testing.assert_close(actual, expected, rtol=0, atol=1e-5)
 
 
 class Plain(nn.Module):
@@ -120,7 +120,7 @@ def test_window_padding(padding: str, first: list[int], last: list[int]) -> None
 
 
 @pytest.mark.parametrize(
-    ("accepts", "found"),
+    ("accepts", "limits"),
     [
         (lambda t, h, w: h % 8 == w % 8 == 0, {"size_multiple": 8}),
         (lambda t, h, w: h % 7 == w % 7 == 0, {"size_multiple": 7}),
@@ -131,14 +131,14 @@ def test_window_padding(padding: str, first: list[int], last: list[int]) -> None
         (lambda t, h, w: t == 4, {"min_frames": 4, "max_frames": 4}),
     ],
 )
-def test_size_limits_are_found_and_met(accepts: Callable[..., bool], found: dict[str, Any]) -> None:
+def test_size_limits_are_found_and_met(accepts: Callable[..., bool], limits: dict[str, Any]) -> None:
     def picky(frames: Tensor) -> Tensor:
         assert accepts(len(frames), *frames.shape[2:])
         return F.interpolate(frames, scale_factor=2)
 
     loaded = load(picky)
     usual = {"layout": "tchw", "value_range": "0..1", "channels": "rgb", "scale": 2, "stateful": False}
-    assert loaded.model.convention.declared() == usual | {"size_multiple": 1, "min_size": 1} | found
+    assert loaded.model.convention.declared() == usual | {"size_multiple": 1, "min_size": 1} | limits
     assert_same(upscaled(loaded), F.interpolate(CLIP, scale_factor=2))
 
 

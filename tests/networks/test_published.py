@@ -28,7 +28,9 @@ LARGE = ("realesr-general-x4v3", "realesr-animevideov3", "realesrgan-x4plus")
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in LARGE)) for name in PIXELS])
-def test_pixels_are_those_of_others(name: str, published: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_matches_reference_implementations(
+    name: str, published: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
     weight = weights.WEIGHTS[name].instead or weights.WEIGHTS[name]
     packages = tuple(source for source in weight.sources if isinstance(source, Packaged))
     monkeypatch.setitem(weights.WEIGHTS, name, replace(weight, sources=packages))

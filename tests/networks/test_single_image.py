@@ -31,7 +31,7 @@ def enlarged(network: PublishedNetwork, frames: Tensor) -> Tensor:
     return torch.stack(list(upscale.upscale(network, frames, network.tiling(*frames.shape[2:]))))
 
 
-def test_missing_and_wrong_weights_are_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_and_wrong_weights_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
     with pytest.raises(weights.MissingWeights, match=r"imdn_x4_ntire\.pth.*oasis fetch imdn$"):
         networks.load("imdn")
@@ -54,7 +54,7 @@ def test_a_folder_called_like_a_network_is_not_taken_for_it(
     assert networks.load("imdn").model.name == "imdn"
 
 
-def test_an_image_that_rlfn_cannot_see_is_refused() -> None:
+def test_an_image_too_small_for_rlfn_is_rejected() -> None:
     with pytest.raises(ValueError, match="at least 15x15 pixels, got 30x14"):
         networks.build("rlfn")(torch.zeros(1, 3, 1, 14, 30))
 

@@ -20,11 +20,11 @@ def test_swinir_named_as_code_has_its_own_output_and_heads(tmp_path: Path) -> No
 
     network, frames = SwinIR(**ARGUMENTS, upscale=2).eval(), moving(2, 16, 24)
     torch.save({"params": network.state_dict()}, tmp_path / "net.pth")
-    subject = heads.load(ModelSpec(SWINIR, str(tmp_path / "net.pth"), value_range="0..1").to_text())
+    adapter = heads.load(ModelSpec(SWINIR, str(tmp_path / "net.pth"), value_range="0..1").to_text())
     calls = []
     with torch.no_grad():
-        torch.testing.assert_close(subject.run(frames, calls.append), network(frames / 255))
-    assert subject.description.shape == (2, 2) and len(calls) == 2 and subject.grid(frames).tokens == 64
+        torch.testing.assert_close(adapter.run(frames, calls.append), network(frames / 255))
+    assert adapter.description.shape == (2, 2) and len(calls) == 2 and adapter.grid(frames).tokens == 64
 
 
 def test_other_models_are_rejected_with_a_remedy(tmp_path: Path) -> None:

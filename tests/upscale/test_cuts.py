@@ -67,14 +67,14 @@ def test_animation_that_shows_each_drawing_twice_has_no_cuts() -> None:
 
 
 def test_few_frames_are_read_ahead() -> None:
-    taken = 0
+    frames_read = 0
 
     def frames():
-        nonlocal taken
+        nonlocal frames_read
         for _ in range(9):
-            taken += 1
+            frames_read += 1
             yield np.zeros((2, 2, 3), np.uint8)
 
-    for given_back, _ in enumerate(cuts.mark_scene_cuts(frames(), lambda frame: frame), start=1):
-        assert taken <= given_back + cuts.LOOKAHEAD - 1
-    assert taken == given_back == 9
+    for frames_yielded, _ in enumerate(cuts.mark_scene_cuts(frames(), lambda frame: frame), start=1):
+        assert frames_read <= frames_yielded + cuts.LOOKAHEAD - 1
+    assert frames_read == frames_yielded == 9

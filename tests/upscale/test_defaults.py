@@ -1,4 +1,4 @@
-"""Where --model names no network: earlier outputs keep theirs, else the best for film that is here is taken."""
+"""Without --model, existing outputs keep their network, and new ones get the best installed network for video."""
 
 import csv
 import json
@@ -23,12 +23,12 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "weights"
 
 
-def test_the_best_that_is_here_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_best_installed_network_is_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
     assert defaults.choose_network([]) == (defaults.BUILT_IN, defaults.ADVICE)
-    here = {"realesrgan-x4plus", "imdn"}
-    monkeypatch.setattr(weights, "weights_state", lambda name: "here" if name in here else "missing")
+    installed = {"realesrgan-x4plus", "imdn"}
+    monkeypatch.setattr(weights, "weights_state", lambda name: "here" if name in installed else "missing")
     assert defaults.choose_network([])[0] == "realesrgan-x4plus"
-    here.add("realesr-general-x4v3")
+    installed.add("realesr-general-x4v3")
     assert defaults.choose_network([])[0] == "realesr-general-x4v3"
 
 
@@ -44,12 +44,12 @@ def test_the_best_that_is_here_is_taken(monkeypatch: pytest.MonkeyPatch) -> None
         ("somebody's", "ffff", None),
     ],
 )
-def test_an_earlier_output_keeps_its_network(
+def test_an_existing_output_keeps_its_network(
     model: str, sha256: str, name: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(weights, "weights_state", lambda name: "here")
-    made = json.dumps({"model": model, "weights_sha256": sha256})
-    (tmp_path / "done.mkv.json").write_text(made)
+    settings = json.dumps({"model": model, "weights_sha256": sha256})
+    (tmp_path / "done.mkv.json").write_text(settings)
     outputs = [tmp_path / "new.mkv", tmp_path / "done.mkv"]
     assert defaults.choose_network(outputs)[0] == "realesr-general-x4v3"  # a record alone is no output
     (tmp_path / "done.mkv").touch()
@@ -60,7 +60,7 @@ def test_an_earlier_output_keeps_its_network(
     else:
         assert defaults.choose_network(outputs)[0] == name
     (tmp_path / ".new.mkv.parts").mkdir()
-    (tmp_path / ".new.mkv.parts" / "run.json").write_text(f'{{"settings": {made.replace(model, "rlfn")}}}')
+    (tmp_path / ".new.mkv.parts" / "run.json").write_text(f'{{"settings": {settings.replace(model, "rlfn")}}}')
     assert defaults.choose_network(outputs)[0] == "rlfn"
 
 
@@ -75,34 +75,34 @@ def test_tiles_cover_the_frame_and_cost_less_than_the_usual_ones(height: int, wi
     assert tiling.frames * height * width <= 9 * 1920 * 1080  # which takes 8 GB
 
 
-def test_a_run_that_goes_on_keeps_its_tiles(tmp_path: Path) -> None:
+def test_a_resumed_run_keeps_its_tiles(tmp_path: Path) -> None:
     (tmp_path / ".out.mkv.parts").mkdir()
     (tmp_path / ".out.mkv.parts" / "run.json").write_text('{"settings": {"model": "oasis-tiny", "tile": "17x48x80"}}')
     assert defaults.choose_tiling(tmp_path / "out.mkv", 360, 640) == Tiling()
 
 
-def test_the_command_says_which_it_takes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    video.write_clip(tmp_path / "film.mkv", moving(2, 8, 12), 24)
-    video_file, out = str(tmp_path / "film.mkv"), tmp_path / "film-x4.mp4"
+def test_the_command_reports_the_chosen_network(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    video.write_clip(tmp_path / "video.mkv", moving(2, 8, 12), 24)
+    video_file, out = str(tmp_path / "video.mkv"), tmp_path / "video-x4.mp4"
     assert main(["upscale", video_file]) == 0
     output = capsys.readouterr()
     assert output.err.splitlines()[0] == f"tiny-routed: {defaults.ADVICE}"
     assert "oasis fetch realesr-general-x4v3" in defaults.ADVICE
     assert "built-in routing" in output.out
     assert main(["upscale", video_file, "--model", "bicubic"]) == 0
-    made = out.read_bytes()
+    first_output = out.read_bytes()
     assert main(["upscale", video_file]) == 0
     output = capsys.readouterr()
     assert output.err.startswith(f"bicubic: {out} ")
-    assert "already" in output.out and out.read_bytes() == made
+    assert "already" in output.out and out.read_bytes() == first_output
 
 
 def test_options_for_attention_heads_mean_the_network_that_has_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(weights, "weights_state", lambda name: "here")
-    video.write_clip(tmp_path / "film.mkv", moving(1, 8, 12), 24)
-    assert main(["upscale", str(tmp_path / "film.mkv"), str(tmp_path / "out.mkv"), "--backend", "masked"]) == 0
+    video.write_clip(tmp_path / "video.mkv", moving(1, 8, 12), 24)
+    assert main(["upscale", str(tmp_path / "video.mkv"), str(tmp_path / "out.mkv"), "--backend", "masked"]) == 0
     assert "oasis-tiny, dense, attention masked" in capsys.readouterr().out
 
 

@@ -17,7 +17,7 @@ from oasis.networks import dove
 from oasis.upscale.network import load_network
 
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and
-# clips: the pixels at `places`, red, then green, then blue, in [0, 1]. Made with torch 2.15 and diffusers 0.42 on a
+# clips: the `sampled_pixels`, red, then green, then blue, in [0, 1]. Made with torch 2.15 and diffusers 0.42 on a
 # CPU.
 OFFICIAL = {
     (1, 16, 16): [
@@ -81,7 +81,7 @@ def lq(t: int, h: int, w: int) -> Tensor:
     return video.to_network(mini_dove.clip(t, h, w)).transpose(0, 1)[None]
 
 
-def places(clip: Tensor, h: int, w: int) -> Tensor:
+def sampled_pixels(clip: Tensor, h: int, w: int) -> Tensor:
     return clip[0, :, -1, 7 :: 2 * h, 5 :: 2 * w].flatten()
 
 
@@ -90,11 +90,11 @@ def test_pixels_are_those_of_the_official_script(size: tuple[int, int, int], mod
     t, h, w = size
     result = model(lq(*size))
     assert result.shape == (1, 3, t, 4 * h, 4 * w)
-    torch.testing.assert_close(places(result, h, w) / 2 + 0.5, torch.tensor(OFFICIAL[size]), rtol=0, atol=5e-5)
+    torch.testing.assert_close(sampled_pixels(result, h, w) / 2 + 0.5, torch.tensor(OFFICIAL[size]), rtol=0, atol=5e-5)
 
 
 @pytest.mark.parametrize("size", [(2, 16, 16), (8, 5, 18), (17, 12, 12)])
-def test_the_steps_are_these(size: tuple[int, int, int], model: dove.Dove) -> None:
+def test_the_steps_of_the_forward_pass(size: tuple[int, int, int], model: dove.Dove) -> None:
     t, h, w = size
     frames, rows, columns = 8 * -(-(t - 1) // 8) + 1, 16 * -(-h // 16), 16 * -(-w // 16)
     black = torch.full((1, 3, frames, rows, columns), -1.0)

@@ -20,7 +20,7 @@ from oasis.video.source import describe_source
 from oasis.video.target import choose_target
 
 
-def test_out_of_memory_it_goes_on_in_the_tiles_of_the_run(tmp_path: Path, monkeypatch) -> None:
+def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch) -> None:
     loaded = load_model(str(checkpoint(tmp_path / "little")))
     video.write_clip(tmp_path / "in.mkv", moving(6, 40, 40), 24)
     clip, out = describe_source(tmp_path / "in.mkv"), tmp_path / "out.mkv"
@@ -75,7 +75,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
     assert growth in capsys.readouterr().out.rpartition(" MiB, ")[2]
 
 
-def test_a_long_film_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:
+def test_a_long_video_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:
     video.write_clip(tmp_path / "in.mkv", moving(1, 16, 24).repeat(3 * SAMPLE, 1, 1, 1), 24)
     decoded = []
     decode = decoding.decode_frames
@@ -83,9 +83,9 @@ def test_a_long_film_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys)
         decoding, "decode_frames", lambda *args: (decoded.append(1) or frame for frame in decode(*args))
     )
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", "bicubic"]) == 0
-    printed = capsys.readouterr().out
-    assert f"{3 * SAMPLE} frames, about 1 scenes" not in printed and f"{3 * SAMPLE} frames, about" in printed
-    assert "97% of" in printed
+    stdout = capsys.readouterr().out
+    assert f"{3 * SAMPLE} frames, about 1 scenes" not in stdout and f"{3 * SAMPLE} frames, about" in stdout
+    assert "97% of" in stdout
     assert len(decoded) < 3 * SAMPLE + 100  # twice the sample, and some moments
 
 
@@ -107,6 +107,6 @@ def test_a_network_that_needs_more_memory_gets_smaller_tiles(monkeypatch) -> Non
     needed = memory.network_bytes(network, (1080, 1920))
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed)
     monkeypatch.setattr(memory, "_BYTES_PER_PIXEL", 0)
-    assert memory.tiles_that_fit(network, "film", (1080, 1920), whole) == whole
+    assert memory.tiles_that_fit(network, "video", (1080, 1920), whole) == whole
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed - 1)
-    assert str(memory.tiles_that_fit(network, "film", (1080, 1920), whole)) == "16x1080x960"
+    assert str(memory.tiles_that_fit(network, "video", (1080, 1920), whole)) == "16x1080x960"

@@ -19,9 +19,9 @@ def test_levels_survive_the_network_s_range(kind: type, seed: int) -> None:
     pixels = np.random.default_rng(seed).integers(0, np.iinfo(kind).max, (2, 3, 5, 3), dtype=kind, endpoint=True)
     pixels.flat[:2] = 0, np.iinfo(kind).max
     frames = video.frames_to_tensor(pixels)
-    there = video.to_network(frames)
-    assert there.dtype == torch.float32 and (there.min(), there.max()) == (-1, 1)
-    assert torch.equal(video.from_network(there, frames.dtype), frames)
+    normalised = video.to_network(frames)
+    assert normalised.dtype == torch.float32 and (normalised.min(), normalised.max()) == (-1, 1)
+    assert torch.equal(video.from_network(normalised, frames.dtype), frames)
 
 
 @given(st.integers(1, 9), st.integers(1, 9), st.sampled_from([1, 2, 4]), st.floats(-1, 1, width=32))
@@ -30,7 +30,7 @@ def test_a_reduced_frame_has_its_size_and_keeps_one_colour(h: int, w: int, facto
     torch.testing.assert_close(downscale(frame, factor), torch.full((1, 3, h, w), level), rtol=0, atol=2e-6)
 
 
-def test_what_is_no_picture_is_refused_by_its_number() -> None:
+def test_a_degenerate_frame_is_rejected_with_its_number() -> None:
     lq = torch.linspace(-1, 1, 3 * 4 * 4 * 4).reshape(1, 3, 4, 4, 4)
     good = torch.rand(1, 3, 4, 8, 8)
     check_output(good, lq, Path("a.mp4"), range(10, 14))

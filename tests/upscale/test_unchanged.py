@@ -41,7 +41,7 @@ def convolutions(count: int) -> SingleImage:
 
 
 @pytest.mark.parametrize(
-    ("network", "view"),
+    ("network", "radius"),
     [
         (convolutions(0), 0),
         (convolutions(5), 5),
@@ -52,32 +52,32 @@ def convolutions(count: int) -> SingleImage:
         (SingleImage("windows", 4, Windows()), None),
     ],
 )
-def test_how_far_a_network_sees_is_found(network: SingleImage, view: int | None) -> None:
-    assert measure_receptive_field(network) == view
+def test_the_receptive_field_is_measured(network: SingleImage, radius: int | None) -> None:
+    assert measure_receptive_field(network) == radius
 
 
-def still_with_changes(*places: tuple[int, int, int, int]) -> torch.Tensor:
-    """Return a still clip of 90 x 130 in which one place more changes with every frame, uint8 "t 3 h w"."""
-    clip = moving(1, 90, 130).repeat(len(places) + 1, 1, 1, 1)
-    for number, (top, left, height, width) in enumerate(places, 1):
+def still_with_changes(*regions: tuple[int, int, int, int]) -> torch.Tensor:
+    """Return a still clip of 90 x 130 in which one more region changes with every frame, uint8 "t 3 h w"."""
+    clip = moving(1, 90, 130).repeat(len(regions) + 1, 1, 1, 1)
+    for number, (top, left, height, width) in enumerate(regions, 1):
         clip[number:, :, top : top + height, left : left + width] ^= 85
     return clip
 
 
-FILMS = {
+CLIPS = {
     "a cursor": still_with_changes((40, 60, 3, 2), (41, 64, 3, 2), (43, 70, 3, 2)),
     "corners and borders": still_with_changes((0, 0, 1, 1), (89, 129, 1, 1), (0, 129, 9, 1), (89, 0, 1, 30)),
-    "two places at once": still_with_changes((0, 0, 90, 4)) ^ still_with_changes((5, 100, 4, 30)),
+    "two regions at once": still_with_changes((0, 0, 90, 4)) ^ still_with_changes((5, 100, 4, 30)),
     "nothing": still_with_changes((0, 0, 0, 0), (0, 0, 0, 0)),
     "all": moving(3, 90, 130),
     "a cut": torch.cat([moving(2, 90, 130), moving(2, 90, 130, seed=1)]),
 }
 
 
-@pytest.mark.parametrize("film", FILMS)
+@pytest.mark.parametrize("case", CLIPS)
 @pytest.mark.parametrize("count", [1, 4])
-def test_it_is_the_clip_of_whole_frames(film: str, count: int) -> None:
-    network, clip = convolutions(count), FILMS[film]
+def test_output_equals_that_of_whole_frames(case: str, count: int) -> None:
+    network, clip = convolutions(count), CLIPS[case]
     whole = torch.cat(
         [video.from_network(network(video.to_network(frame[None])[:, :, None])[:, :, 0]) for frame in clip]
     )
@@ -86,9 +86,9 @@ def test_it_is_the_clip_of_whole_frames(film: str, count: int) -> None:
 
 
 def test_little_is_computed_where_little_changes() -> None:
-    def share(network: SingleImage, film: str, tiling: Tiling | None = None) -> float:
+    def share(network: SingleImage, case: str, tiling: Tiling | None = None) -> float:
         upscaler = FrameUpscaler(network)
-        for frame in FILMS[film]:
+        for frame in CLIPS[case]:
             upscaler.upscale(video.to_network(frame[None]), tiling or network.tiling(90, 130))
         return upscaler.computed_share
 
@@ -101,17 +101,17 @@ def test_little_is_computed_where_little_changes() -> None:
     assert share(convolutions(4), "nothing", Tiling.of(1, 40, 40)) == pytest.approx(1 / 3)
 
 
-def test_a_stopped_run_goes_on_with_the_same_bytes(tmp_path: Path) -> None:
-    clip = torch.cat([FILMS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
+def test_an_interrupted_run_resumes_with_the_same_bytes(tmp_path: Path) -> None:
+    clip = torch.cat([CLIPS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
     video.write_clip(tmp_path / "in.mkv", clip, 24)
     source, loaded = describe_source(tmp_path / "in.mkv"), Loaded(convolutions(3), "")
 
     def run(name: str, stop_after: int | None = None) -> dict:
-        out, made = tmp_path / name, []
+        out, counts = tmp_path / name, []
 
         def stop(count: int) -> None:
-            made.append(count)
-            if stop_after is not None and sum(made) >= stop_after:
+            counts.append(count)
+            if stop_after is not None and sum(counts) >= stop_after:
                 raise KeyboardInterrupt
 
         target = choose_target(out, source, scale=4)
@@ -130,6 +130,6 @@ def test_a_stopped_run_goes_on_with_the_same_bytes(tmp_path: Path) -> None:
 
 
 def test_frames_that_repeat_do_not_share_their_pixels() -> None:
-    first, second, *_ = upscale(convolutions(1), FILMS["nothing"], convolutions(1).tiling(90, 130))
+    first, second, *_ = upscale(convolutions(1), CLIPS["nothing"], convolutions(1).tiling(90, 130))
     first.zero_()
     assert second.any()

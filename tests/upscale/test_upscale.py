@@ -60,8 +60,8 @@ def test_a_pointwise_model_cannot_tell_where_the_cuts_are(tiling, t, h, w, scale
     model = Nearest(scale)
     result = run(model, frames, tiling)
     assert torch.equal(result, repeat(frames, "t c h w -> t c (h p) (w q)", p=scale, q=scale))
-    most = (tiling.frames, tiling.height, tiling.width)
-    assert all(size <= limit for sizes in model.sizes for size, limit in zip(sizes, most, strict=True))
+    max_size = (tiling.frames, tiling.height, tiling.width)
+    assert all(size <= limit for sizes in model.sizes for size, limit in zip(sizes, max_size, strict=True))
 
 
 @settings(max_examples=40, deadline=None)
@@ -101,18 +101,18 @@ def test_neighbouring_outputs_are_mixed_by_weights_that_rise_linearly():
 
 @pytest.mark.parametrize("length", [1, 2, 4, 5, 6, 8, 9, 16, 17, 18, 33])
 def test_memory_is_one_chunk_whatever_the_length(length):
-    taken, given = 0, 0
+    frames_read, frames_yielded = 0, 0
 
     def source():
-        nonlocal taken
+        nonlocal frames_read
         for _ in range(length):
-            taken += 1
+            frames_read += 1
             yield torch.zeros(3, 2, 2, dtype=torch.uint8)
 
     for _ in upscale(Nearest(), source(), Tiling(frames=5, overlap_frames=2)):
-        given += 1
-        assert taken - given <= 5
-    assert given == length
+        frames_yielded += 1
+        assert frames_read - frames_yielded <= 5
+    assert frames_yielded == length
 
 
 def test_no_frames_in_are_none_out():
@@ -138,8 +138,8 @@ def test_one_tile_is_the_models_own_output(model):
     frames = moving(6, 7, 9)
     result = run(model, frames, Tiling(frames=9, height=8, width=16, overlap_frames=2, overlap=2))
     with torch.inference_mode():
-        wanted = video.from_network(model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1))
-    assert torch.equal(result, wanted)
+        expected = video.from_network(model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1))
+    assert torch.equal(result, expected)
     assert result.shape == (6, 3, 28, 36) and result.float().std() > 5
 
 
@@ -166,10 +166,10 @@ def test_routing_shows_and_an_all_global_table_changes_no_bit(model):
 def test_a_lossless_file_holds_what_was_upscaled(tmp_path, fps):
     frames = moving(6, 6, 10)
     video.write_clip(tmp_path / "in.mkv", frames, fps)
-    about = video.clip_info(tmp_path / "in.mkv")
+    info = video.clip_info(tmp_path / "in.mkv")
     tiling = Tiling(frames=4, height=4, width=6, overlap_frames=1, overlap=1)
     video.write_clip(
-        tmp_path / "out.mkv", upscale(Nearest(4), video.frame_tensors(tmp_path / "in.mkv"), tiling), about.fps
+        tmp_path / "out.mkv", upscale(Nearest(4), video.frame_tensors(tmp_path / "in.mkv"), tiling), info.fps
     )
     back = video.read_clip(tmp_path / "out.mkv")
     assert back.fps == fps
