@@ -1,5 +1,6 @@
 """Treat a folder of images as a clip: list its frames in order and detect gaps."""
 
+import itertools
 import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -24,18 +25,14 @@ def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[st
     gaps. Names have no suffix.
     """
     frames, _, is_counted = find_frame_sequence(folder)
-    longest = longest if is_counted else 0
-    images, names, missing = list[Path](), list[str](), list[int]()
-    for number, path in frames.items():
-        last = number - 1
-        while images and last not in frames and number - last <= longest + 1:
-            last -= 1
-        if images and last in frames:
-            before = frames[last]
-            for skipped in range(last + 1, number):
-                missing.append(len(images))
-                images.append(before)
-                names.append(_name_between(before.stem, path.stem, skipped))
+    first = next(iter(frames.values()))
+    images, names, missing = [first], [first.stem], list[int]()
+    for (last, before), (number, path) in itertools.pairwise(frames.items()):
+        gap = range(last + 1, number)
+        if is_counted and number - last - 1 <= longest:
+            missing += range(len(images), len(images) + len(gap))
+            images += [before] * len(gap)
+            names += [_name_between(before.stem, path.stem, skipped) for skipped in gap]
         images.append(path)
         names.append(path.stem)
     return images, names, missing

@@ -78,6 +78,7 @@ def moments(form: str, step: float) -> list[str]:
     [
         moments("%Y-%m-%d_%H-%M-%S.jpg", 10),
         moments("%Y%m%d%H%M%S.jpg", 5),
+        moments("%Y%m%d%H%M%S.jpg", 2),
         moments("IMG_%Y%m%d_%H%M%S.jpg", 3600),
         moments("%Y-%m-%dT%H.%M.%S.%f.png", 0.4),
         moments("vlcsnap-%Y-%m-%d-%Hh%Mm%Ss.png", 1),
@@ -101,6 +102,13 @@ def test_frames_behind_the_time_of_their_recording_are_counted(tmp_path: Path) -
     for number in (1, 2, 4):
         (tmp_path / f"2024-05-01 12-00-58_{number:04}.png").touch()
     assert folders.find_frame_sequence(tmp_path).missing == "3"
+
+
+def test_only_gaps_up_to_the_limit_are_filled(tmp_path: Path) -> None:
+    for number in (0, 3, 7):
+        (tmp_path / f"{number}.png").touch()
+    images, names, missing = folders.frames_without_gaps(tmp_path, 2)
+    assert ([image.stem for image in images], names, missing) == (list("00037"), list("01237"), [1, 2])
 
 
 def test_gaps_around_zero_get_their_names(tmp_path: Path) -> None:
