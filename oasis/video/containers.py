@@ -216,7 +216,7 @@ def frame_side_data(frame: VideoFrame) -> dict[str, bytes]:
 
 def _is_animated_webp(begin: bytes) -> bool:
     # By the flag in its header (RFC 9649, section 2.7).
-    return begin[:4] == b"RIFF" and begin[8:16] == b"WEBPVP8X" and bool(begin[20] & 2)
+    return begin[:4] == b"RIFF" and begin[8:16] == b"WEBPVP8X" and len(begin) > 20 and bool(begin[20] & 2)
 
 
 def is_animated_image(path: Path) -> bool:

@@ -151,6 +151,12 @@ def test_a_picture_that_is_cut_off_is_refused(tmp_path, suffix, kept):
         video.count_frames(tmp_path)
 
 
+def test_a_webp_that_ends_inside_its_header_is_refused(tmp_path):
+    (tmp_path / "0.webp").write_bytes(b"RIFF\0\0\0\0WEBPVP8X")
+    with pytest.raises(ValueError, match=r"0\.webp: .*truncated"):
+        video.count_frames(tmp_path)
+
+
 @pytest.mark.parametrize(
     ("kind", "channels", "name"), [(0, 1, "gray16be"), (2, 3, "rgb48be"), (4, 2, "ya16be"), (6, 4, "rgba64be")]
 )
