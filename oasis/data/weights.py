@@ -4,6 +4,7 @@ Nothing here downloads; `oasis.score.fetch` does, when asked.
 """
 
 import functools
+import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -120,7 +121,8 @@ def find_weights(name: str) -> Path:
 
 def _shorten_home(folder: Path) -> str:
     """Abbreviate the home folder as ~, because this text ends up in tables that users publish."""
-    return f"~/{folder.relative_to(Path.home())}" if folder.is_relative_to(Path.home()) else str(folder)
+    home = os.path.expanduser("~")  # unlike Path.home(), this does not fail for a user who has no home
+    return f"~/{folder.relative_to(home)}" if folder.is_relative_to(home) else str(folder)
 
 
 def hash_weights(name: str) -> str:

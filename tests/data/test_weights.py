@@ -44,6 +44,13 @@ def test_missing_weights_are_named_with_the_command_that_brings_them(
     assert weights.weights_state("toy") == "missing"
 
 
+def test_weights_are_missing_also_for_a_user_without_a_home(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    known(monkeypatch, None)
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)  # as in a container that runs under an arbitrary user ID
+    assert weights.weights_state("toy") == "missing"
+
+
 def test_right_weights_are_found_and_wrong_ones_refused(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     known(monkeypatch, hashlib.sha256(b"right").hexdigest())
     path = folder / "toy.pth"
