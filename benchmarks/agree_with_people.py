@@ -59,7 +59,7 @@ TITLES = {
 }
 GOOD = ("seedvr2", "dove", "starlightmini", "rhea")
 """The upscalers that people rate above plain interpolation (Lanczos)."""
-OUT = Path(__file__).parents[1] / "oasis" / "score" / "measures" / "people.yaml"
+OUT = Path(__file__).parents[1] / "oasis" / "score" / "registry" / "people.yaml"
 
 
 class Pair(NamedTuple):
