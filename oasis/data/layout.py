@@ -75,9 +75,15 @@ def _layouts_below(
     root: Path, folder: Path, card: DatasetCard, role: Role, clips_by_name: dict[str, Path] | None
 ) -> Iterator[DatasetClips]:
     """Yield the layouts rooted at `folder`, with paths relative to `root`; the plain layout only for `root`."""
-    for match in layouts_of_folder(card, folder, role, clips_by_name):
-        if match.layout or folder == root:
-            yield replace(match, pattern=(folder.relative_to(root) / match.pattern).as_posix())
+    for layout, patterns in _layout_patterns(card, role):
+        for names in _candidate_clip_names(card, layout):
+            matches = (
+                _match_names(pattern, clips_by_name or clips.find_clips_at(folder, pattern), names, layout)
+                for pattern in (spelled_as_on_disk(folder, listed) for listed in patterns)
+            )
+            match = next(filter(None, matches), None)
+            if match and (layout or folder == root):
+                yield replace(match, pattern=(folder.relative_to(root) / match.pattern).as_posix())
 
 
 def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
@@ -115,22 +121,6 @@ def _layout_patterns(card: DatasetCard, role: Role) -> list[tuple[Layout | None,
     """Return the possible layouts with their path patterns; the plain layout, None, comes last."""
     layouts = () if role == "outputs" else card.layouts
     return [*((layout, layout.gt if role == "gt" else layout.lq) for layout in layouts), (None, ("{clip}",))]
-
-
-def layouts_of_folder(
-    card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None = None
-) -> list[DatasetClips]:
-    """Return the clips in every layout that begins with this folder. Raises ValueError if a clip is there twice."""
-    fitting: list[DatasetClips] = []
-    for layout, patterns in _layout_patterns(card, role):
-        for names in _candidate_clip_names(card, layout):
-            matches = (
-                _match_names(pattern, clips_by_name or clips.find_clips_at(root, pattern), names, layout)
-                for pattern in (spelled_as_on_disk(root, listed) for listed in patterns)
-            )
-            if match := next(filter(None, matches), None):
-                fitting.append(match)
-    return _first_of_equal(fitting)
 
 
 def spelled_as_on_disk(root: Path, pattern: str) -> str:
