@@ -153,8 +153,7 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
 
 def count_frames(path: Path | str) -> int:
     """Return the number of frames, by decoding them; errors as in `frame_arrays`, except those about colours."""
-    with _open_clip(Path(path)) as opened:
-        return sum(1 for _ in _decode_clip(Path(path), *opened))
+    return sum(1 for _ in open_and_decode(Path(path)))
 
 
 def describe_source(
@@ -281,10 +280,14 @@ def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
         top = top_level(path.bits)
         for number, frame in enumerate(folders.decode_images(path.images)):
             yield rgb_frame(upright_pixels(path.path, number, frame, top)) if path.is_mixed else frame
-        return
-    path = path.path if isinstance(path, Source) else Path(path)
+    else:
+        yield from open_and_decode(path.path if isinstance(path, Source) else Path(path), lambda text: None)
+
+
+def open_and_decode(path: Path, log: Callable[[str], Any] | None = None) -> Iterator[VideoFrame]:
+    """Yield the frames of a clip as decoded. Damage raises UserError, or with `log` is concealed and reported."""
     with _open_clip(path) as opened:
-        yield from _decode_clip(path, *opened, lambda text: None)
+        yield from _decode_clip(path, *opened, log)
 
 
 def chroma_location_of_clip(path: Path) -> str:

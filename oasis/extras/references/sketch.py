@@ -14,6 +14,7 @@ import numpy as np
 from jaxtyping import Float, Float32, Shaped
 from numpy import ndarray
 
+from oasis import files
 from oasis.errors import UserError
 from oasis.video.luma import BT601
 
@@ -58,7 +59,7 @@ class Sketch:
     def fingerprint(self) -> str:
         """A hash of all that is compared."""
         parts = (self.sha256, sorted(self.form.items()), self.overshoot, self.opacity and self.opacity.sha256)
-        return hashlib.sha256(repr(parts).encode()).hexdigest()
+        return files.sha256_of_text(repr(parts))
 
 
 class Content(NamedTuple):

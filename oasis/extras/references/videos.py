@@ -9,9 +9,9 @@ from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.extras.references.sketch import Content
-from oasis.video import containers, decoding, folders
+from oasis.video import containers, folders
 from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
-from oasis.video.source import clip_info
+from oasis.video.source import clip_info, open_and_decode
 from oasis.video.upright import sample_bits
 
 _HDR = {16: "PQ", 18: "HLG"}
@@ -25,7 +25,7 @@ def content_of_clip(path: Path) -> Content:
     a second video stream (WebM, AVIF, HEIC).
     """
     info = clip_info(path)
-    first = next(_decode(path))
+    first = next(open_and_decode(path))
     form = {
         "bits of a sample": str(sample_bits(first)),
         "dynamic range": _HDR.get(first.color_trc, "standard"),
@@ -40,16 +40,8 @@ def content_of_clip(path: Path) -> Content:
     return Content(_frames(path), False, form)
 
 
-def _decode(path: Path) -> Iterator[VideoFrame]:
-    if images := folders.images_of_clip(path):
-        yield from folders.decode_images(images)
-    else:
-        with containers.open_video(path) as opened:
-            yield from decoding.decode_frames(path, *opened)
-
-
 def _frames(path: Path) -> Iterator[UInt8[ndarray, "h w c"]]:
-    for number, frame in enumerate(_decode(path)):
+    for number, frame in enumerate(open_and_decode(path)):
         if containers.display_directions(frame) != containers.UPRIGHT:
             raise UserError(f"{path}: the video has a rotation or mirroring flag; apply it and save the frames upright")
         try:

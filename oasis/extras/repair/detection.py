@@ -199,7 +199,7 @@ def _is_ruined(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
         and (share := ruined_share(frame, before, after)) > _PART
         and share > _USUAL * _share_ruined_by_motion(neighbourhood)
         and not _is_intentional(frame, before, after)
-        and _stands_still_around(neighbourhood, frame, back, ahead)
+        and _stands_still_around(neighbourhood, back, ahead)
     )
 
 
@@ -300,15 +300,14 @@ def _is_noisy(frame: FrameQuality, before: FrameQuality, after: FrameQuality) ->
     return frame.noise > noise_factor * max(before.noise, after.noise) + noise_margin
 
 
-def _stands_still_around(neighbourhood: Neighbourhood, frame: FrameQuality, back: int, ahead: int) -> bool:
-    """Return whether the region where a frame differs from its neighbours is static before and after them.
+def _stands_still_around(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
+    """Return whether the region where the centre frame differs from its neighbours is static before and after them.
 
     If it moves, one of the neighbours must be an older image that a decoder used to fill a gap, and this frame is good.
     The neighbours are at distances `back` and `ahead`.
     """
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
-    before, after = neighbourhood[first], neighbourhood[last]
-    assert before is not None and after is not None
+    frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
     unlike = np.logical_or(*_unlike_parts(frame, before, after))
     moving = [
         float((_largest_difference(near, far)[unlike] > _UNLIKE).mean())
