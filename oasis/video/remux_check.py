@@ -58,9 +58,9 @@ class Original:
             source=source, suffix=target.suffix, length=length, contents=contents, names=names, late=late, delay=delay
         )
 
-    def lacks_of(self, path: Path, plans: Sequence[StreamPlan], first: int = 1) -> dict[int, list[str]]:
-        """Describe what is missing from each copied stream in `path`, where the copies start at index `first`."""
-        indices = {plan.number: index for index, plan in enumerate(plans, first) if plan.number in self.contents}
+    def lacks_of(self, path: Path, plans: Sequence[StreamPlan]) -> dict[int, list[str]]:
+        """Describe what is missing from each copied stream in `path`, where the copies follow the video."""
+        indices = {plan.number: index for index, plan in enumerate(plans, 1) if plan.number in self.contents}
         if not indices:
             return {}
         with containers.open_file(path) as container:

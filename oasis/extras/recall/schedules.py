@@ -1,6 +1,6 @@
 """Sparsity schedules for engines that have one density and can leave some steps and layers dense."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -79,24 +79,18 @@ def density_for_all(heads: "pd.Series[float]") -> float:
     return float(max(needed_by_most(heads, axis).max() for axis in ("step", "layer")))
 
 
-def cheapest(
-    heads: "pd.Series[float]",
-    allowed: Sequence[float] = DENSITIES,
-    *,
-    to_the_end: bool = False,
-    first_layers: bool = False,
-) -> Schedule:
+def cheapest(heads: "pd.Series[float]", *, to_the_end: bool = False, first_layers: bool = False) -> Schedule:
     """Return the cheapest schedule found that satisfies `SERVED` of the heads in each sparse step and layer.
 
-    `heads` comes from `Needs.of`, and `allowed` lists the densities to try. With `to_the_end`, the sparse steps must
-    include the last step. With `first_layers`, only leading layers can be dense; otherwise the most demanding layers
-    are. If nothing can be skipped, the density is 1 and no step is sparse.
+    `heads` comes from `Needs.of`. With `to_the_end`, the sparse steps must include the last step. With `first_layers`,
+    only leading layers can be dense; otherwise the most demanding layers are. If nothing can be skipped, the density is
+    1 and no step is sparse.
     """
     table = heads.unstack("head")
     layers = table.index.unique("layer").to_numpy()
     needs = table.to_numpy().reshape(-1, len(layers), table.shape[1])  # NaN where a layer has fewer heads
     best, saved = Schedule(1.0, range(len(needs), len(needs)), layers.tolist()), 0.0
-    for density in allowed:
+    for density in DENSITIES:
         spare = (1 - SERVED) * np.isfinite(needs).sum(axis=2) - (needs > density + 1e-9).sum(axis=2) + 1e-9
         order = np.arange(len(layers)) if first_layers else spare.sum(axis=0).argsort(kind="stable")
         for steps, sparse in _sparse_parts(spare, order, to_the_end):

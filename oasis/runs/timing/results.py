@@ -69,13 +69,12 @@ def time_functions(
     rounds: int | StoppingRule,
     device: str,
     *,
-    dtype: str = "float32",
     clock: Clock | None = None,
     **row: Any,
 ) -> Timings:
     """Time functions in rounds, the first one the baseline; return a row for each, with the fields `row` in all."""
     baseline = next(iter(calls))
-    timings = Timings(setting=TimingSetting(device=device, dtype=dtype, rounds=rounds))
+    timings = Timings(setting=TimingSetting(device=device, rounds=rounds))
     with torch.inference_mode():
         timings.before = machine_state(device, calls[baseline])
         measurements = measure(calls, rounds, device=device, clock=clock)
