@@ -24,6 +24,7 @@ from oasis import files, runs, video
 from oasis.data import builtin, clips
 from oasis.data.clips import PixelHash, hash_pixels
 from oasis.data.degrade import recipes
+from oasis.data.degrade.recipes import Pixels
 from oasis.data.degrade.stages import Frames, Stage
 from oasis.data.outputs import OutputNaming, record_path, relative_source_path
 from oasis.errors import UserError
@@ -31,7 +32,6 @@ from oasis.files import records
 
 FORMAT = 1
 RECORD_FILE = "prepared.json"
-Pixels = UInt8[ndarray, "h w 3"]
 Source = Path | UInt8[ndarray, "t h w 3"]
 
 
@@ -39,7 +39,7 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     """Create the LQ of clips (videos, folders of PNG or arrays), and return the contents of `prepared.json`.
 
     Files in `out`: lq/CLIP/%08d.png; gt/CLIP if the ground truth is an array or was cropped to multiples of 4;
-    recipes/CLIP.json with all drawn values, unless `recipe` is in `named.FIXED`; prepared.json, a list of finished
+    recipes/CLIP.json with all drawn values, unless `recipe` is in `recipes.FIXED`; prepared.json, a list of finished
     clips with size, crop, versions, and hashes (`clips.hash_pixels`) of LQ and ground truth. Draws and noise depend
     only on `dataset`, the clip's name and `seed`.
 
@@ -110,7 +110,7 @@ class _CleanClip:
     ) -> tuple[Mapping[str, Any], int, Iterator[Pixels]]:
         """Return the recipe, the seed of its noise, and the degraded frames.
 
-        The recipe is drawn if only its name is given; `names`: see `named.generator_and_noise_seed`.
+        The recipe is drawn if only its name is given; `names`: see `recipes.generator_and_noise_seed`.
         """
         generator, noise_seed = recipes.generator_and_noise_seed(*names)
         frames, height, width, _ = self.content
@@ -245,7 +245,7 @@ def library_versions() -> dict[str, str]:
 
 @dataclass(frozen=True, kw_only=True)
 class PrepareJob:
-    """A clip to degrade; `recipe` is a name in `named.NAMES`, or a drawn recipe for a clip of this length and size."""
+    """A clip to degrade; `recipe` is a name in `recipes.NAMES`, or a recipe drawn for this length and size."""
 
     source: Path
     out: Path
@@ -322,7 +322,7 @@ def _finished_record(out: Path, settings: Mapping[str, Any]) -> Mapping[str, Any
     return record if settings.items() <= recorded.items() and _has_pixels(out, record["lq_sha256"]) else None
 
 
-def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, UInt8[ndarray, "h w 3"]]]:
+def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, Pixels]]:
     """Degrade a clip again, and return each step with its first frame; the first entry is the clean frame."""
     source, record = prepared.job.source, prepared.record
     firsts: list[tuple[Stage, Pixels]] = [({"op": "clean"}, next(_cropped_frames(source)))]
