@@ -88,7 +88,7 @@ def find_copies(folder: Path, ignored: Sequence[Path] = ()) -> list[DatasetCopy]
 
 def searched_folders(top: Path, ignored: Sequence[Path] = ()) -> Iterator[tuple[Path, list[Version]]]:
     """Yield the folders that may hold datasets, nearest first, each with the versions of clips in it."""
-    for number, folder in enumerate(layout.folders_that_may_hold_sets(top)):
+    for number, folder in enumerate(layout.candidate_dataset_folders(top)):
         if number == MAX_FOLDERS:
             raise UserError(f"{top} holds more than {MAX_FOLDERS} folders. Pass a folder closer to the datasets.")
         if folder == top or not is_inside(folder, ignored):
@@ -188,22 +188,22 @@ class _Search:
             return None
         is_shared = any(option.with_others for option in self._layouts_of(version))
         may_match = is_shared or len(version.clips) <= 2 * len(matched)
-        if may_match and (naming == "this" or (naming == "none" and self._are_telling(names, len(matched)))):
+        if may_match and (naming == "this" or (naming == "none" and self._names_identify_dataset(names, len(matched)))):
             return replace(version, clips=matched)
-        may_hold_others = may_match or self._is_named_in_short()
+        may_hold_others = may_match or self._path_has_short_name()
         same, different = self._compare_content(matched) if may_hold_others and naming != "other" else ((), ())
         return replace(version, clips=matched) if same and not different else None
 
-    def _are_telling(self, names: Sequence[str], present: int) -> bool:
+    def _names_identify_dataset(self, names: Sequence[str], present: int) -> bool:
         """Return whether finding `present` of these clip names identifies the dataset without a folder name."""
         if 2 * present <= len(names):
             return False
         if not all(map(str.isdecimal, names)):
             return True
         is_consecutive = int(max(names)) - int(min(names)) < len(names)
-        return not is_consecutive and (present >= 10 or self._is_named_in_short())
+        return not is_consecutive and (present >= 10 or self._path_has_short_name())
 
-    def _is_named_in_short(self) -> bool:
+    def _path_has_short_name(self) -> bool:
         short = self.card.name.rstrip("0123456789")  # REDS4 is part of REDS
         return any(short in pairs.words_of(part) for part in self.path)
 

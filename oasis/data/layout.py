@@ -63,7 +63,7 @@ def find_in_every_layout(
     else:
         raise FileNotFoundError(f"{root}: no such folder")
     # Archives often unpack into a folder or two above the ones that layouts begin with.
-    searched = [root] if clips_by_name else folders_that_may_hold_sets(root)
+    searched = [root] if clips_by_name else candidate_dataset_folders(root)
     for _, level in itertools.groupby(searched, key=lambda folder: len(folder.parts)):
         matches = (match for folder in level for match in _layouts_below(root, folder, card, role, clips_by_name))
         if fitting := _first_of_equal(matches):
@@ -98,17 +98,17 @@ def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
 def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None) -> str:
     """Describe which clips were searched for in a folder, where, and what it contains instead."""
     expected = ", ".join((card.clips.names or ())[:6]) + (", ..." if card.clips.count > 6 else "")
-    where = ", ".join(dict.fromkeys(pattern for _, patterns in _layout_patterns(card, role) for pattern in patterns))
+    searched = ", ".join(dict.fromkeys(pattern for _, patterns in _layout_patterns(card, role) for pattern in patterns))
     present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
     detail = unusable_files.describe(root) or f"the folder contains {present}"
     advice = " (if they have other names, rename them or map them with --names)" if clips_by_name else ""
     return (
         f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) was found; looked for folders of "
-        f"frames and videos at {where}; {detail}{advice}"
+        f"frames and videos at {searched}; {detail}{advice}"
     )
 
 
-def folders_that_may_hold_sets(top: Path) -> Iterator[Path]:
+def candidate_dataset_folders(top: Path) -> Iterator[Path]:
     """Yield a folder and those up to `DEPTH` below it that are not clips, the nearest first."""
     queue = [top]
     for folder in queue:  # breadth-first: the list grows in the loop
@@ -149,20 +149,20 @@ def fetched_ground_truth_folder(name: str) -> Path:
     Raises FileNotFoundError if there is none. Sets that differ only in their low-quality input, such as vid4-bi and
     vid4-bd, share one ground truth.
     """
-    whole = ground_truth_name(name)
-    folder = weights.weights_folder() / "testsets" / whole
+    gt_name = ground_truth_name(name)
+    folder = weights.weights_folder() / "testsets" / gt_name
     if not folder.is_dir():
         raise FileNotFoundError(
             f"{folder}: {name} has not been downloaded; pass the folder of your copy or, if `oasis fetch --list` has "
-            f"it, run: oasis fetch {whole}"
+            f"it, run: oasis fetch {gt_name}"
         )
     return folder
 
 
 def card_of_clip_names(name: str, names: Collection[str], *, has_gt: bool = True) -> DatasetCard:
     """Return a card for clips of these names, without sizes and numbers of frames."""
-    held = Clips(names=tuple(names), count=len(names), frames=(), total_frames=None)
-    return DatasetCard(name=name, title=name, task="own", has_gt=has_gt, clips=held, source="a folder of clips")
+    card_clips = Clips(names=tuple(names), count=len(names), frames=(), total_frames=None)
+    return DatasetCard(name=name, title=name, task="own", has_gt=has_gt, clips=card_clips, source="a folder of clips")
 
 
 def _candidate_clip_names(card: DatasetCard, layout: Layout | None) -> list[tuple[str, ...] | None]:
@@ -177,13 +177,13 @@ def _match_names(
 ) -> DatasetClips | None:
     """Split clips into found, missing and extra by `names`; None if none is found. Without names, all match."""
     names = names or ()
-    clips_found = _named_as_on_card(clips_by_name, names)
-    _check_unique_names(clips_found, names)
-    clips_of_card = {name: clips_found[name] for name in names or clips_found if name in clips_found}
+    renamed = _named_as_on_card(clips_by_name, names)
+    _check_unique_names(renamed, names)
+    clips_of_card = {name: renamed[name] for name in names or renamed if name in renamed}
     if not clips_of_card:
         return None
-    missing = tuple(name for name in names if name not in clips_found)
-    others = {name: path for name, path in clips_found.items() if name not in clips_of_card}
+    missing = tuple(name for name in names if name not in renamed)
+    others = {name: path for name, path in renamed.items() if name not in clips_of_card}
     extra = {} if layout and layout.with_others else others
     return DatasetClips(clips=clips_of_card, missing=missing, extra=extra, pattern=pattern, layout=layout)
 

@@ -139,13 +139,13 @@ def find_visible_position(rows: Array, viewpoint: float, x: Array) -> Array:
     d is linear between pixels, so that each interval has at most one solution; of several, the one with the largest d
     is visible. Borders are replicated.
     """
-    reach = math.ceil(abs(viewpoint) * float(np.abs(rows).max())) + 1
+    radius = math.ceil(abs(viewpoint) * float(np.abs(rows).max())) + 1
     position = np.arange(rows.shape[1]) - viewpoint * rows
     base = np.floor(x).astype(np.int64)
     last = rows.shape[1] - 1
     best = np.full(x.shape, -np.inf)
     visible = np.clip(x, 0, last)
-    for step in range(-reach, reach + 1):
+    for step in range(-radius, radius + 1):
         left = np.clip(base + step, 0, last - 1)
         start = np.take_along_axis(position, left, axis=1)
         length = np.take_along_axis(position, left + 1, axis=1) - start

@@ -57,8 +57,8 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     for name, source in tqdm(clips.items(), desc="preparing", unit="clip", disable=None):
         if clean := prepared.clip_to_prepare(name, source):
             sampled, noise_seed, lq = clean.degrade(recipe, dataset, name, seed)
-            noted = None if recipe in recipes.FIXED else {"recipe": sampled, "noise_seed": noise_seed}
-            prepared.add(name, clean, lq, noted)
+            recipe_record = None if recipe in recipes.FIXED else {"recipe": sampled, "noise_seed": noise_seed}
+            prepared.add(name, clean, lq, recipe_record)
         else:
             cached += 1
     runs.log_cached(out, cached, len(clips))
@@ -144,8 +144,8 @@ class _PreparedFolder:
                 f"{path} is not the record of a prepared dataset ({error!r}); remove it or use another folder"
             ) from error
         if stored != settings:
-            held, requested = _describe_record(stored), _describe_record(settings)
-            raise UserError(f"{path}: the folder already contains {held}; write {requested} to another folder")
+            existing, requested = _describe_record(stored), _describe_record(settings)
+            raise UserError(f"{path}: the folder already contains {existing}; write {requested} to another folder")
         return cls(out, settings | {"clips": clips})
 
     def clip_to_prepare(self, name: str, source: Source) -> _CleanClip | None:

@@ -20,22 +20,22 @@ def default_folder(name: str, made_of: Sequence[Path | str], *, claim: bool = Tr
     for number in itertools.count(1):
         folder = Path("runs") / (name if number == 1 else f"{name}-{number}")
         paths = [os.path.relpath(os.path.realpath(path), os.path.realpath(folder)) for path in made_of]
-        note = folder / MADE_OF
+        marker = folder / MADE_OF
         if claim and not (folder.exists() and not folder.is_dir()):
             folder.mkdir(parents=True, exist_ok=True)
             try:
-                with note.open("x", encoding="utf-8") as file:
+                with marker.open("x", encoding="utf-8") as file:
                     file.write(json.dumps(paths))
                 return folder
             except FileExistsError:
                 pass
-        if not note.exists() or _read(note) == paths:
+        if not marker.exists() or _read(marker) == paths:
             return folder
     raise AssertionError("there is always another number")
 
 
-def _read(note: Path) -> object:
+def _read(marker: Path) -> object:
     try:
-        return json.loads(note.read_text(encoding="utf-8"))
+        return json.loads(marker.read_text(encoding="utf-8"))
     except ValueError:  # another program has just made it
         return None

@@ -16,7 +16,7 @@ from typing import Generic, Literal, TypeVar
 from oasis.errors import UserError
 
 Job = TypeVar("Job")
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 Engine = Literal["local", "ray"]
 # How often a job may lose its worker before it is given up.
 MAX_TRIES = 3
@@ -30,13 +30,13 @@ class LostJob(Exception):
 
 
 def run_jobs(
-    function: Callable[[Job], Answer],
+    function: Callable[[Job], Result],
     jobs: Sequence[Job],
     *,
     workers: int = 1,
     engine: Engine = "local",
     device: str = "cpu",
-) -> Iterator[tuple[int, Answer | LostJob]]:
+) -> Iterator[tuple[int, Result | LostJob]]:
     """Yield (job index, result) in order of completion. A job whose worker dies is retried, then gives `LostJob`.
 
     `function` and `jobs` must be picklable unless `workers` is 1 and `engine` "local", which stays in this process.
@@ -51,35 +51,35 @@ def run_jobs(
 
 
 def _run_in_processes(
-    function: Callable[[Job], Answer], jobs: Sequence[Job], workers: int
-) -> Iterator[tuple[int, Answer | LostJob]]:
+    function: Callable[[Job], Result], jobs: Sequence[Job], workers: int
+) -> Iterator[tuple[int, Result | LostJob]]:
     waiting = deque(range(len(jobs)))
     tries = Counter[int]()
-    running: dict[Future[Answer | LostJob], int] = {}
+    running: dict[Future[Result | LostJob], int] = {}
     processes = _Workers(function, min(workers, len(jobs)))
     with contextlib.closing(processes), ThreadPoolExecutor(workers) as threads:
         while waiting or running:
-            while waiting and len(running) < workers:  # no more, because jobs and answers may be large
+            while waiting and len(running) < workers:  # no more, because jobs and results may be large
                 number = waiting.popleft()
                 tries[number] += 1
                 running[threads.submit(processes.run, jobs[number])] = number
             for done in wait(running, return_when=FIRST_COMPLETED).done:
                 number = running.pop(done)
-                answer = done.result()
-                if isinstance(answer, LostJob) and tries[number] < MAX_TRIES:
+                result = done.result()
+                if isinstance(result, LostJob) and tries[number] < MAX_TRIES:
                     waiting.append(number)  # requeue rather than retry in the thread: Ctrl-C also kills workers
                 else:
-                    yield number, answer
+                    yield number, result
 
 
-class _Workers(Generic[Job, Answer]):
+class _Workers(Generic[Job, Result]):
     """Worker processes, each in its own pool, so that a dying worker does not break other jobs."""
 
-    def __init__(self, function: Callable[[Job], Answer], count: int) -> None:
+    def __init__(self, function: Callable[[Job], Result], count: int) -> None:
         self._function = function
         self._idle = [process_pool(1) for _ in range(count)]
 
-    def run(self, job: Job) -> Answer | LostJob:
+    def run(self, job: Job) -> Result | LostJob:
         """Run a job on an idle worker, which must exist, and replace the worker if it dies."""
         process = self._idle.pop()
         try:
@@ -113,8 +113,8 @@ def _exit_with_parent() -> None:
 
 
 def _run_on_ray(
-    function: Callable[[Job], Answer], jobs: Sequence[Job], workers: int, device: str
-) -> Iterator[tuple[int, Answer | LostJob]]:
+    function: Callable[[Job], Result], jobs: Sequence[Job], workers: int, device: str
+) -> Iterator[tuple[int, Result | LostJob]]:
     try:
         import ray
         from ray.exceptions import (
@@ -132,7 +132,7 @@ def _run_on_ray(
     working_directory = Path.cwd()
 
     @functools.wraps(function)  # Ray calls its workers by the function's name
-    def run_in_working_directory(job: Job) -> Answer:
+    def run_in_working_directory(job: Job) -> Result:
         with contextlib.chdir(working_directory):  # workers have other working directories; relative paths must hold
             return function(job)
 
@@ -148,14 +148,14 @@ def _run_on_ray(
             (done,), _ = ray.wait(list(running))
             number = running.pop(done)
             try:
-                answer = ray.get(done)
+                result = ray.get(done)
             except (WorkerCrashedError, OutOfMemoryError, NodeDiedError, LocalRayletDiedError, ObjectLostError):
                 if tries[number] < MAX_TRIES:
                     tries[number] += 1
                     running[remote.remote(jobs[number])] = number
                     continue
-                answer = LostJob(_LOST_MESSAGE)
-            yield number, answer
+                result = LostJob(_LOST_MESSAGE)
+            yield number, result
     finally:
         if started:
             ray.shutdown()

@@ -87,5 +87,5 @@ def _without_repeats(images: list[Thumbnail]) -> list[Thumbnail]:
 
 def _difference(one: Thumbnail, other: Thumbnail) -> float:
     # In grey levels, at the brightness of the brighter one.
-    light, lights = one.mean(), other.mean()
-    return float(np.abs(one / light - other / lights).mean() * max(light, lights))
+    brightness, other_brightness = one.mean(), other.mean()
+    return float(np.abs(one / brightness - other / other_brightness).mean() * max(brightness, other_brightness))

@@ -64,16 +64,16 @@ def describe_missing_end(
     size = path.stat().st_size
     match kind:
         case "dv" | "obu" | "yuv4mpegpipe":  # nothing but frames
-            whole = (last.pos or 0) + last.size == size
+            is_complete = (last.pos or 0) + last.size == size
         case "mpegts":
-            whole = any(size % packet == 0 for packet in (188, 192, 204))
+            is_complete = any(size % packet == 0 for packet in (188, 192, 204))
         case "ogg":
-            whole = _ends_with_ogg_page(path)
+            is_complete = _ends_with_ogg_page(path)
         case _:
-            whole = True
-    if whole and kind in ("hevc", "mpegts") and video.codec_context.name == "hevc":
-        whole = _is_whole_hevc_frame(bytes(last), video.codec_context.extradata)
-    return "" if whole else "it ends in the middle of a frame"
+            is_complete = True
+    if is_complete and kind in ("hevc", "mpegts") and video.codec_context.name == "hevc":
+        is_complete = _is_whole_hevc_frame(bytes(last), video.codec_context.extradata)
+    return "" if is_complete else "it ends in the middle of a frame"
 
 
 def _announced_end(container: InputContainer, video: VideoStream) -> Fraction:

@@ -56,8 +56,8 @@ def decode_frames(
     if tally.shown < announced:
         message = f"truncated: the header declares {announced} frames, but only {tally.shown} were found"
         _raise_or_report(path, message, log)
-    elif not trail.was_damaged and (lack := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
-        _raise_or_report(path, f"truncated: {lack}", log)
+    elif not trail.was_damaged and (flaw := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
+        _raise_or_report(path, f"truncated: {flaw}", log)
 
 
 def _prepare_decoder(
@@ -122,8 +122,8 @@ def _decode_packet(packet: "av.Packet[Any]", opacity: Any, where: str) -> tuple[
         packet.update(hide_png_profile(bytes(packet)))
     try:
         frames = packet.decode()
-        beside = bytes(packet.get_sidedata("matroska_block_additional"))[8:] if opacity else b""
-        if beside and any(map(_is_partly_transparent, opacity.decode(av.Packet(beside)))):
+        auxiliary = bytes(packet.get_sidedata("matroska_block_additional"))[8:] if opacity else b""
+        if auxiliary and any(map(_is_partly_transparent, opacity.decode(av.Packet(auxiliary)))):
             raise UserError(f"{where}: {TRANSPARENCY_MESSAGE}")
     except av.FFmpegError as error:
         return [], f" ({error.strerror})"
@@ -137,8 +137,8 @@ def _is_partly_transparent(opacity: VideoFrame) -> bool:
 
 
 def _check_opaque_animation(path: Path, container: InputContainer, video: VideoStream) -> None:
-    beside = [container.streams[number] for number in containers.stills_of_animation(container)]
-    numbers = [stream.index for stream in beside if stream.duration is not None and stream.index != video.index]
+    auxiliary = [container.streams[number] for number in containers.stills_of_animation(container)]
+    numbers = [stream.index for stream in auxiliary if stream.duration is not None and stream.index != video.index]
     if numbers:
         with containers.open_file(path) as again:
             for number, opacity in enumerate(again.decode(again.streams[numbers[0]])):

@@ -64,8 +64,8 @@ class _Items:
 
     def alpha(self) -> int | None:
         """Return the image that holds the transparency of the main one, None if there is none."""
-        beside = (items[0] for kind, items in self.references if kind == b"auxl" and self.main in items[1:])
-        alphas = (item for item in beside if dict(self.properties[item]).get(b"auxC", b"")[4:].startswith(_ALPHA))
+        auxiliary = (items[0] for kind, items in self.references if kind == b"auxl" and self.main in items[1:])
+        alphas = (item for item in auxiliary if dict(self.properties[item]).get(b"auxC", b"")[4:].startswith(_ALPHA))
         return next(alphas, None)
 
     def colour(self, *kinds: bytes) -> bytes:
@@ -129,8 +129,8 @@ def decode_heif(path: Path, content: bytes) -> VideoFrame:
     needed_tiles = {tile for item in (items.main, alpha) if item is not None for tile in items.tiles(item)}
     with containers.open_video(path) as (container, _):
         packets = container.demux([stream for stream in container.streams.video if stream.id in needed_tiles])
-        whole = (packet for packet in packets if not packet.is_corrupt)
-        frames: dict[int, Any] = {packet.stream.id: frame for packet in whole for frame in packet.decode()}
+        intact = (packet for packet in packets if not packet.is_corrupt)
+        frames: dict[int, Any] = {packet.stream.id: frame for packet in intact for frame in packet.decode()}
     if items.layered or needed_tiles - frames.keys():
         raise UserError(f"{path}: damaged or truncated, or a multi-layer image, which is not supported; save it as PNG")
     try:

@@ -37,8 +37,8 @@ def shrink_by_area(image: NDArray[Any], height: int, width: int) -> Float[ndarra
     rows, columns = (
         _area_weights(*sides).astype(precision) for sides in zip(image.shape, (height, width), strict=False)
     )
-    whole = np.tensordot(rows, image.astype(precision, copy=False), axes=1)
-    return np.moveaxis(np.tensordot(columns, whole, axes=(1, 1)), 0, 1)
+    shrunk_rows = np.tensordot(rows, image.astype(precision, copy=False), axes=1)
+    return np.moveaxis(np.tensordot(columns, shrunk_rows, axes=(1, 1)), 0, 1)
 
 
 def _area_weights(old: int, new: int) -> Float[ndarray, "new old"]:

@@ -77,14 +77,14 @@ class _Remuxer:
         """Write the file, retrying with fallbacks for incomplete streams, and return notes for the user."""
         planned = [StreamPlan(number, codec) for number, codec in self.target.carried]
         attempt = self._attempt(planned)
-        suspects = self.original.contents if attempt.failure else attempt.lacks
+        suspects = self.original.contents if attempt.failure else attempt.losses
         plans = self.original.better_plans(planned, suspects, self.file.parent)
         if plans != planned:
             attempt = self._attempt(plans)
         if attempt.failure:
             advice = "; select fewer audio, subtitle or data streams with `oasis upscale --streams`" if plans else ""
             raise UserError(f"{attempt.failure}{advice}")
-        return [*self.original.notes(self.target, plans, attempt.lacks), *attempt.colour_notes]
+        return [*self.original.notes(self.target, plans, attempt.losses), *attempt.colour_notes]
 
     def _attempt(self, plans: Sequence[StreamPlan]) -> "_Attempt":
         """Write the file and compare it with the source."""
@@ -95,7 +95,7 @@ class _Remuxer:
         if (count := remux_check.count_stored_frames(self.file)) != len(self.times):
             return _Attempt(failure=f"{self.out}: ffmpeg wrote only {count} of {len(self.times)} frames")
         return _Attempt(
-            lacks=self.original.lacks_of(self.file, plans),
+            losses=self.original.losses_of(self.file, plans),
             colour_notes=remux_check.describe_changed_colours(self.file, self.source, self.target),
         )
 
@@ -111,9 +111,9 @@ class _Remuxer:
                 f"file:{self.file.absolute()}",
             ]
             with ffmpeg.ffmpeg_with_pipe(self.out, arguments, folder) as pipe:
-                patient = _PatientPipe(pipe)
-                with av.open(patient, "w", format=kind, options=settings) as container:
-                    self._send_video(container, patient)
+                tolerant_pipe = _TolerantPipe(pipe)
+                with av.open(tolerant_pipe, "w", format=kind, options=settings) as container:
+                    self._send_video(container, tolerant_pipe)
 
     def _pipe_format(self) -> tuple[str, dict[str, str]]:
         """Return the container in which the video goes to ffmpeg, and its options."""
@@ -207,12 +207,12 @@ class _Attempt:
     """The result of one remux: an error message, or what is missing from each stream, by source index."""
 
     failure: str = ""
-    lacks: Mapping[int, Sequence[str]] = field(default_factory=dict)
+    losses: Mapping[int, Sequence[str]] = field(default_factory=dict)
     colour_notes: Sequence[str] = ()
 
 
 @dataclass
-class _PatientPipe:
+class _TolerantPipe:
     """A pipe that records a BrokenPipeError instead of raising it, because PyAV would mask it with another error."""
 
     pipe: IO[bytes]

@@ -58,7 +58,7 @@ class Original:
             source=source, suffix=target.suffix, length=length, contents=contents, names=names, late=late, delay=delay
         )
 
-    def lacks_of(self, path: Path, plans: Sequence[StreamPlan]) -> dict[int, list[str]]:
+    def losses_of(self, path: Path, plans: Sequence[StreamPlan]) -> dict[int, list[str]]:
         """Describe what is missing from each copied stream in `path`, where the copies follow the video."""
         indices = {plan.number: index for index, plan in enumerate(plans, 1) if plan.number in self.contents}
         if not indices:
@@ -66,8 +66,8 @@ class Original:
         with containers.open_file(path) as container:
             copies = read_contents(container, [index for index in indices.values() if index < len(container.streams)])
         copy_of = {number: copies.get(index, Contents()) for number, index in indices.items()}
-        lacks = {number: describe_losses(self.contents[number], copy) for number, copy in copy_of.items()}
-        return {number: reasons for number, reasons in lacks.items() if reasons}
+        losses = {number: describe_losses(self.contents[number], copy) for number, copy in copy_of.items()}
+        return {number: reasons for number, reasons in losses.items() if reasons}
 
     def better_plans(self, plans: Sequence[StreamPlan], suspects: Container[int], folder: Path) -> list[StreamPlan]:
         """Replace the plan of each suspect stream by the best one that works, or drop the stream if none does.
@@ -85,10 +85,10 @@ class Original:
         for plan in self._with_fallbacks(planned):
             if (copy := self._write_alone(plan, trial)) is None:
                 continue
-            lacks = describe_losses(self.contents[plan.number], copy)
-            if not lacks:
+            losses = describe_losses(self.contents[plan.number], copy)
+            if not losses:
                 return plan
-            tried.append(((round(copy.seconds), copy.lines, -len(lacks)), plan))
+            tried.append(((round(copy.seconds), copy.lines, -len(losses)), plan))
         return max(tried, key=lambda pair: pair[0])[1] if tried else None
 
     def _with_fallbacks(self, planned: StreamPlan) -> list[StreamPlan]:
@@ -113,7 +113,7 @@ class Original:
         except (ffmpeg.FfmpegFailed, av.FFmpegError):
             return None
 
-    def notes(self, target: Target, plans: Sequence[StreamPlan], lacks: Mapping[int, Sequence[str]]) -> list[str]:
+    def notes(self, target: Target, plans: Sequence[StreamPlan], losses: Mapping[int, Sequence[str]]) -> list[str]:
         """Return the target's notes, updated for the plans actually used and for what is still missing."""
         taken = {plan.number: plan for plan in plans}
         changed = [number for number, codec in target.carried if taken.get(number) != StreamPlan(number, codec)]
@@ -123,7 +123,7 @@ class Original:
             facts = [self._describe_change(taken.get(number))] if number in changed else []
             if self.contents[number].damaged > SLACK:
                 facts.append(f"{self.contents[number].damaged:.1f} s of it cannot be decoded in the source")
-            notes += [f"{name}: {fact}" for fact in (*facts, *lacks.get(number, ()))]
+            notes += [f"{name}: {fact}" for fact in (*facts, *losses.get(number, ()))]
         remedy = (
             "to keep it, first remux the source with ffmpeg -probesize 2G -analyzeduration 2G -i IN -map 0 -c copy "
             "OUT.mkv"

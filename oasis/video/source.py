@@ -258,8 +258,8 @@ def with_missing_images(source: Source, longest: int) -> tuple[Source, list[int]
         return source, []
     images, names, missing = folders.frames_without_gaps(source.path, longest)
     times = tuple((number, 1) for number in range(len(images)))
-    whole = replace(source, images=tuple(images), names=tuple(names), times=times, frames=len(times))
-    return whole, missing
+    filled = replace(source, images=tuple(images), names=tuple(names), times=times, frames=len(times))
+    return filled, missing
 
 
 def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:

@@ -26,13 +26,13 @@ class Contents:
     """A summary of an audio or subtitle stream.
 
     For audio, `layouts` maps each channel layout to its decodable seconds, and `damaged` is the undecodable seconds.
-    For subtitles, `lines` is the number of lines and `shown` their total duration in seconds.
+    For subtitles, `lines` is the number of lines and `display_seconds` their total duration in seconds.
     """
 
     layouts: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     damaged: float = 0.0
     lines: int = 0
-    shown: float = 0.0
+    display_seconds: float = 0.0
 
     @property
     def seconds(self) -> float:
@@ -52,7 +52,7 @@ class Contents:
         if packet.stream.type == "subtitle":
             if bytes(packet).strip(b"\0 \r\n"):  # MP4 fills the time between lines with empty ones
                 self.lines += 1
-                self.shown += seconds
+                self.display_seconds += seconds
             return
         try:
             for frame in cast("list[AudioFrame]", packet.decode()):
@@ -101,19 +101,19 @@ def late_streams(container: InputContainer) -> list[str]:
 
 def describe_losses(original: Contents, copy: Contents) -> list[str]:
     """Describe what is missing from the copy of a stream; the list is empty if it is complete."""
-    lacks = []
+    losses = []
     if copy.seconds < original.seconds - min(SLACK, original.seconds / 2):
-        lacks.append(f"only {copy.seconds:.1f} s of its {original.seconds:.1f} s were copied")
+        losses.append(f"only {copy.seconds:.1f} s of its {original.seconds:.1f} s were copied")
     if copy.layouts and original.layouts and not _same_channels(original.widest_layout, copy.widest_layout):
-        lacks.append(f"its channels were downmixed from {original.widest_layout} to {copy.widest_layout}")
+        losses.append(f"its channels were downmixed from {original.widest_layout} to {copy.widest_layout}")
     if copy.lines < original.lines:
-        lacks.append(f"only {copy.lines} of its {original.lines} lines were copied")
-    elif copy.shown < original.shown - SLACK:
-        lacks.append(
-            f"its lines are shown for {copy.shown:.1f} s instead of {original.shown:.1f} s, because each ends when "
-            "the next begins"
+        losses.append(f"only {copy.lines} of its {original.lines} lines were copied")
+    elif copy.display_seconds < original.display_seconds - SLACK:
+        losses.append(
+            f"its lines are shown for {copy.display_seconds:.1f} s instead of {original.display_seconds:.1f} s, "
+            "because each ends when the next begins"
         )
-    return lacks
+    return losses
 
 
 def _same_channels(one: str, other: str) -> bool:

@@ -234,11 +234,11 @@ def _sum_of_frames(clips: Clips) -> int | None:
 def _check_ground_truth(card: DatasetCard, file_fields: dict[str, Field]) -> None:
     if card.task != "own" and card.has_gt == (card.task == "real-no-gt"):
         file_fields["has_gt"].refuse(f"{str(not card.has_gt).lower()} for the task {card.task!r}")
-    facts_about_it = {
+    gt_fields = {
         "hr_size": (card.hr_size, "null"),
         "sha256": (card.sha256, "{}"),
         "layouts": (any(layout.gt for layout in card.layouts), "paths for lq only"),
     }
-    for name, (stated, allowed) in facts_about_it.items():
+    for name, (stated, allowed) in gt_fields.items():
         if stated and not card.has_gt:
             file_fields[name].refuse(f"{allowed}, because there is no ground truth")

@@ -247,7 +247,9 @@ class _StageDraws:
         """Return one value per frame; the first, and those after jumps, are uniform within `start`, else the limits."""
         first = self.generator.uniform(*(start or limits))
         jump = self.variant.jump
-        return random_walk(self.generator, self.frames, first, limits, step, jump=jump, anew=start, digits=digits)
+        return random_walk(
+            self.generator, self.frames, first, limits, step, jump=jump, jump_limits=start, digits=digits
+        )
 
     def draw_beta(self, limits: tuple[float, float], step: float) -> list[float]:
         """Return betas, uniform between 1 and a bound that follows a walk, as in the published code."""

@@ -258,13 +258,13 @@ def random_walk(
     step: float,
     *,
     jump: float = 0.0,
-    anew: tuple[float, float] | None = None,
+    jump_limits: tuple[float, float] | None = None,
     digits: int | None = None,
 ) -> list[float]:
     """Return one value per frame: a random walk from `first` with uniform steps within +-`step`, clipped to `limits`.
 
-    With probability `jump` a frame's value is drawn uniformly from `anew` instead, by default the limits; 1 makes all
-    frames independent. Values are rounded to `digits` before the next step.
+    With probability `jump` a frame's value is drawn uniformly from `jump_limits` instead, by default the limits; 1
+    makes all frames independent. Values are rounded to `digits` before the next step.
     """
     value = first
     values: list[float] = []
@@ -274,7 +274,7 @@ def random_walk(
         values.append(value)
         value += generator.uniform(-step, step)
         if jump and generator.uniform() < jump:
-            value = generator.uniform(*(anew or limits))
+            value = generator.uniform(*(jump_limits or limits))
     return values
 
 

@@ -62,21 +62,21 @@ def align_outputs(
             f"{shortest.path}: ends after {shortest.frames} frames, before frame {first}; choose an earlier time with "
             "--at"
         )
-    held = {number: frames for number, frames in previews.items() if number + FRAMES <= shortest.frames}
-    preferred = liveliest(held or {0: previews[min(previews)]}) if first is None else first
-    placed = [(output, find_placement(source, output.clip, preferred)) for output in outputs]
-    common = _common_first_frame(source, placed, preferred)
+    covered = {number: frames for number, frames in previews.items() if number + FRAMES <= shortest.frames}
+    preferred = liveliest(covered or {0: previews[min(previews)]}) if first is None else first
+    aligned = [(output, find_placement(source, output.clip, preferred)) for output in outputs]
+    common = _common_first_frame(source, aligned, preferred)
     # Return None for the default choice, so that an existing excerpt and its results are reused.
-    return None if first is None and common == liveliest(previews) else common, placed
+    return None if first is None and common == liveliest(previews) else common, aligned
 
 
-def _common_first_frame(source: Source, placed: Sequence[tuple[FinishedOutput, Placement]], first: int) -> int:
+def _common_first_frame(source: Source, aligned: Sequence[tuple[FinishedOutput, Placement]], first: int) -> int:
     """Return the start frame closest to `first` that all outputs cover. Raises `UserError` if there is none."""
     count = min(FRAMES, source.frames - first)
-    earliest = max([0, *(-placement.lag for _, placement in placed)])
-    latest = min([source.frames, *(output.clip.frames - placement.lag for output, placement in placed)]) - count
+    earliest = max([0, *(-placement.lag for _, placement in aligned)])
+    latest = min([source.frames, *(output.clip.frames - placement.lag for output, placement in aligned)]) - count
     if latest < earliest:
-        names = ", ".join(str(output.clip.path) for output, _ in placed)
+        names = ", ".join(str(output.clip.path) for output, _ in aligned)
         raise UserError(
             f"{names}: fewer than {count} frames overlap with {source.path}; compare fewer frames, or use longer "
             "outputs"
@@ -102,7 +102,7 @@ def crop_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) 
     if len(frames) < count:
         raise UserError(f"{output.clip.path}: ends within the compared frames; choose an earlier time with --at")
     region = excerpt.region()
-    cropped = [placement.cut(frame, region, SCALE) for frame in frames]
+    cropped = [placement.crop(frame, region, SCALE) for frame in frames]
     path = output_path(f"with-{output.name}", excerpt)
     if not holds_frames(path, cropped):
         write_frames(path, cropped, excerpt.source)

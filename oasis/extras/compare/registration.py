@@ -47,7 +47,7 @@ class Placement:
         )
         return rows, columns
 
-    def cut(self, frame: ndarray, region: Region, factor: int) -> ndarray:
+    def crop(self, frame: ndarray, region: Region, factor: int) -> ndarray:
         """Crop an output frame to an input region and resize it to `factor` times the region's size, if needed."""
         rows, columns = region
         left, right = ((side - self.corner[0]) * self.scale[0] for side in (columns.start, columns.stop))
@@ -59,23 +59,25 @@ class Placement:
 
 def find_placement(source: Source, output: Source, first: int) -> Placement:
     """Align an output with a video, using frames from `first` on. Raises `UserError` if they do not match."""
-    ours = _read_lumas(source, first)
+    input_lumas = _read_lumas(source, first)
     start = max(first - MAX_LAG, 0)
-    theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
+    output_lumas = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
     best, lowest = None, math.inf
     for geometry in _usual_geometries(source, output):
         region = geometry.covered(source)
-        reduced = {number: geometry.cut(luma, region, 1) for number, luma in theirs.items()}
+        reduced = {number: geometry.crop(luma, region, 1) for number, luma in output_lumas.items()}
         for lag in sorted(range(-MAX_LAG, MAX_LAG + 1), key=abs):
-            pairs = [(luma[region], reduced[number + lag]) for number, luma in ours.items() if number + lag in reduced]
-            if 2 * len(pairs) >= len(ours) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * lowest:
+            pairs = [
+                (luma[region], reduced[number + lag]) for number, luma in input_lumas.items() if number + lag in reduced
+            ]
+            if 2 * len(pairs) >= len(input_lumas) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * lowest:
                 best, lowest = replace(geometry, lag=lag), mismatch
     if best is None or lowest > _MAX_MISMATCH:
         raise UserError(
             f"{output.path}: does not match {source.path} around frame {first}; use an output of that video, whole or "
             f"cropped, that is at most {MAX_LAG} frames early or late"
         )
-    return _with_measured_shift(best, source, ours, theirs)
+    return _with_measured_shift(best, source, input_lumas, output_lumas)
 
 
 def _read_lumas(clip: Source, first: int) -> dict[int, Luma]:
@@ -105,13 +107,13 @@ def _mismatch(pairs: Sequence[tuple[Luma, Luma]]) -> float:
 
 
 def _with_measured_shift(
-    placement: Placement, source: Source, ours: Mapping[int, Luma], theirs: Mapping[int, Luma]
+    placement: Placement, source: Source, input_lumas: Mapping[int, Luma], output_lumas: Mapping[int, Luma]
 ) -> Placement:
     """Shift a placement by the measured offset, in whole output pixels, if the offset is reliable and large enough."""
     region = placement.covered(source)
-    numbers = [number for number in ours if number + placement.lag in theirs][::4]
-    reduced = [placement.cut(theirs[number + placement.lag], region, 1) for number in numbers]
-    offset = register(reduced, [ours[number][region] for number in numbers])
+    numbers = [number for number in input_lumas if number + placement.lag in output_lumas][::4]
+    reduced = [placement.crop(output_lumas[number + placement.lag], region, 1) for number in numbers]
+    offset = register(reduced, [input_lumas[number][region] for number in numbers])
     if offset is None or not offset.registered:
         return placement
     left, top = (

@@ -67,9 +67,9 @@ def computed_share(model: Network, source: Source, previews: Iterable[Sequence[P
     moments = [moment for moment in previews if len(moment) > 1]
     if not isinstance(model, SingleImage) or not moments:
         return 1.0
-    view = usable_receptive_field(model)
-    small_view = None if view is None else -(-view * moments[0][0].shape[1] // source.width)
-    return fmean(share_to_compute(moment, small_view) for moment in moments)
+    receptive_field = usable_receptive_field(model)
+    preview_field = None if receptive_field is None else -(-receptive_field * moments[0][0].shape[1] // source.width)
+    return fmean(share_to_compute(moment, preview_field) for moment in moments)
 
 
 def output_path(name: str, excerpt: Excerpt) -> Path:
@@ -136,6 +136,6 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
             return f"On these frames {best} is closest to the ground truth ({numbers}).", best
     if any(output.name == RECOMMENDED for output in outputs):
         return f"Recommended: {RECOMMENDED}, {REASON}.", RECOMMENDED
-    is_here = weights.weights_state(RECOMMENDED) == "here"
-    remedy = f"add it with --models {RECOMMENDED}" if is_here else f"download it with `oasis fetch {RECOMMENDED}`"
+    is_downloaded = weights.weights_state(RECOMMENDED) == "here"
+    remedy = f"add it with --models {RECOMMENDED}" if is_downloaded else f"download it with `oasis fetch {RECOMMENDED}`"
     return f"Recommended: {RECOMMENDED}, {REASON}. It is not compared here; {remedy}.", ""

@@ -95,14 +95,14 @@ def content_of_array(array: Shaped[ndarray, "..."], like: Sketch | None = None) 
 
 
 def _channels_last(array: Shaped[ndarray, "..."]) -> Shaped[ndarray, "t h w c"]:
-    whole = array.dtype.kind != "f"
+    is_integer = array.dtype.kind != "f"
     if array.ndim == 2:
         return array[None, ..., None]
-    if array.shape[-1] in ((1, 3, 4) if whole else (3,)):
+    if array.shape[-1] in ((1, 3, 4) if is_integer else (3,)):
         return array[None] if array.ndim == 3 else array
     if array.ndim == 4:
         return np.moveaxis(array, 1 if array.shape[1] == 3 else 0, -1)
-    if array.shape[0] == 3 or not whole:  # one image, with its channels first
+    if array.shape[0] == 3 or not is_integer:  # one image, with its channels first
         return np.moveaxis(array, 0, -1)[None]
     return array[..., None]
 

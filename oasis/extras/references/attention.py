@@ -50,7 +50,7 @@ def first_difference(references: Sequence[Trace], new: Trace) -> str:
         size = np.linalg.norm(one, axis=1) + np.linalg.norm(other, axis=1)
         return np.log(np.linalg.norm(one - other, axis=1) / np.maximum(size, 1e-30) + ROUNDING)
 
-    usual = noise.Prior(np.full(len(names), np.log(ROUNDING)), np.full(len(names), SPREAD), 1.0)
+    prior = noise.Prior(np.full(len(names), np.log(ROUNDING)), np.full(len(names), SPREAD), 1.0)
     distances = noise.measure_distances(values[:-1], values[-1], distance, len(names))
-    beyond = noise.score_video(distances, usual).deviations > noise.SURE
+    beyond = noise.score_video(distances, prior).deviations > noise.SURE
     return names[int(beyond.argmax())] if beyond.any() else ""

@@ -56,7 +56,7 @@ def usual_differences(channels: int) -> Float[ndarray, "looks"]:
 
 def log_distances(
     one: Sketch, other: Sketch, kinds: Mapping[str, DistanceKind] = DISTANCE_KINDS
-) -> Float[ndarray, "ways"]:
+) -> Float[ndarray, "kinds"]:
     """Return the log distances between two runs of the same size. `kinds` must start with `DISTANCE_KINDS`."""
     scale = usual_differences(one.shape[3])
     looks = np.abs(one.looks.astype(np.float64) - other.looks) / scale
@@ -78,7 +78,7 @@ def log_distances(
     return np.log(np.maximum(values, [kind.minimum for kind in kinds.values()]))
 
 
-def opacity_distances(one: Sketch, other: Sketch) -> Float[ndarray, "ways"]:
+def opacity_distances(one: Sketch, other: Sketch) -> Float[ndarray, "kinds"]:
     """Return the logarithms of the distances between two alpha channels, in the `OPACITY_KINDS`."""
     return log_distances(one, other)[[list(DISTANCE_KINDS).index(name) for name in OPACITY_KINDS]]
 

@@ -33,16 +33,16 @@ MAX_REFERENCES = 30
 class Distances(NamedTuple):
     """Log distances `among` the references of a prompt, and from the new video `to` each reference."""
 
-    among: Float[ndarray, "n n ways"]
-    to: Float[ndarray, "n ways"]
+    among: Float[ndarray, "n n kinds"]
+    to: Float[ndarray, "n kinds"]
 
 
 class Prior(NamedTuple):
     """The prior from other prompts: mean and spread of log distances, and a noise scale (1 is typical)."""
 
-    mean: Float[ndarray, "ways"]
-    spread: Float[ndarray, "ways"]
-    oddness: float
+    mean: Float[ndarray, "kinds"]
+    spread: Float[ndarray, "kinds"]
+    noise_scale: float
 
 
 def default_prior(kinds: Mapping[str, DistanceKind] = DISTANCE_KINDS) -> Prior:
@@ -58,13 +58,13 @@ class Score(NamedTuple):
     `more` is the number of additional references needed to confirm a borderline change.
     """
 
-    times: Float[ndarray, "ways"]
-    deviations: Float[ndarray, "ways"]
+    times: Float[ndarray, "kinds"]
+    deviations: Float[ndarray, "kinds"]
     more: int
 
 
 def measure_distances(
-    references: Sequence[Run], new: Run | None, distance: Callable[[Run, Run], Float[ndarray, "ways"]], size: int
+    references: Sequence[Run], new: Run | None, distance: Callable[[Run, Run], Float[ndarray, "kinds"]], size: int
 ) -> Distances:
     """Compute the distances among references and to a new run. `distance` returns `size` values per pair."""
     count = len(references)
@@ -75,43 +75,45 @@ def measure_distances(
     return Distances(among, np.array(to).reshape(-1, size))
 
 
-def score_video(distances: Distances, usual: Prior) -> Score:
+def score_video(distances: Distances, prior: Prior) -> Score:
     """Score the new video against the references for every kind of distance."""
     count = len(distances.to)
-    expected = usual.mean
-    weight, deviation = _weight_and_deviation(count, usual)
+    expected = prior.mean
+    weight, deviation = _weight_and_deviation(count, prior)
     if count > 1:
-        expected = weight * _mean_among(distances.among) + (1 - weight) * usual.mean
+        expected = weight * _mean_among(distances.among) + (1 - weight) * prior.mean
     beyond = distances.to.mean(axis=0) - expected
     counts = range(count + 1, MAX_REFERENCES)
-    enough = (number for number in counts if (beyond > SURE * _weight_and_deviation(number, usual)[1]).any())
+    enough = (number for number in counts if (beyond > SURE * _weight_and_deviation(number, prior)[1]).any())
     return Score(np.exp(beyond), beyond / deviation, next(enough, MAX_REFERENCES) - count)
 
 
-def _mean_among(among: Float[ndarray, "n n ways"]) -> Float[ndarray, "ways"]:
+def _mean_among(among: Float[ndarray, "n n kinds"]) -> Float[ndarray, "kinds"]:
     return among[np.triu_indices(len(among), 1)].mean(axis=0)
 
 
-def _weight_and_deviation(count: int, usual: Prior) -> tuple[Float[ndarray, "ways"], Float[ndarray, "ways"]]:
+def _weight_and_deviation(count: int, prior: Prior) -> tuple[Float[ndarray, "kinds"], Float[ndarray, "kinds"]]:
     """Return the weight of the references' distances against the prior, and the residual standard deviation.
 
     The weight minimizes that standard deviation.
     """
-    prompt = usual.spread**2
-    odd = (RUN_STD * usual.oddness) ** 2
+    prompt_variance = prior.spread**2
+    run_variance = (RUN_STD * prior.noise_scale) ** 2
     pairs = count * (count - 1) / 2
-    chance = (PAIR_STD * usual.oddness) ** 2
+    pair_variance = (PAIR_STD * prior.noise_scale) ** 2
     if count == 1:
-        return np.zeros(len(prompt)), np.sqrt(prompt + 2 * odd + chance)
-    weight = (prompt + 2 * odd / count) / (prompt + 4 * odd / count + chance / pairs)
-    left = (1 - weight) ** 2 * prompt + odd * (1 + (1 - 2 * weight) ** 2 / count)
-    return weight, np.sqrt(left + chance * (1 / count + weight**2 / pairs))
+        return np.zeros(len(prompt_variance)), np.sqrt(prompt_variance + 2 * run_variance + pair_variance)
+    weight = (prompt_variance + 2 * run_variance / count) / (
+        prompt_variance + 4 * run_variance / count + pair_variance / pairs
+    )
+    left = (1 - weight) ** 2 * prompt_variance + run_variance * (1 + (1 - 2 * weight) ** 2 / count)
+    return weight, np.sqrt(left + pair_variance * (1 / count + weight**2 / pairs))
 
 
-def estimate_prior(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, start: Prior) -> Prior:
+def estimate_prior(prompts: Sequence[Float[ndarray, "n n kinds"]], number: int, start: Prior) -> Prior:
     """Estimate the prior for prompt `number` from all references; `start` counts as one more prompt.
 
-    The prompt's own references contribute to `oddness`; the mean and spread come from the other prompts only.
+    The prompt's own references contribute to `noise_scale`; the mean and spread come from the other prompts only.
     """
     others = [among for index, among in enumerate(prompts) if index != number and len(among) > 1]
     means = np.array([_mean_among(among) for among in others]).reshape(-1, len(start.mean))
@@ -122,10 +124,10 @@ def estimate_prior(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, s
     return Prior(mean, spread, math.sqrt((PRIOR_WEIGHT + sum(squares)) / (PRIOR_WEIGHT + len(squares))))
 
 
-def score_references(among: Float[ndarray, "n n ways"], usual: Prior) -> list[Score]:
+def score_references(among: Float[ndarray, "n n kinds"], prior: Prior) -> list[Score]:
     """Return a leave-one-out score for each reference, or an empty list if there are fewer than three."""
     scores = []
     for number in range(len(among) if len(among) >= MIN_REFERENCES else 0):
         others = [other for other in range(len(among)) if other != number]
-        scores.append(score_video(Distances(among[np.ix_(others, others)], among[number, others]), usual))
+        scores.append(score_video(Distances(among[np.ix_(others, others)], among[number, others]), prior))
     return scores

@@ -132,25 +132,25 @@ def prompt_evaluator(prompt: SketchedPrompt, others: Sequence[SketchedPrompt] = 
     return _make_evaluator(prompt, among, 0, DISTANCE_KINDS)
 
 
-def _among_references(prompt: SketchedPrompt, kinds: Mapping[str, DistanceKind]) -> Float[np.ndarray, "n n ways"]:
+def _among_references(prompt: SketchedPrompt, kinds: Mapping[str, DistanceKind]) -> Float[np.ndarray, "n n kinds"]:
     distance = partial(log_distances, kinds=kinds)
     return noise.measure_distances(_without_copies(prompt), None, distance, len(kinds)).among
 
 
 def _make_evaluator(
     prompt: SketchedPrompt,
-    among: Sequence[Float[np.ndarray, "n n ways"]],
+    among: Sequence[Float[np.ndarray, "n n kinds"]],
     number: int,
     kinds: Mapping[str, DistanceKind],
 ) -> Callable[[Sketch], Finding]:
     """Return the judge for a prompt. `among` has every prompt's reference distances, this one's at `number`."""
     references = _without_copies(prompt)
-    usual = noise.estimate_prior(among, number, noise.default_prior(kinds))
+    prior = noise.estimate_prior(among, number, noise.default_prior(kinds))
 
     def evaluate(new: Sketch) -> Finding:
         to = [log_distances(sketch, new, kinds) for sketch in references if _size(sketch) == _size(new)]
         distances = noise.Distances(among[number], np.array(to).reshape(-1, len(kinds)))
-        return _evaluate_prompt(replace(prompt, new=new), references, distances, usual, kinds)
+        return _evaluate_prompt(replace(prompt, new=new), references, distances, prior, kinds)
 
     return evaluate
 
@@ -183,7 +183,7 @@ def _evaluate_prompt(
     prompt: SketchedPrompt,
     references: Sequence[Sketch],
     distances: noise.Distances,
-    usual: noise.Prior,
+    prior: noise.Prior,
     kinds: Mapping[str, DistanceKind],
 ) -> Finding:
     """Judge a prompt by size, then metadata, then colour and alpha, of which the worse result counts."""
@@ -199,7 +199,7 @@ def _evaluate_prompt(
         return replace(changed, why=why, location=location)
     if differences := metadata.differences(prompt.references, new):
         return replace(changed, why="; ".join(differences))
-    colours = _evaluate_distances(prompt, references, distances, usual, kinds)
+    colours = _evaluate_distances(prompt, references, distances, prior, kinds)
     colours = replace(colours, notes=(*colours.notes, *metadata.not_compared(prompt.references, new)))
     opacity = _evaluate_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
@@ -219,27 +219,27 @@ def _evaluate_opacity(prompt: SketchedPrompt) -> Finding | None:
     alpha = SketchedPrompt(name=prompt.name, references=references, names=names, new=prompt.new.opacity)
     different = _without_copies(alpha)
     distances = noise.measure_distances(different, alpha.new, opacity_distances, len(OPACITY_KINDS))
-    usual = noise.estimate_prior([distances.among], 0, noise.default_prior(OPACITY_KINDS))
-    return _evaluate_distances(alpha, different, distances, usual, OPACITY_KINDS)
+    prior = noise.estimate_prior([distances.among], 0, noise.default_prior(OPACITY_KINDS))
+    return _evaluate_distances(alpha, different, distances, prior, OPACITY_KINDS)
 
 
 def _evaluate_distances(
     prompt: SketchedPrompt,
     references: Sequence[Sketch],
     distances: noise.Distances,
-    usual: noise.Prior,
+    prior: noise.Prior,
     kinds: Mapping[str, DistanceKind],
 ) -> Finding:
     """Judge a run by its distances, given that its size and metadata match the references."""
     count = len(references)
-    notes = list(_odd_references(prompt, references, distances.among, usual))
+    notes = list(_odd_references(prompt, references, distances.among, prior))
     if copies := len(prompt.references) - count:
         notes.append(f"{copies} of its references are duplicates and do not count towards the noise estimate")
     finding = Finding(prompt=prompt.name, answer="noise", references=count, why="", notes=tuple(notes))
     for name, sketch in zip(prompt.names, prompt.references, strict=True):
         if sketch.sha256 == prompt.new.sha256:
             return replace(finding, why=f"identical to {name}")
-    score = noise.score_video(distances, usual)
+    score = noise.score_video(distances, prior)
     times = dict(zip(kinds, score.times.tolist(), strict=True))
     deviations = dict(zip(kinds, score.deviations.tolist(), strict=True))
     finding = replace(finding, times=times, deviations=deviations)
@@ -269,13 +269,13 @@ def _with_change(finding: Finding, prompt: SketchedPrompt, references: Sequence[
 
 
 def _odd_references(
-    prompt: SketchedPrompt, references: Sequence[Sketch], among: Any, usual: noise.Prior
+    prompt: SketchedPrompt, references: Sequence[Sketch], among: Any, prior: noise.Prior
 ) -> Iterator[str]:
     """Yield a warning for each reference that is an outlier among the others."""
     if len(references) <= noise.MIN_REFERENCES:
         return
     names = {sketch.sha256: name for name, sketch in zip(prompt.names, prompt.references, strict=True)}
-    for sketch, score in zip(references, noise.score_references(among, usual), strict=True):
+    for sketch, score in zip(references, noise.score_references(among, prior), strict=True):
         if score.deviations.max() > noise.SURE:
             times = score.times[int(np.argmax(score.deviations))]
             yield (

@@ -79,14 +79,14 @@ def hold_out(references: Path) -> list[Prompt]:
     prompts = []
     for name, folder in folders.items():
         paths = runs_in(folder)
-        whole = [run for run in paths if not run.name.endswith(SKETCH)]
-        if len(paths) <= noise.MIN_REFERENCES or not whole:
+        with_frames = [run for run in paths if not run.name.endswith(SKETCH)]
+        if len(paths) <= noise.MIN_REFERENCES or not with_frames:
             raise UserError(
-                f"{folder}: has {len(paths)} runs, {len(whole)} of them with frames. Holding one out needs "
+                f"{folder}: has {len(paths)} runs, {len(with_frames)} of them with frames. Holding one out needs "
                 f"{noise.MIN_REFERENCES + 1} runs, at least one with frames; record more, or pass known-good videos: "
                 "oasis verify --references REFERENCES NEW --faults"
             )
-        prompts.append(Prompt(name, [run for run in paths if run != whole[-1]], whole[-1]))
+        prompts.append(Prompt(name, [run for run in paths if run != with_frames[-1]], with_frames[-1]))
     return prompts
 
 

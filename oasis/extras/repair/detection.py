@@ -139,14 +139,14 @@ def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
     """
     surveys: list[Survey] = []
 
-    def look(frames: Iterator[Pixels], broken: Container[int]) -> None:
+    def observe(frames: Iterator[Pixels], broken: Container[int]) -> None:
         if path.is_dir():
             paths, _, _ = folders.frames_without_gaps(path, LONGEST_DEFECT)
             groups = zip(frames, itertools.groupby(paths), strict=True)
             frames = (frame for frame, (_, repeats) in groups for _ in repeats)
         surveys.append(survey_frames(frames, broken))
 
-    source, missing = with_missing_images(describe_source(path, observe=look), LONGEST_DEFECT)
+    source, missing = with_missing_images(describe_source(path, observe=observe), LONGEST_DEFECT)
     return source, surveys[0], missing
 
 

@@ -111,8 +111,8 @@ def _query_nvidia_smi(device: torch.device | str, fields: str) -> list[float]:
     uuid = torch.cuda.get_device_properties(device).uuid
     command = ["nvidia-smi", "-i", f"GPU-{uuid}", f"--query-gpu={fields}", "--format=csv,noheader,nounits"]
     try:
-        answer = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
-        return [float(text.split()[0]) for text in answer.stdout.split(",")]
+        process = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
+        return [float(text.split()[0]) for text in process.stdout.split(",")]
     except (OSError, subprocess.SubprocessError, ValueError, IndexError):
         return []
 
