@@ -34,7 +34,7 @@ from oasis.score import intervals
 
 LOWER_IS_BETTER = {"butteraugli", "pieapp", "lpips-alex", "lpips-vgg", "dists", "brisque", "niqe"}
 """Columns whose low values are good."""
-COLUMNS_OF_MEASURES = {
+METRIC_COLUMNS = {
     "psnr@y": ("psnr-y", "libvmaf's PSNR of the video's own luma"),
     "ssim@y": ("ssim", "libvmaf's SSIM"),
     "ms_ssim@pyiqa": ("ms-ssim", "libvmaf's MS-SSIM"),
@@ -113,7 +113,7 @@ def agreement(pairs: Sequence[Pair], column: str) -> dict[str, float]:
     }
 
 
-def compare_with_people(file: Path | None, write: bool) -> None:
+def compare_with_viewers(file: Path | None, write: bool) -> None:
     """Print how often measures agree with people, and people's scores of upscalers; `write` keeps both in `OUT`."""
     ratings = json.loads((file or weights.find_weights("ratings")).read_text(encoding="utf-8"))
     video_pairs = pairs_from_one_input(ratings)
@@ -124,16 +124,16 @@ def compare_with_people(file: Path | None, write: bool) -> None:
         "are rated alike. Random guessing scores 50 %."
     )
     print(f"good methods: {', '.join(TITLES[name] for name in GOOD)}")
-    people = _mean_opinions(ratings)
-    print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in people.items())]))
+    mos = _mean_opinions(ratings)
+    print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in mos.items())]))
     if write:
-        _write_numbers(video_pairs, people, sources=len({video["source"] for video in ratings}))
+        _write_numbers(video_pairs, mos, sources=len({video["source"] for video in ratings}))
 
 
 def _rows_of_agreement(pairs: list[Pair]) -> list[tuple[str, ...]]:
     """Return a header and a row for each column of the ratings, the one that agrees most first."""
     good_count = len(pairs_of_good_upscalers(pairs))
-    metric_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
+    metric_by_column = {column: name for name, (column, _) in METRIC_COLUMNS.items()}
     agreements = {column: agreement(pairs, column) for column in (*metric_by_column, *OTHER_COLUMNS)}
     rows: list[tuple[str, ...]] = [
         ("column", "our metric", "agrees with viewers", "among good methods", "median difference of pairs rated alike")
@@ -153,7 +153,7 @@ def _mean_opinions(ratings: list[dict[str, Any]]) -> dict[str, intervals.Mean]:
     return dict(sorted(scores, key=lambda item: -item[1].value))
 
 
-def _write_numbers(pairs: list[Pair], people: dict[str, intervals.Mean], *, sources: int) -> None:
+def _write_numbers(pairs: list[Pair], mos: dict[str, intervals.Mean], *, sources: int) -> None:
     data = {
         "source": "Herb et al., QoMEX 2026 (arXiv 2605.25940)",
         "address": weights.WEIGHTS["ratings"].sources[0],
@@ -163,13 +163,13 @@ def _write_numbers(pairs: list[Pair], people: dict[str, intervals.Mean], *, sour
         "sources": sources,
         "measures": {
             name: agreement(pairs, column) | ({"of": note} if note else {})
-            for name, (column, note) in COLUMNS_OF_MEASURES.items()
+            for name, (column, note) in METRIC_COLUMNS.items()
         },
-        "methods": {name: [round(number, 2) for number in score] for name, score in people.items()},
+        "methods": {name: [round(number, 2) for number in score] for name, score in mos.items()},
     }
     text = yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=160)
     files.write_text(OUT, f"# Written by benchmarks/agree_with_people.py, which says what the numbers are.\n{text}")
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, compare_with_people))
+    raise SystemExit(run_script(__doc__, compare_with_viewers))

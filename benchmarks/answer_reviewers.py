@@ -20,7 +20,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import torch
-from scripts import refuse_foreign_report, run_script
+from scripts import check_report_files, run_script
 
 from oasis import files, video
 from oasis.data import clips
@@ -40,8 +40,8 @@ WINDOWS = ("window-3x5x5", "window-1x5x5", "window-3x3x3", "window-5x5", "window
 PAPER = WINDOWS[0]
 RATIO = 0.5
 FRAMES, SEEDS = 17, 3
-FIXED, OWN, RANDOM = "one routing for all", "a routing for this clip", "heads chosen by chance"
-LABELS = {FIXED: "fixed routing", OWN: "per-clip routing", RANDOM: "random routing"}
+FIXED, PER_CLIP, RANDOM = "one routing for all", "a routing for this clip", "heads chosen by chance"
+LABELS = {FIXED: "fixed routing", PER_CLIP: "per-clip routing", RANDOM: "random routing"}
 """Figure labels for the arms; questions.csv stores the keys."""
 TEXT = ("teddy_text_jacket", "vid4_calendar")
 PLANTS = ("bear", "juggle_720p", "paragliding", "paragliding-launch", "vid4_foliage")
@@ -63,14 +63,14 @@ def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[s
     frames = [(name, video.read_clip(path).frames[:FRAMES, :, :32, :48]) for name, path in videos.items()]
     heads = measure_heads(adapter, frames, patterns, queries=8).heads
     fixed = {name: route(heads, ("frame", name), "budget") for name in WINDOWS}
-    by_chance = [route(heads, ("frame", PAPER), "random-within", seed=seed) for seed in range(SEEDS)]
+    random_routings = [route(heads, ("frame", PAPER), "random-within", seed=seed) for seed in range(SEEDS)]
     for clip in degrade_videos(clean, ["uneven"], FRAMES, None):
         clip_heads = measure_heads(adapter, [(clip.name, clip.lq)], patterns[:2], queries=8).heads
         arms = [
             *(("window", name, None, table) for name, table in fixed.items()),
             ("clip", FIXED, None, fixed[PAPER]),
-            ("clip", OWN, None, route(clip_heads, ("frame", PAPER), "budget")),
-            *(("clip", RANDOM, seed, table) for seed, table in enumerate(by_chance)),
+            ("clip", PER_CLIP, None, route(clip_heads, ("frame", PAPER), "budget")),
+            *(("clip", RANDOM, seed, table) for seed, table in enumerate(random_routings)),
         ]
         motion = round(motion_of(clip.gt), 3)
         with torch.inference_mode():
@@ -90,9 +90,9 @@ def route(heads: pd.DataFrame, patterns: Sequence[str], rule: str, **more: int) 
 def draw(rows: pd.DataFrame, out: Path) -> list[Path]:
     """Draw one figure per question, and return the paths."""
     by_clip = rows.groupby(["question", "arm", "clip", "motion"], as_index=False)["psnr_to_dense"].mean()
-    windows = _beside(by_clip[by_clip["question"] == "window"], PAPER)
-    single = _beside(by_clip[by_clip["question"] == "clip"], FIXED)
-    fixed = by_clip[(by_clip["question"] == "clip") & (by_clip["arm"] != OWN)]
+    windows = _relative_to(by_clip[by_clip["question"] == "window"], PAPER)
+    single = _relative_to(by_clip[by_clip["question"] == "clip"], FIXED)
+    fixed = by_clip[(by_clip["question"] == "clip") & (by_clip["arm"] != PER_CLIP)]
     still, moving = fixed["motion"] <= fixed["motion"].median(), fixed["motion"] > fixed["motion"].median()
     groups = {"text": fixed["clip"].isin(TEXT), "plants": fixed["clip"].isin(PLANTS), "slow": still, "fast": moving}
     kinds = pd.concat([fixed[chosen].assign(row=name) for name, chosen in groups.items()])
@@ -114,7 +114,7 @@ def draw(rows: pd.DataFrame, out: Path) -> list[Path]:
     return charts.write_figures(out, figures)
 
 
-def _beside(rows: pd.DataFrame, reference: str) -> pd.DataFrame:
+def _relative_to(rows: pd.DataFrame, reference: str) -> pd.DataFrame:
     base = rows[rows["arm"] == reference].set_index("clip")["psnr_to_dense"]
     others = rows[rows["arm"] != reference]
     return others.assign(row=others["arm"].replace(LABELS), value=others["psnr_to_dense"] - others["clip"].map(base))
@@ -131,7 +131,7 @@ def _means(rows: pd.DataFrame) -> pd.DataFrame:
 
 def answer_reviewers(clean: Path | None, heads: Path | None, model: str, out: Path) -> None:
     path = out / "results" / "questions.csv"
-    refuse_foreign_report(path, ["question", "arm", "psnr_to_dense"])
+    check_report_files(path, ["question", "arm", "psnr_to_dense"])
     if clean:
         if not heads:
             raise ValueError("CLEAN needs --heads, a folder of other videos on which the heads are profiled")

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
-from scripts import refuse_foreign_report, run_commands, run_script
+from scripts import check_report_files, run_commands, run_script
 
 from oasis import files
 from oasis.data import weights
@@ -36,7 +36,7 @@ RECIPES = {
     "uneven": "Damage in groups of four frames, aligned with latent frames",
     "damaged": "Damage at random positions (defocus, repeats, blends, lost rows)",
 }
-MEASURES = {"lpips@alex-every4": "LPIPS ↓", "dists@pyiqa-every4": "DISTS ↓", "psnr@y": "PSNR-Y ↑"}
+METRICS = {"lpips@alex-every4": "LPIPS ↓", "dists@pyiqa-every4": "DISTS ↓", "psnr@y": "PSNR-Y ↑"}
 OUR_MODEL = "tiny"
 """The model that others are compared with."""
 REPAIRED_FIRST = "repair+"
@@ -44,10 +44,12 @@ REPAIRED_FIRST = "repair+"
 KEYS = ["recipe", "method", "frames", "measure", "clip"]
 
 
-def write_board(clean: Path | None, models: list[str] | None, recipes: list[str] | None, work: Path, out: Path) -> None:
+def write_leaderboard(
+    clean: Path | None, models: list[str] | None, recipes: list[str] | None, work: Path, out: Path
+) -> None:
     """Run the requested measurements, and write the results and the page."""
     rows_path = out / "results" / "films.csv"
-    refuse_foreign_report(rows_path, KEYS, out / "films.md")
+    check_report_files(rows_path, KEYS, out / "films.md")
     rows = pd.read_csv(rows_path) if rows_path.exists() else pd.DataFrame(columns=[*KEYS, "value", "size"])
     if clean:
         for recipe, model in product(recipes or RECIPES, models or ["bicubic", OUR_MODEL]):
@@ -64,7 +66,7 @@ def steps_of_model(recipe: str, model: str, clean: Path, work: Path) -> Iterator
     """Yield, in order, the commands that degrade, repair, upscale and score all videos."""
     inputs, outputs, network = work / "lq", work / "outputs" / model, model.removeprefix(REPAIRED_FIRST)
     outputs.parent.mkdir(parents=True, exist_ok=True)
-    yield ["fetch", *MEASURES, *({network} & weights.WEIGHTS.keys())]
+    yield ["fetch", *METRICS, *({network} & weights.WEIGHTS.keys())]
     yield ["degrade", clean, inputs, "--recipe", recipe, "--seed", 1]
     if network != model:
         degraded, inputs = inputs, work / "repaired"
@@ -75,7 +77,7 @@ def steps_of_model(recipe: str, model: str, clean: Path, work: Path) -> Iterator
             else:
                 shutil.copy(clip, inputs)
     yield ["upscale", inputs, outputs, "--model", network]
-    score = ["score", outputs, clean, "--metrics", ",".join(MEASURES), "--align", "as-is", "--per-frame"]
+    score = ["score", outputs, clean, "--metrics", ",".join(METRICS), "--align", "as-is", "--per-frame"]
     yield [*score, "--out", work / "scores" / model]
 
 
@@ -118,15 +120,15 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
 
 {table.index.nunique()} videos; the most common size is {of_recipe["size"].mode()[0]} pixels.
 """
-            header = ["Network", *MEASURES.values(), f"PSNR-Y gain of `{OUR_MODEL}`"]
+            header = ["Network", *METRICS.values(), f"PSNR-Y gain of `{OUR_MODEL}`"]
             yield from markdown_table(header, _ranked_rows(table), "lr").splitlines()
 
 
 def _ranked_rows(table: pd.DataFrame) -> Iterator[list[str]]:
     """Yield one row per method, from a table with a row per clip and a column per (metric, method)."""
-    first = next(iter(MEASURES))
+    first = next(iter(METRICS))
     for method in table[first].mean().sort_values(ascending=registry.find(first).better == "lower").index:
-        means = {name: intervals.mean_with_interval(table[name, method].dropna()) for name in MEASURES}
+        means = {name: intervals.mean_with_interval(table[name, method].dropna()) for name in METRICS}
         cells = [format(mean, ".2f dB" if "psnr" in name else ".3f") for name, mean in means.items()]
         gain = ""
         if method != OUR_MODEL and OUR_MODEL in table["psnr@y"]:
@@ -136,4 +138,4 @@ def _ranked_rows(table: pd.DataFrame) -> Iterator[list[str]]:
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, write_board, recipes="|".join(RECIPES)))
+    raise SystemExit(run_script(__doc__, write_leaderboard, recipes="|".join(RECIPES)))

@@ -49,7 +49,7 @@ class Part:
     """
 
     dataset: str
-    words: str = ""
+    subtitle: str = ""
     files: Mapping[str, str]
     networks: Sequence[str] = ()
     outputs: Mapping[str, str] = field(default_factory=dict)
@@ -65,7 +65,7 @@ _WEB_ENCODES = (
 PARTS = {
     "reds4-011": Part(
         dataset="reds4-bi",
-        words="clip 011",
+        subtitle="clip 011",
         files={"REDS4/GT/011.mp4": "testsets/reds4/011_truth.mp4"},
         networks=("bicubic", "rlfn", "realesr-general-x4v3", "basicvsr-reds4", "tiny-routed"),
         outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
@@ -78,7 +78,7 @@ PARTS = {
     ),
     "reds4-015": Part(
         dataset="reds4-bi+015",
-        words="clip 015",
+        subtitle="clip 015",
         files={"REDS4/GT/015.mp4": "peers/reds4_015/gt.mp4"},
         networks=("bicubic",),
         outputs={
@@ -94,7 +94,7 @@ PARTS = {
     ),
     "udm10": Part(
         dataset="udm10+band",
-        words="no ground truth",
+        subtitle="no ground truth",
         files={"lq/band.mp4": "peers/udm10_003/OASIS-page-LQ.mp4"},
         outputs={
             "oasis-authors": "peers/udm10_003/OASIS-page-OASIS.mp4",
@@ -112,7 +112,7 @@ PARTS = {
     ),
     "spmcs": Part(
         dataset="spmcs+hitachi",
-        words="no ground truth",
+        subtitle="no ground truth",
         files={"lq/hitachi_isee5_001.mp4": "peers/spmcs_hitachi/input.mp4"},
         outputs={
             "dove": "peers/spmcs_hitachi/DOVE.mp4",
@@ -135,7 +135,7 @@ PARTS = {
     ),
     "videolq-044": Part(
         dataset="videolq",
-        words="clip 044",
+        subtitle="clip 044",
         files={"VideoLQ/044.mkv": "testsets/videolq/044.mkv"},
         networks=("bicubic", "realesr-general-x4v3"),
         caveats=("The input is lossless, from djdll/RealBasicVSR@158e0a21",),
@@ -143,7 +143,7 @@ PARTS = {
 }
 
 
-def board_of_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
+def benchmark_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
     """Bench the pieces, and write their rows; `oasis report` then draws the leaderboard."""
     if unknown := [name for name in parts or () if name not in PARTS]:
         raise ValueError(f"unknown part {unknown[0]!r}; choose from {', '.join(PARTS)}")
@@ -179,14 +179,14 @@ def _card(method: str) -> MethodCard:
     return MethodCard(name=method, title=TITLES[method], parameters=None, kind="published", ran_by=ran_by, note="")
 
 
-def _conditions(part: Part, of_bench: Conditions) -> Conditions:
+def _conditions(part: Part, measured: Conditions) -> Conditions:
     """Return the bench's conditions with the words of a piece; its times are not those of one machine at rest."""
     caveats = [
-        caveat for caveat in of_bench.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
+        caveat for caveat in measured.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
     ]  # the piece says it of all
-    description = ", ".join(filter(None, (part.words, of_bench.part)))
-    return replace(of_bench, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
+    description = ", ".join(filter(None, (part.subtitle, measured.part)))
+    return replace(measured, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, board_of_parts))
+    raise SystemExit(run_script(__doc__, benchmark_parts))

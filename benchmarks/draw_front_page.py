@@ -37,26 +37,26 @@ from oasis.upscale.defaults import RECOMMENDED
 SIZE = (17, 192, 320)
 RATIO = 0.5
 DRAWS = 5
-SHOWN = 10
+SHOWN_FRAME = 10
 """The frame that is shown, of `SIZE`."""
-STRONGER = 8
+DIFFERENCE_GAIN = 8
 """How many times differences are multiplied."""
 
 
-def draw(film: Path, harms: Path, out: Path, first: int, at: str) -> None:
+def draw(source: Path, harms: Path, out: Path, first: int, at: str) -> None:
     """Run the networks and draw their outputs."""
     frames, height, width = SIZE
     top, left = map(int, at.split("x"))
-    taken = islice(video.frame_arrays(film), first, first + frames)
+    taken = islice(video.frame_arrays(source), first, first + frames)
     gt = np.stack([frame[top : top + height, left : left + width] for frame in taken])
     lq = degrade(gt, "uneven")
-    dense, right, *others = (upscale_tiny(lq, table) for table in (None, *routings(harms)))
-    by_chance = sorted(others, key=lambda clip: psnr(clip, dense))[DRAWS // 2]
-    outputs = [clip[SHOWN] for clip in (dense, right, by_chance)]
-    save(draw_halves(lq[SHOWN], gt[SHOWN], outputs), Path(out, "half-of-attention.jpg"))
+    dense, routed, *others = (upscale_tiny(lq, table) for table in (None, *routings(harms)))
+    random_baseline = sorted(others, key=lambda clip: psnr(clip, dense))[DRAWS // 2]
+    outputs = [clip[SHOWN_FRAME] for clip in (dense, routed, random_baseline)]
+    save(draw_halves(lq[SHOWN_FRAME], gt[SHOWN_FRAME], outputs), Path(out, "half-of-attention.jpg"))
     all_draws = ", ".join(f"{psnr(clip, dense):.1f}" for clip in others)
-    print(f"PSNR against the dense output: {psnr(right, dense):.1f} dB; with random heads: {all_draws} dB")
-    noisy = degrade(gt, "standard")[SHOWN : SHOWN + 1]
+    print(f"PSNR against the dense output: {psnr(routed, dense):.1f} dB; with random heads: {all_draws} dB")
+    noisy = degrade(gt, "standard")[SHOWN_FRAME : SHOWN_FRAME + 1]
     save(draw_pair(noisy[0], enlarge(networks.load(RECOMMENDED).model, noisy)[0]), Path(out, "upscaled.jpg"))
 
 
@@ -71,9 +71,9 @@ def routings(harms: Path) -> list[RoutingTable]:
     """Return routings that cut half of the attention: the measured one, then those drawn by chance."""
     heads = Choices.of(read_heads(harms / "heads.csv"), "kl_mean", "")
     measured = decide.with_measured_loss(heads, harms / "changes.csv", "write_change")
-    by_chance = [Rule(name="random-within", parameters={"seed": seed, "ratio": RATIO}) for seed in range(DRAWS)]
+    random_baseline = [Rule(name="random-within", parameters={"seed": seed, "ratio": RATIO}) for seed in range(DRAWS)]
     budget = Rule(name="budget", parameters={"ratio": RATIO})
-    return [decide.route(measured, budget), *(decide.route(heads, rule) for rule in by_chance)]
+    return [decide.route(measured, budget), *(decide.route(heads, rule) for rule in random_baseline)]
 
 
 def upscale_tiny(lq: np.ndarray, table: RoutingTable | None) -> np.ndarray:
@@ -109,12 +109,12 @@ def draw_halves(lq: np.ndarray, gt: np.ndarray, outputs: Sequence[np.ndarray]) -
         axis.imshow(image)
     axes[1, 0].imshow(gt)
     axes[1, 0].set_xlabel("Ground truth", fontsize=13)
-    what = f"Difference from dense,\namplified {STRONGER} times"
+    what = f"Difference from dense,\namplified {DIFFERENCE_GAIN} times"
     axes[1, 1].text(0.5, 0.5, what, fontsize=15, ha="center", va="center", transform=axes[1, 1].transAxes)
     axes[1, 1].imshow(np.ones_like(gt) * 255)
     for axis, output in zip(axes[1, 2:], outputs[1:], strict=True):
         difference = np.abs(output.astype(float) - outputs[0]).mean(axis=2)
-        axis.imshow(difference * STRONGER, cmap="magma", vmin=0, vmax=255)
+        axis.imshow(difference * DIFFERENCE_GAIN, cmap="magma", vmin=0, vmax=255)
     return figure
 
 

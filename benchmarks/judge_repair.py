@@ -39,7 +39,7 @@ from oasis.video import pixels
 
 Clip = UInt8[ndarray, "t h w 3"]
 Damaged = tuple[Clip, dict[int, str]]
-FRAMES, SIZE, PLACE = 13, (96, 160), 6
+FRAMES, SIZE, FIRST_BAD = 13, (96, 160), 6
 """Frames, rows and columns that are taken of every video, and the first frame that is damaged."""
 
 
@@ -64,32 +64,32 @@ def h264(clip: Clip, quality: int, *, shorten: int | None = None, **options: str
 
 def starve_codec(clip: Clip) -> Damaged:
     fine, poor = h264(clip, 12), h264(clip, 46)
-    fine[PLACE : PLACE + 4] = poor[PLACE : PLACE + 4]
-    return fine, dict.fromkeys(range(PLACE, PLACE + 4), SOFT)
+    fine[FIRST_BAD : FIRST_BAD + 4] = poor[FIRST_BAD : FIRST_BAD + 4]
+    return fine, dict.fromkeys(range(FIRST_BAD, FIRST_BAD + 4), SOFT)
 
 
-def cut_packet(clip: Clip) -> Damaged:
-    whole, truncated = h264(clip, 14, g="4"), h264(clip, 14, shorten=PLACE - 1, g="4")
+def truncate_packet(clip: Clip) -> Damaged:
+    whole, truncated = h264(clip, 14, g="4"), h264(clip, 14, shorten=FIRST_BAD - 1, g="4")
     return truncated, {
         number: RUINED for number in range(FRAMES) if np.abs(truncated[number].astype(int) - whole[number]).mean() > 0.3
     }
 
 
 def drop_frame(clip: Clip) -> Damaged:
-    return np.stack([*clip[:PLACE], clip[PLACE - 1], *clip[PLACE + 1 :]]), {PLACE: REPEATED}
+    return np.stack([*clip[:FIRST_BAD], clip[FIRST_BAD - 1], *clip[FIRST_BAD + 1 :]]), {FIRST_BAD: REPEATED}
 
 
 def add_tape_streaks(clip: Clip) -> Damaged:
-    generator, frame = np.random.default_rng(1), clip[PLACE].copy()
+    generator, frame = np.random.default_rng(1), clip[FIRST_BAD].copy()
     for row in generator.integers(0, SIZE[0] - 3, 14):
         start, length = generator.integers(0, SIZE[1] // 2), generator.integers(30, SIZE[1])
         frame[row : row + generator.integers(1, 4), start : start + length] = generator.choice([20, 230, 255])
-    return np.stack([*clip[:PLACE], frame, *clip[PLACE + 1 :]]), {PLACE: RUINED}
+    return np.stack([*clip[:FIRST_BAD], frame, *clip[FIRST_BAD + 1 :]]), {FIRST_BAD: RUINED}
 
 
 DAMAGE: dict[str, Callable[[Clip], Damaged]] = {
     "few bits": starve_codec,
-    "cut packet": cut_packet,
+    "cut packet": truncate_packet,
     "dropped": drop_frame,
     "tape": add_tape_streaks,
 }
@@ -102,13 +102,13 @@ def untrained_repairs(clip: Clip, bad: dict[int, str], index: int) -> dict[str, 
     share = (index - sides[0]) / (sides[1] - sides[0])
     frame, before, after = (clip[number].astype(float) for number in (index, *sides))
     nearest = before if share <= 0.5 else after
-    warped = _warp(nearest, _optical_flow(coarse_picture(frame), coarse_picture(nearest)))
+    warped = _warp(nearest, _optical_flow(low_pass(frame), low_pass(nearest)))
     flow = _optical_flow(before, after)
     return {
         "as it is": frame,
         "blend": (before + after) / 2,
-        "own + details": coarse_picture(frame) + nearest - coarse_picture(nearest),
-        "own + moved": coarse_picture(frame) + warped - coarse_picture(warped),
+        "own + details": low_pass(frame) + nearest - low_pass(nearest),
+        "own + moved": low_pass(frame) + warped - low_pass(warped),
         "interpolated": (_warp(before, -share * flow) + _warp(after, (1 - share) * flow)) / 2,
     }
 
@@ -121,7 +121,7 @@ def _warp(frame: ndarray, flow: ndarray) -> ndarray:
     return warp(torch.from_numpy(frame).permute(2, 0, 1)[None], flow)[0].permute(1, 2, 0).numpy()
 
 
-def coarse_picture(frame: ndarray) -> ndarray:
+def low_pass(frame: ndarray) -> ndarray:
     """Return a frame reduced four times and enlarged again."""
     small = pixels.shrink_by_area(frame, SIZE[0] // 4, SIZE[1] // 4)
     large = torch.nn.functional.interpolate(torch.from_numpy(small).permute(2, 0, 1)[None], size=SIZE, mode="bicubic")
@@ -132,7 +132,7 @@ def psnr(frame: ndarray, gt: ndarray) -> float:
     return float(10 * np.log10(255**2 / np.square(frame.astype(float).clip(0, 255) - gt).mean()))
 
 
-def judge_ways(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> "pd.Series[float]":
+def score_methods(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> "pd.Series[float]":
     """Return the mean PSNR of the bad frames of a film by every way to make them anew."""
     ((span, numbers),) = plan_stretches(bad, [], FRAMES)
     defects = {number - span.start: bad[number] for number in numbers}
@@ -147,7 +147,7 @@ def judge_ways(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> 
     return pd.DataFrame(results).mean()
 
 
-def judge_repairs(clips: Path, model: str, csv: Path | None) -> None:
+def evaluate_repairs(clips: Path, model: str, csv: Path | None) -> None:
     network, rows = load_model(model).model, list[dict[str, object]]()
     for name, path in find_clips(clips).items():
         clip = np.stack(list(islice(video.frame_arrays(path), FRAMES)))
@@ -156,7 +156,7 @@ def judge_repairs(clips: Path, model: str, csv: Path | None) -> None:
         for kind, damage in DAMAGE.items():
             damaged, bad = damage(clip)
             if bad:  # a film that stands still loses nothing with a packet
-                rows.append({"clip": name, "damage": kind, **judge_ways(network, clip, damaged, bad)})
+                rows.append({"clip": name, "damage": kind, **score_methods(network, clip, damaged, bad)})
                 print(pd.DataFrame(rows[-1:]).to_string(index=False, header=len(rows) == 1, float_format="%9.2f"))
     table = pd.DataFrame(rows)
     best = table.drop(columns=["clip", "damage", "oasis repair"]).max(axis=1)
@@ -169,4 +169,4 @@ def judge_repairs(clips: Path, model: str, csv: Path | None) -> None:
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, judge_repairs, ("damage", "oasis repair")))
+    raise SystemExit(run_script(__doc__, evaluate_repairs, ("damage", "oasis repair")))

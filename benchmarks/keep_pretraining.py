@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 import torch
-from scripts import refuse_foreign_report, run_script
+from scripts import check_report_files, run_script
 from torch import Tensor, nn
 
 from oasis import files, runs
@@ -57,7 +57,7 @@ DENSE, RAW, RANDOM = "dense", "raw output", "random weights"
 ROUTINGS = ("half by KL", "half by harm", "half by chance", "all narrowed")
 LABELS = dict(zip(ROUTINGS, ("half, by KL", "half, by importance", "half, at random", "all heads"), strict=True))
 """Figure labels that say which heads are restricted; pretraining.csv stores the keys."""
-MEASURES = ("denoising", "super-resolution")
+METRICS = ("denoising", "super-resolution")
 
 
 class HeldOut(NamedTuple):
@@ -82,18 +82,18 @@ def choices_by_loss(adapter: OasisAdapter, shards: Shards) -> tuple[Choices, Cho
     patterns = adapters.parse_local_patterns(("frame", CELL_WINDOW))
     crops = shards.lq_crops(STAGE.sizes[0])
     by_kl = Choices.of(measure_heads(adapter, crops, patterns, queries=8).heads, "kl_mean", "")
-    harm = np.zeros_like(by_kl.loss)
+    importance = np.zeros_like(by_kl.loss)
     for _, frames in crops:
         dense = adapter.dense(frames)
-        for layer, head, number in np.ndindex(*harm.shape[:2], len(patterns)):
+        for layer, head, number in np.ndindex(*importance.shape[:2], len(patterns)):
             changed = dense.changed({(layer, head): by_kl.patterns[number + 1]})
-            harm[layer, head, number + 1] += float((changed - dense.latents).square().mean()) / len(crops)
-    return by_kl, replace(by_kl, loss=harm)
+            importance[layer, head, number + 1] += float((changed - dense.latents).square().mean()) / len(crops)
+    return by_kl, replace(by_kl, loss=importance)
 
 
-def routing_tables(by_kl: Choices, by_harm: Choices, seed: int) -> dict[str, RoutingTable]:
+def routing_tables(by_kl: Choices, by_importance: Choices, seed: int) -> dict[str, RoutingTable]:
     """Return the tables of `ROUTINGS`."""
-    rules = ((by_kl, f"quota:{HALF}"), (by_harm, f"quota:{HALF}"), (by_kl, f"random:seed={seed},{HALF}"))
+    rules = ((by_kl, f"quota:{HALF}"), (by_importance, f"quota:{HALF}"), (by_kl, f"random:seed={seed},{HALF}"))
     tables = [decide.route(choices, parse_rule(rule)) for choices, rule in (*rules, (by_kl, f"quota:{ALL}"))]
     return dict(zip(ROUTINGS, tables, strict=True))
 
@@ -121,7 +121,7 @@ def starting_model(converted: Oasis, variant: str, table: RoutingTable | None, s
 
 @torch.no_grad()
 def errors_of(model: Oasis, crops: HeldOut, seed: int) -> dict[str, float]:
-    """Return the squared errors of `MEASURES`; for denoising, the transformer gets its pretrained first layer back."""
+    """Return the squared errors of `METRICS`; for denoising, the transformer gets its pretrained first layer back."""
     pretrained = tensors.read(SMALL_WAN / "transformer")
     dit = copy.deepcopy(model.dit)
     dit.patch_embedding.weight = nn.Parameter(pretrained["patch_embedding.weight"].float())
@@ -129,14 +129,14 @@ def errors_of(model: Oasis, crops: HeldOut, seed: int) -> dict[str, float]:
     noise = torch.randn(crops.latents.shape, generator=torch.Generator().manual_seed(seed))
     noisy = torch.lerp(crops.latents, noise, model.config.sigma)
     results = (noisy - model.config.sigma * dit(noisy, model.condition()), model.latents(crops.lq))
-    return {name: _error(result, crops) for name, result in zip(MEASURES, results, strict=True)}
+    return {name: _error(result, crops) for name, result in zip(METRICS, results, strict=True)}
 
 
 def _error(latents: Tensor, crops: HeldOut) -> float:
     return float((latents - crops.latents).square().mean())
 
 
-def train_and_judge(model: Oasis, shards: Shards, held_out: list[HeldOut], seed: int) -> dict[str, Any]:
+def train_and_evaluate(model: Oasis, shards: Shards, held_out: list[HeldOut], seed: int) -> dict[str, Any]:
     """Return the rows of one variant, before and after its training."""
     rows = [{"steps": 0, "clip": crops.name, **errors_of(model, crops, seed)} for crops in held_out]
     with tempfile.TemporaryDirectory() as folder:
@@ -165,7 +165,7 @@ def measure(clean: Path, model: Path, shards: Shards, seeds: int, work: Path) ->
             tables = routing_tables(*choices, seed)
             for variant in (DENSE, *ROUTINGS, RAW, RANDOM):
                 start = starting_model(loaded.model, variant, tables.get(variant), seed)
-                record = store.record(f"{variant}-{seed}", partial(train_and_judge, start, shards, held_out, seed))
+                record = store.record(f"{variant}-{seed}", partial(train_and_evaluate, start, shards, held_out, seed))
                 for row in record["rows"]:
                     yield {"variant": variant, "seed": seed, **row, "z": linear[row["clip"]]}
 
@@ -176,7 +176,7 @@ def beside_dense(rows: pd.DataFrame) -> pd.DataFrame:
     Confidence intervals are over videos, after averaging seeds. `least` and `most` are the extreme means of single
     seeds.
     """
-    long = rows.melt(["variant", "seed", "steps", "clip"], list(MEASURES), "measure", "error")
+    long = rows.melt(["variant", "seed", "steps", "clip"], list(METRICS), "measure", "error")
     errors = long.set_index(["variant", "measure", "steps", "seed", "clip"])["error"]
     summary = []
     for variant in (*ROUTINGS, RAW, RANDOM):
@@ -206,7 +206,7 @@ def keep_pretraining(
     clean: Path | None, model: Path | None, shards: Path | None, seeds: int, work: Path, out: Path
 ) -> None:
     path = out / "pretraining.csv"
-    refuse_foreign_report(path, ["variant", "steps", "z"], out / "pretraining.png", out / "pretraining.svg")
+    check_report_files(path, ["variant", "steps", "z"], out / "pretraining.png", out / "pretraining.svg")
     if clean:
         if not (model and shards):
             raise ValueError("CLEAN needs --model and --shards")
@@ -214,7 +214,7 @@ def keep_pretraining(
         out.mkdir(parents=True, exist_ok=True)
         files.write_csv(path, measured)
     rows = files.read_csv(path)
-    means = rows.groupby(["variant", "steps"], sort=False)[[*MEASURES, "z"]].mean()
+    means = rows.groupby(["variant", "steps"], sort=False)[[*METRICS, "z"]].mean()
     summary = beside_dense(rows)
     print(means.to_string(float_format="%.4f"), summary.to_string(float_format="%.2f", index=False), sep="\n\n")
     print(*draw(summary, out), sep="\n")

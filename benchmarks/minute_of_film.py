@@ -41,9 +41,9 @@ def main(models: tuple[str, ...] | None, device: str | None, csv: Path | None) -
     with tempfile.TemporaryDirectory() as folder:
         for height, width in SIZES:
             video_path = Path(folder, f"{width}.mkv")
-            write_film(video_path, height, width)
+            write_video(video_path, height, width)
             for name in models or MODELS:
-                result = try_network(name, video_path, device)
+                result = estimate_network(name, video_path, device)
                 rows.append({"model": name, "width": width, "height": height, **result})
                 print(f"{name:22} {width}x{height}  {result['seconds']:10.0f} s  {result['mib']:6.0f} MiB", flush=True)
     metadata = {
@@ -54,14 +54,14 @@ def main(models: tuple[str, ...] | None, device: str | None, csv: Path | None) -
     append_rows(csv, pd.DataFrame(rows).assign(**metadata, **software_and_cores("torch")))
 
 
-def write_film(path: Path, height: int, width: int) -> None:
+def write_video(path: Path, height: int, width: int) -> None:
     """Write a built-in clip with a moving camera in this size, there and back so often that chunks are whole."""
     clip = 2 * [*(forwards := builtin.render_clip("china-pan").hr), *forwards[::-1]]
     frames = (np.asarray(Image.fromarray(frame).resize((width, height), Image.Resampling.BICUBIC)) for frame in clip)
     video.write_clip(path, map(video.frames_to_tensor, (frame.copy() for frame in frames)), 25)
 
 
-def try_network(name: str, video_path: Path, device: str | None) -> dict[str, float]:
+def estimate_network(name: str, video_path: Path, device: str | None) -> dict[str, float]:
     """Return the seconds that a minute of film takes, and the memory."""
     model = load_network(name, choose_device(device)).model
     options = UpscaleOptions(cheapest_tiles=name == defaults.BUILT_IN)

@@ -26,7 +26,7 @@ from jaxtyping import UInt8
 from matplotlib.figure import Figure
 from numpy import ndarray
 from PIL import Image, ImageFilter
-from scripts import refuse_foreign_report, run_script
+from scripts import check_report_files, run_script
 
 from oasis import files
 from oasis.extras.references import noise
@@ -51,7 +51,7 @@ CASES = {
     },
 }
 """For each prompt, the pipeline versions by the date on which they were introduced."""
-CHOSEN_ON = ("Wan2.1-T2V-1.3B/noodles", "other VAE algorithm")
+CALIBRATION_RUNS = ("Wan2.1-T2V-1.3B/noodles", "other VAE algorithm")
 """The runs on which the test's thresholds were calibrated."""
 FAULTY = (
     "Wan2.1-T2V-1.3B/hiker/2025-06-15_1089ab4_gpu_flash_attn.mp4",
@@ -114,7 +114,7 @@ FAULT_LABELS = {
 """Labels for the page; noise.csv stores the keys."""
 
 
-class Read(NamedTuple):
+class DecodedRun(NamedTuple):
     """A decoded run: its sketch, its sketches with injected faults, and a subset of its frames."""
 
     sketch: Sketch
@@ -122,10 +122,10 @@ class Read(NamedTuple):
     frames: UInt8[ndarray, "few h w 3"]
 
 
-def write_chapter(generated: Path | None, out: Path, workers: int) -> None:
+def write_report(generated: Path | None, out: Path, workers: int) -> None:
     """Compare the runs if a folder is given, and write the results, the page and the figure."""
     rows_path = out / "results" / "noise.csv"
-    refuse_foreign_report(rows_path, KEYS, out / "noise.md", out / "noise.png")
+    check_report_files(rows_path, KEYS, out / "noise.md", out / "noise.png")
     if generated:
         rows = pd.concat([compare_runs(case, generated, workers) for case in CASES])
         files.write_csv(rows_path, rows.sort_values(KEYS))
@@ -136,12 +136,12 @@ def write_chapter(generated: Path | None, out: Path, workers: int) -> None:
     print(out / "noise.md")
 
 
-def read_run(path: Path) -> Read:
+def read_run(path: Path) -> DecodedRun:
     """Read a video, and inject the faults if it is in `FAULTY`."""
     frames = list(frame_arrays(path))
     gets_faults = "/".join(path.parts[-3:]) in FAULTY
-    faulty = {name: sketch_frames(put(frames)) for name, put in FAULTS.items()} if gets_faults else {}
-    return Read(sketch_frames(frames), faulty, np.stack(frames[::EVERY]))
+    faulty = {name: sketch_frames(inject(frames)) for name, inject in FAULTS.items()} if gets_faults else {}
+    return DecodedRun(sketch_frames(frames), faulty, np.stack(frames[::EVERY]))
 
 
 def compare_runs(case: str, generated: Path, workers: int) -> pd.DataFrame:
@@ -192,8 +192,8 @@ class Prompt:
             among[one, other] = self.distances[references[one], references[other], ""]
         to = np.array([self.distances[new, candidate, fault] for candidate in references])
         start = noise.default_prior()
-        usual = noise.estimate_prior([among], 0, start)
-        deviations = noise.score_video(noise.Distances(among, to), usual).deviations.max()
+        prior = noise.estimate_prior([among], 0, start)
+        deviations = noise.score_video(noise.Distances(among, to), prior).deviations.max()
         if deviations > noise.SURE:
             return "changed"
         return (
@@ -237,16 +237,16 @@ def mean_psnr(prompt: Prompt, one: str, other: str) -> intervals.Mean:
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:
     """Yield the lines of the Markdown page."""
     prompts = [Prompt(case, rows) for case in CASES]
-    yield from _how_far_runs_lie_apart(prompts)
+    yield from _variation_section(prompts)
     yield ""
-    yield from _how_often_the_gate_is_right(prompts)
+    yield from _error_rate_section(prompts)
     yield ""
-    yield from _faults_put_in(prompts)
+    yield from _faults_section(prompts)
     yield ""
-    yield from _limits()
+    yield from _limits_section()
 
 
-def _how_far_runs_lie_apart(prompts: Sequence[Prompt]) -> Iterator[str]:
+def _variation_section(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "# Run-to-run variation of generated videos"
     yield ""
     yield (
@@ -285,8 +285,8 @@ def _row_of_psnr(prompt: Prompt, one: str, other: str) -> list[object]:
     return [prompt.case, what, len(values), psnr, f"{min(values):.1f} to {max(values):.1f}"]
 
 
-def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
-    chosen = " of ".join(reversed(CHOSEN_ON))
+def _error_rate_section(prompts: Sequence[Prompt]) -> Iterator[str]:
+    chosen = " of ".join(reversed(CALIBRATION_RUNS))
     yield "## How often the regression test is right"
     yield ""
     yield (
@@ -310,7 +310,7 @@ def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
 def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[list[object]]:
     for name, count in itertools.product(prompt.runs, COUNTS):
         if answers := prompt.shares(name, name, count):
-            mark = " (calibration)" if (prompt.case, name) == CHOSEN_ON else ""
+            mark = " (calibration)" if (prompt.case, name) == CALIBRATION_RUNS else ""
             yield [prompt.case, f"{name}{mark}", count, *_cells(answers)]
 
 
@@ -321,7 +321,7 @@ def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[list[object]]:
                 yield [prompt.case, f"{one} to {other}", count, *_cells(answers)]
 
 
-def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
+def _faults_section(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "## Injected faults"
     yield ""
     yield f"Detection rate over {DRAWS} draws of 3 references. Faint faults are missed where the noise floor is high."
@@ -343,7 +343,7 @@ def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
     return f"{answers['changed'] / DRAWS:.0%}" if answers else ""
 
 
-def _limits() -> Iterator[str]:
+def _limits_section() -> Iterator[str]:
     yield "## Limits"
     yield ""
     yield (
@@ -395,4 +395,4 @@ def draw_distances(rows: pd.DataFrame) -> Figure:
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, write_chapter))
+    raise SystemExit(run_script(__doc__, write_report))

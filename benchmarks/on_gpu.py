@@ -134,12 +134,12 @@ def run_or_show_steps(out: Path, minutes: int, dry_run: bool) -> int:
     return run_steps(out, time.monotonic() + 60 * minutes)
 
 
-def run_steps(out: Path, until: float) -> int:
+def run_steps(out: Path, deadline: float) -> int:
     """Run what is not done, and last what failed before; return 1 where something failed or is left."""
     steps_left = [step for step in STEPS if not step.path(out).exists()]
     failed = False
     for step in sorted(steps_left, key=lambda step: log_path(out, step).exists()):
-        limit = min(step.limit, until - time.monotonic())
+        limit = min(step.limit, deadline - time.monotonic())
         if limit < 30:
             print("the time limit is reached; run the same command again to resume")
             return 1

@@ -148,7 +148,7 @@ def warm_attention_call(
     return attention_call(case, name, backend, patterns)
 
 
-def parse_whole_numbers(option: str, text: str) -> list[int]:
+def parse_positive_integers(option: str, text: str) -> list[int]:
     parts = text.split(",") if text else []
     if not all(part.isdecimal() and int(part) > 0 for part in parts):
         raise ValueError(f"{option} is {text!r}; pass comma-separated positive integers, or an empty string")
@@ -167,7 +167,7 @@ def profile_attention(
     no_probe: bool,
 ) -> list[str]:
     base = Grid(*parse_sizes("--grid", grid, 3))
-    lengths = [Grid(count, base.h, base.w) for count in parse_whole_numbers("--frames", frames)]
+    lengths = [Grid(count, base.h, base.w) for count in parse_positive_integers("--frames", frames)]
     shapes = [Grid(base.t, *parse_sizes("--sizes", text, 2)) for text in sizes.split(",") if text]
     routings = [patterns_of_layer(text, heads) for text in routing or [THIRDS]]
     grids = dict.fromkeys([base, *lengths, *shapes])

@@ -32,7 +32,7 @@ from oasis.runs.timing.results import TimingSetting
 
 Size = tuple[int, int, int]
 """Frames, rows and columns of latents."""
-Way = Literal["diffusers", "streamed", "whole", "tiles", "compiled", "graphed"]
+Mode = Literal["diffusers", "streamed", "whole", "tiles", "compiled", "graphed"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,7 +42,7 @@ class DecoderCandidate:
     `vae` is the file of a VAE's weights; None is random ones, the same for every candidate.
     """
 
-    way: Way
+    mode: Mode
     width: int
     tile: tuple[int, int]
     overlap: int
@@ -52,7 +52,7 @@ class DecoderCandidate:
     @property
     def name(self) -> str:
         """The name of a row's subject."""
-        return f"tiles {self.tile[0]}x{self.tile[1]} sharing {self.overlap}" if self.way == "tiles" else self.way
+        return f"tiles {self.tile[0]}x{self.tile[1]} sharing {self.overlap}" if self.mode == "tiles" else self.mode
 
 
 class Band(NamedTuple):
@@ -64,7 +64,7 @@ class Band(NamedTuple):
     start: int
     stop: int
     mean: float
-    most: float
+    max: float
 
 
 def build_decoder(candidate: DecoderCandidate) -> WanDecoder:
@@ -88,17 +88,17 @@ def random_latents(candidate: DecoderCandidate, size: Size) -> Tensor:
 def decoding_call(candidate: DecoderCandidate, size: Size) -> Callable[[], Any]:
     """Return a function without arguments that decodes a clip of `size` once."""
     network, z = build_decoder(candidate), random_latents(candidate, size)
-    if candidate.way == "diffusers":
+    if candidate.mode == "diffusers":
         return _diffusers_decoding_call(network, z)
-    if candidate.way == "compiled":
+    if candidate.mode == "compiled":
         setattr(network, "step", torch.compile(network.step, dynamic=False))  # noqa: B010 (a method, to mypy)
-    if candidate.way == "graphed":
+    if candidate.mode == "graphed":
         graphed.capture_decoder_steps(network)
 
     @torch.no_grad()
     def decode_once() -> None:
-        if candidate.way in ("tiles", "whole"):
-            tile = candidate.tile if candidate.way == "tiles" else None
+        if candidate.mode in ("tiles", "whole"):
+            tile = candidate.tile if candidate.mode == "tiles" else None
             network.decode(z, tile=tile, overlap=candidate.overlap)
         else:
             for _ in network.decode_stream(z.unbind(2)):
@@ -111,11 +111,11 @@ def time_decoders(timings: Profile, candidates: Sequence[DecoderCandidate], size
     """Time every candidate on every size; the first one is the baseline, and calls of a round follow each other."""
     by_name = {candidate.name: candidate for candidate in candidates}
     # A replay allocates nothing: its memory was taken before.
-    measured = {name: variant for name, variant in by_name.items() if variant.way != "graphed"}
+    measured = {name: variant for name, variant in by_name.items() if variant.mode != "graphed"}
     for size in sizes:
         timings.time(
             {name: decoding_call(candidate, size) for name, candidate in by_name.items()},
-            {name: {"subject": name, "backend": candidate.way} for name, candidate in by_name.items()},
+            {name: {"subject": name, "backend": candidate.mode} for name, candidate in by_name.items()},
             {name: (decoding_call, candidate, size) for name, candidate in measured.items()},
             what="decoder",
             case="x".join(map(str, size)),
@@ -185,7 +185,7 @@ def profile_decoder(
 ) -> list[str]:
     cases = [parse_sizes("--latents", text, 3) for text in latents or ["3x8x12"]]
     tiles = DecoderCandidate(
-        way="tiles",
+        mode="tiles",
         width=width,
         tile=parse_sizes("--tile", tile, 2),
         overlap=overlap,
@@ -193,7 +193,7 @@ def profile_decoder(
         setting=timings.setting,
     )
     enabled = {"compiled": compile, "graphed": graph}
-    candidates = [replace(tiles, way=mode) for mode in get_args(Way) if enabled.get(mode, True)]
+    candidates = [replace(tiles, mode=mode) for mode in get_args(Mode) if enabled.get(mode, True)]
     title = "RANDOM WEIGHTS" if vae is None else f"weights of {vae.name}"
     print(f"{title}, random latents; base width {width}")
     seams = [line for case in cases for line in seam_lines(tiles, case)]  # first, because it refuses wrong tiles
@@ -210,7 +210,7 @@ def profile_decoder(
 def seam_lines(tiles: DecoderCandidate, case: Size) -> list[str]:
     name = f"{tiles.name} on {'x'.join(map(str, case))}"
     lines = [
-        f"{name}: {band.start} to {band.stop} pixels from a seam, mean error {band.mean:.2g}, maximum {band.most:.2g}"
+        f"{name}: {band.start} to {band.stop} pixels from a seam, mean error {band.mean:.2g}, maximum {band.max:.2g}"
         for band in seam_errors(tiles, case)
     ]
     return (

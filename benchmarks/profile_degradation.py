@@ -38,7 +38,7 @@ class Stopwatch:
     running: str = "rest"
     since: float = field(default_factory=time.process_time)
 
-    def watch(self, stage: Stage, frames: Frames) -> Frames:
+    def observe(self, stage: Stage, frames: Frames) -> Frames:
         """Pass frames on; what their making takes is the step's, except while it waits for a step before it."""
         while True:
             caller = self.switch(stage["op"])
@@ -68,24 +68,24 @@ def degrade_clip(clip: Path, frames: int, name: str, number: int) -> dict[str, f
     height, width = (side - side % SCALE for side in pixels[0].shape[:2])
     recipe = draw_recipe(name, generator, len(pixels), height, width)
     steps = Stopwatch()
-    count = sum(1 for _ in apply_recipe(recipe, (frame[:height, :width] for frame in pixels), seed, steps.watch))
+    count = sum(1 for _ in apply_recipe(recipe, (frame[:height, :width] for frame in pixels), seed, steps.observe))
     times = {"start": start, "end": time.monotonic(), "frames": count, "cpu": time.process_time() - cpu}
     return times | {step: steps.seconds[step] for step in STAGES}
 
 
 def measure_recipe(name: str, clip: Path, frames: int, clips: int, workers: int) -> dict[str, object]:
     """Degrade a clip by several recipes of a name, and return the row of the name."""
-    answers = pd.DataFrame(run_jobs(partial(degrade_clip, clip, frames, name), range(clips), workers))
-    info, total, cpu = video.clip_info(clip), answers["frames"].sum(), answers["cpu"].sum()
-    seconds = answers[list(STAGES)].sum()
+    results = pd.DataFrame(run_jobs(partial(degrade_clip, clip, frames, name), range(clips), workers))
+    info, total, cpu = video.clip_info(clip), results["frames"].sum(), results["cpu"].sum()
+    seconds = results[list(STAGES)].sum()
     seconds["rest"] = cpu - seconds.sum()  # decoding, drawing and rounding
     return {
         "recipe": name,
-        "frames_per_s": total / (answers["end"].max() - answers["start"].min()),
+        "frames_per_s": total / (results["end"].max() - results["start"].min()),
         "frames_per_cpu_s": total / cpu,
-        "slowest_clip_per_cpu_s": (answers["frames"] / answers["cpu"]).min(),
+        "slowest_clip_per_cpu_s": (results["frames"] / results["cpu"]).min(),
         "clips": clips,
-        "frames": answers["frames"][0],
+        "frames": results["frames"][0],
         "height": info.height,
         "width": info.width,
         "workers": workers,

@@ -96,8 +96,8 @@ def profile_designs(timings: Profile, steps: int, runs: Path, figure: Path | Non
         model.eval().requires_grad_(False).fold_constants()
     first = next(iter(models))
     # Without training, other patches know nothing yet.
-    judged = {name: model for name, model in models.items() if steps or model.config == models[first].config}
-    gained = gains_over_bicubic(judged)
+    evaluated = {name: model for name, model in models.items() if steps or model.config == models[first].config}
+    gained = gains_over_bicubic(evaluated)
     timings.time(
         {name: upscaling_call(model, CLIP, timings.setting, sdpa.PLAIN) for name, model in models.items()},
         {name: {"subject": name} for name in models},

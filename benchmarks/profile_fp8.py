@@ -62,9 +62,9 @@ def upscale_clip(
     """Upscale a clip whole, and return it and what the transformer predicted for it."""
     lq = video.to_network(video.frames_to_tensor(clip.lq)).transpose(0, 1)[None]
     predicted: list[Tensor] = []
-    watching = model.dit.register_forward_hook(lambda _, inputs, output: predicted.append(output.float()))
+    hook = model.dit.register_forward_hook(lambda _, inputs, output: predicted.append(output.float()))
     frames = video.from_network(model(lq.to(model.prompt))[0].transpose(0, 1)).cpu()
-    watching.remove()
+    hook.remove()
     return frames, predicted[0]
 
 

@@ -26,7 +26,7 @@ from oasis.report.board.site import write_site
 from oasis.report.leaderboard import write_tables
 from oasis.score import registry
 
-MEASURES = [
+METRICS = [
     "psnr@rgb",
     "psnr@y",
     "ssim@rgb",
@@ -44,7 +44,7 @@ def write_rows(root: Path, methods: int, datasets: int, clips: int) -> None:
     """Write score files and cards of methods that differ a little, over clips that differ a lot."""
     (root / "results" / "measured").mkdir(parents=True)
     (root / "methods").mkdir()
-    clip_values = np.random.default_rng(0).random((datasets, clips, len(MEASURES)))
+    clip_values = np.random.default_rng(0).random((datasets, clips, len(METRICS)))
     for method in range(methods):
         name = f"method-{method:03d}"
         card = {
@@ -59,7 +59,7 @@ def write_rows(root: Path, methods: int, datasets: int, clips: int) -> None:
         }
         (root / "methods" / f"{name}.yaml").write_text(yaml.safe_dump(card), encoding="utf-8")
         for dataset in range(datasets):
-            noise = np.random.default_rng((method, dataset)).random((clips, len(MEASURES)))
+            noise = np.random.default_rng((method, dataset)).random((clips, len(METRICS)))
             values = 0.8 * clip_values[dataset] + 0.1 * noise + 0.1 * method / methods
             path, dataset_name = root / "results" / "measured" / f"{name}-set-{dataset}.csv", f"set-{dataset}"
             tables.write_rows(
@@ -84,7 +84,7 @@ def _score_rows(method: str, dataset: str, values: np.ndarray) -> list[Score]:
             reason="",
         )
         for clip in range(values.shape[0])
-        for column, metric in enumerate(MEASURES)
+        for column, metric in enumerate(METRICS)
     ]
 
 
@@ -102,7 +102,7 @@ def profile_report(methods: int, datasets: int, clips: int, use: Callable[[Path]
     with tempfile.TemporaryDirectory() as folder:
         root = Path(folder)
         write_rows(root, methods, datasets, clips)
-        print(f"{methods * datasets * clips * len(MEASURES)} rows in {methods * datasets} files")
+        print(f"{methods * datasets * clips * len(METRICS)} rows in {methods * datasets} files")
         start = time.perf_counter()
         loaded = run_and_report_time("load", lambda: rows.load(root / "results", root / "methods"))
         run_and_report_time("summary", lambda: loaded.summary)

@@ -35,7 +35,7 @@ from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
 
 NAMES = ("psnr@rgb", "psnr@y", "ssim@rgb", "ssim@y")
-THEIRS = {"psnr": {}, "psnry": {"color_space": "ycbcr"}, "ssimc": {}, "ssim": {"color_space": "ycbcr"}}
+PYIQA_METRICS = {"psnr": {}, "psnry": {"color_space": "ycbcr"}, "ssimc": {}, "ssim": {"color_space": "ycbcr"}}
 Pair = tuple[Path, Path]
 
 
@@ -68,18 +68,18 @@ def score_pair(pair: Pair) -> tuple[int, int, float]:
 
 def score_with_oasis(pairs: list[Pair]) -> tuple[int, float]:
     """Return the frames scored, and the memory of all processes together, each at its highest."""
-    answers = run_jobs(score_pair, pairs, os.cpu_count() or 1)
+    results = run_jobs(score_pair, pairs, os.cpu_count() or 1)
     peaks = {os.getpid(): peak_resident_mib()} | {
-        process: peak for _, process, peak in sorted(answers, key=lambda answer: answer[2])
+        process: peak for _, process, peak in sorted(results, key=lambda result: result[2])
     }
-    return sum(frames for frames, _, _ in answers), sum(peaks.values())
+    return sum(frames for frames, _, _ in results), sum(peaks.values())
 
 
 def score_with_pyiqa(pairs: list[Pair]) -> tuple[int, float]:
     """Do as pyiqa's users do: read a clip into one tensor, call the metrics on it."""
     from pyiqa import create_metric
 
-    metrics = [create_metric(name, device="cpu", **args) for name, args in THEIRS.items()]
+    metrics = [create_metric(name, device="cpu", **args) for name, args in PYIQA_METRICS.items()]
     frames = 0
     for pair in pairs:
         clips = []

@@ -59,9 +59,9 @@ def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **v
         if threads is not None:
             torch.set_num_threads(threads)
         target_device = choose_device(device)
-        until = rounds or StoppingRule(spread=spread, seconds=seconds)
+        stopping = rounds or StoppingRule(spread=spread, seconds=seconds)
         number_type = dtype or ("bfloat16" if target_device == "cuda" else "float32")
-        setting = TimingSetting(device=target_device, dtype=number_type, cold=cold, rounds=until)
+        setting = TimingSetting(device=target_device, dtype=number_type, cold=cold, rounds=stopping)
         timings = Profile(setting=setting, memory=not no_memory)
         if (findings := run(timings, **extra)) is not None:
             print_timings(timings, findings, csv)

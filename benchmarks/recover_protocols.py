@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from reproduce import PRINTED, Printed
+from reproduce import PRINTED, ReportedRow
 from scripts import run_script
 
 from oasis import files
@@ -36,7 +36,7 @@ _FIRST_LINES = (TITLE, "| Method | Test set | Printed | Found |")
 class Recovered(NamedTuple):
     """The search result for a reported row, and how many (`wrong`) of the `tried` negative controls were matched."""
 
-    row: Printed
+    row: ReportedRow
     finding: Finding
     wrong: int
     tried: int
@@ -53,7 +53,7 @@ def recover(gt: Path | None, work: Path, out: Path, workers: int) -> int:
     return 0 if all(_is_right(recovery) for recovery in recovered) else 1
 
 
-def _find_outputs(row: Printed, work: Path, gt: Path | None) -> Plan | None:
+def _find_outputs(row: ReportedRow, work: Path, gt: Path | None) -> Plan | None:
     """Return the clips of a method, None unless all of them are there."""
     for outputs in (work / row.dataset / "outputs" / row.method, work / "authors" / row.method):
         with contextlib.suppress(FileNotFoundError, ValueError):
@@ -64,7 +64,7 @@ def _find_outputs(row: Printed, work: Path, gt: Path | None) -> Plan | None:
     return None
 
 
-def _recover_row(row: Printed, clips: Plan, workers: int) -> Recovered:
+def _recover_row(row: ReportedRow, clips: Plan, workers: int) -> Recovered:
     outcome = protocol_search.find_protocol(clips, _without_protocols(row), workers)
     assert outcome.finding
     wrong = [_without_protocols(other) for other in PRINTED if other.method != row.method]
@@ -72,7 +72,7 @@ def _recover_row(row: Printed, clips: Plan, workers: int) -> Recovered:
     return Recovered(row, outcome.finding, sum(explained), len(explained))
 
 
-def _without_protocols(row: Printed) -> list[reported.ReportedValue]:
+def _without_protocols(row: ReportedRow) -> list[reported.ReportedValue]:
     return [reported.parse_value(name.partition("@")[0], text) for name, text in row.values.items()]
 
 

@@ -48,7 +48,7 @@ FRAMES, ROUNDS = 5, 3
 """The numbers of frames and of rounds for timing."""
 
 
-class Printed(NamedTuple):
+class ReportedRow(NamedTuple):
     """A row of a published table: its `values` as reported, by metric name, and a `note` on why ours may differ."""
 
     method: str
@@ -59,22 +59,22 @@ class Printed(NamedTuple):
 
 
 PRINTED = (
-    Printed(
+    ReportedRow(
         "bicubic",
         "vid4-bi",
         {"psnr@y": "23.78", "ssim@y": "0.6347"},
         "lists of published results; the original source was not checked",
     ),
-    Printed("basicvsr-vimeo90k-bi", "vid4-bi", {"psnr@y": "27.24", "ssim@y": "0.8251"}, "arXiv 2012.02181"),
-    Printed("basicvsr-vimeo90k-bd", "vid4-bd", {"psnr@y": "27.96", "ssim@y": "0.8553"}, "arXiv 2012.02181"),
-    Printed(
+    ReportedRow("basicvsr-vimeo90k-bi", "vid4-bi", {"psnr@y": "27.24", "ssim@y": "0.8251"}, "arXiv 2012.02181"),
+    ReportedRow("basicvsr-vimeo90k-bd", "vid4-bd", {"psnr@y": "27.96", "ssim@y": "0.8553"}, "arXiv 2012.02181"),
+    ReportedRow(
         "basicvsr-reds4",
         "vid4-bi",
         {"psnr@y": "27.2694", "ssim@y": "0.8318"},
         "mmagic 0a560bb, configs/basicvsr",
         "mmagic reports this for weights that it trained itself",
     ),
-    Printed(
+    ReportedRow(
         "duf-52l",
         "vid4",
         {"psnr@y-crop8": "27.33", "ssim@y-crop8": "0.8319"},

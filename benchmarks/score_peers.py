@@ -24,8 +24,8 @@ from oasis.score.registry import find
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 
-FULL = "psnr@rgb,psnr@y,ssim@rgb,ssim@y,sharpness@laplacian,ewarp_excess@dis-full-occ-x1000"
-BLIND = "sharpness@laplacian,ewarp@dis-output-full-occ-x1000,colour@shift,colour@drift"
+FULL_REFERENCE = "psnr@rgb,psnr@y,ssim@rgb,ssim@y,sharpness@laplacian,ewarp_excess@dis-full-occ-x1000"
+NO_REFERENCE = "sharpness@laplacian,ewarp@dis-output-full-occ-x1000,colour@shift,colour@drift"
 # Case: reference, whether it is ground truth, native size, and the policy of each method that needs one.
 CASES: dict[str, tuple[str, bool, str, dict[str, str]]] = {
     "reds4_015": ("gt.mp4", True, "1280x720", {"bicubic": "as-is"}),
@@ -128,7 +128,7 @@ def _score(root: Path, has_gt: bool, policy: str) -> list[tables.Score]:
     request = ScoreRequest(
         outputs=root / "outputs",
         dataset=str(root / "card.yaml"),
-        metrics=FULL if has_gt else BLIND,
+        metrics=FULL_REFERENCE if has_gt else NO_REFERENCE,
         align=policy,
         method="peer",
         gt=reference if has_gt else None,

@@ -35,7 +35,7 @@ def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str
     return exit_status(run_with_arguments)
 
 
-def refuse_foreign_report(rows: Path, columns: Collection[str], *derived: Path) -> None:
+def check_report_files(rows: Path, columns: Collection[str], *derived: Path) -> None:
     """Raise `UserError` if writing a report would replace files that the script did not write.
 
     Args:
@@ -58,10 +58,10 @@ def run_commands(steps: Iterable[Sequence[object]]) -> None:
 
 def run_jobs(function: Callable[[Any], Any], jobs: Sequence[Any], workers: int) -> list[Any]:
     """Return the answers of a function to all jobs, in any order; `LostJob` is raised where a worker died."""
-    answers = [answer for _, answer in dist.run_jobs(function, jobs, workers=workers)]
-    for lost in (answer for answer in answers if isinstance(answer, dist.LostJob)):
+    results = [result for _, result in dist.run_jobs(function, jobs, workers=workers)]
+    for lost in (result for result in results if isinstance(result, dist.LostJob)):
         raise lost
-    return answers
+    return results
 
 
 def software_and_cores(*packages: str) -> dict[str, object]:

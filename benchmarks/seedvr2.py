@@ -242,7 +242,7 @@ class Transformer(nn.Module):
         super().__init__()
         self.sizes, dim, patch = sizes, sizes.dim, math.prod(PATCH)
         self.patches = nn.Linear((2 * LATENTS + 1) * patch, dim)
-        self.words = nn.Linear(sizes.prompt[1], dim)
+        self.prompt_embedding = nn.Linear(sizes.prompt[1], dim)
         steps = (nn.Linear(FREQUENCIES, dim), nn.SiLU(), nn.Linear(dim, dim), nn.SiLU(), nn.Linear(dim, 6 * dim))
         self.time = nn.Sequential(*steps)
         self.layers = nn.ModuleList(Layer(sizes, separate=number < sizes.separate) for number in range(sizes.layers))
@@ -254,7 +254,7 @@ class Transformer(nn.Module):
         _, t, h, w = latents.shape[1:]
         grid = Grid(t, h // 2, w // 2)
         video = self.patches(rearrange(latents, "1 c t (h y) (w x) -> (t h w) (y x c)", y=2, x=2))
-        prompt = self.words(latents.new_ones(self.sizes.prompt))
+        prompt = self.prompt_embedding(latents.new_ones(self.sizes.prompt))
         step = timestep_embedding(latents.new_full((1,), 1000.0), FREQUENCIES).to(latents.dtype)
         time = rearrange(self.time(step), "1 (part c) -> part c", part=6)
         cells = [window_cells(grid, moved=moved) for moved in (False, True)]

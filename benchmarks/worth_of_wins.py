@@ -14,7 +14,7 @@ Arguments:
 
 from pathlib import Path
 
-from scripts import refuse_foreign_report, run_script
+from scripts import check_report_files, run_script
 from wins import page, picture, printed, spreads
 
 from oasis import files
@@ -32,14 +32,14 @@ def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:
     if derive:
         renew_spreads(file or weights.find_weights("ratings"))
     out = out or REPORTS
-    refuse_foreign_report(out / "wins" / "leads.csv", ["source"], out / "wins.md", out / "wins")
+    check_report_files(out / "wins" / "leads.csv", ["source"], out / "wins.md", out / "wins")
     rows = page.read_rows(REPORTS)
     margins = printed.find_leads(rows.published)
-    judged = printed.judge(margins, rows.spread)
+    tested = printed.add_significance(margins, rows.spread)
     (out / "wins").mkdir(parents=True, exist_ok=True)
     files.write_text(out / "wins.md", page.fill_page(rows, margins))
-    files.write_csv(out / "wins" / "leads.csv", judged[[*judged.columns.drop("source"), "source"]])
-    figures = charts.write_figures(out / "wins", {"leads": picture.draw_leads(judged)})
+    files.write_csv(out / "wins" / "leads.csv", tested[[*tested.columns.drop("source"), "source"]])
+    figures = charts.write_figures(out / "wins", {"leads": picture.draw_leads(tested)})
     print(out / "wins.md", out / "wins" / "leads.csv", *figures, sep="\n")
 
 

@@ -69,7 +69,7 @@ def tolerance_used(rows: Sequence[Mapping[str, Any]]) -> float:
 
 
 def quantize_with_nncf(
-    graph: bytes, calibration: Sequence[Case], drawn: Sequence[Sample], allowance: float, path: Path
+    graph: bytes, calibration: Sequence[Case], synthetic: Sequence[Sample], allowance: float, path: Path
 ) -> None:
     os.environ.update(CI="true", NNCF_CI="1")  # NNCF and OpenVINO's converter send telemetry otherwise
     import nncf
@@ -79,7 +79,7 @@ def quantize_with_nncf(
         return -tolerance_used(rows), [-tolerance_used([row]) for row in rows]
 
     openvino = import_openvino()
-    images = [(sample.lq / 255).numpy() for sample in (*(case.sample for case in calibration), *drawn)]
+    images = [(sample.lq / 255).numpy() for sample in (*(case.sample for case in calibration), *synthetic)]
     quantized = nncf.quantize_with_accuracy_control(
         openvino.Core().read_model(graph),
         nncf.Dataset(images),

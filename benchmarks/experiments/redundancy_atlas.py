@@ -135,8 +135,10 @@ def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
 
 def selections(rows: pd.DataFrame, axis: str, level: float) -> pd.DataFrame:
     """Return PSNR to the original by network and selection, at the level of an axis that is nearest to `level`."""
-    own = rows[rows["variant"] == axis]
-    nearest = own.loc[(own["level"] - level).abs().groupby([own["network"], own["selection"]]).idxmin()]
+    axis_rows = rows[rows["variant"] == axis]
+    nearest = axis_rows.loc[
+        (axis_rows["level"] - level).abs().groupby([axis_rows["network"], axis_rows["selection"]]).idxmin()
+    ]
     table = nearest.pivot(index="network", columns="selection", values="psnr_to_original")
     return table.loc[[name for name in NETWORKS if name in table.index]].rename(lambda name: NETWORKS[name].title)
 

@@ -15,8 +15,8 @@ from oasis import files
 METRICS = {"psnr@y": "PSNR", "ssim@y": "SSIM", "lpips@alex": "LPIPS", "dists@pyiqa": "DISTS"}
 """The name that papers use for each metric, regardless of frame subsampling."""
 POOR = "bicubic"
-FILMS = "21 real videos, degraded"
-SETS = {
+VIDEOS = "21 real videos, degraded"
+DATASETS = {
     "vid4-real": "Vid4, degraded",
     "vid4-bi": "Vid4, bicubic input",
     "builtin-test": "built-in clips",
@@ -49,15 +49,15 @@ class Scores(NamedTuple):
 
 def read_measured(results: Path) -> list[Scores]:
     """Return the per-clip scores measured here: on uniformly degraded real videos, and on the leaderboard."""
-    videos = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=FILMS)
+    videos = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=VIDEOS)
     board = pd.concat(files.read_csv(path) for path in sorted(results.glob("measured/*.csv")))
-    board["dataset"] = board["dataset"].map(SETS)
+    board["dataset"] = board["dataset"].map(DATASETS)
     rows = pd.concat([videos, board], ignore_index=True)
     rows["metric"] = rows["measure"].str.replace(r"-every\d+$", "", regex=True).map(METRICS)
-    return list(_split(rows, [FILMS, *SETS.values()]))
+    return list(_split(rows, [VIDEOS, *DATASETS.values()]))
 
 
-def read_printed(path: Path) -> list[Scores]:
+def read_reported(path: Path) -> list[Scores]:
     """Return the published tables that give per-clip scores."""
     rows = files.read_csv(path)
     rows["metric"] = rows["metric"].str.removesuffix("-Y")

@@ -11,7 +11,7 @@ from oasis.score.verdict import ALPHA
 
 SAME_DEFINITION = ("LPIPS", "DISTS", "NIQE", "MUSIQ")
 """Metrics that have the same name and definition in the rated videos and in the papers."""
-DEGRADED_SETS = ("UDM10", "SPMCS", "YouHQ40", "REDS30", "OpenVid30")
+DEGRADED_DATASETS = ("UDM10", "SPMCS", "YouHQ40", "REDS30", "OpenVid30")
 """Datasets whose LQ input a paper synthesises from the ground truth."""
 Choice = tuple[str, list[pd.DataFrame]]
 """The description of an assumption, and the tested leads for each of its variants."""
@@ -22,7 +22,7 @@ def of_spread(margins: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip
     usual = spreads.pooled(pairs)
     intervals = spreads.with_intervals(pairs)
     good = pairs[pairs["kind"] == "good"].groupby("metric")["one_input"]
-    degraded = [entry for entry in measured if entry.name in (by_clip.FILMS, by_clip.SETS["vid4-real"])]
+    degraded = [entry for entry in measured if entry.name in (by_clip.VIDEOS, by_clip.DATASETS["vid4-real"])]
     variants = {
         "each source left out in turn": [spreads.pooled(pairs, name) for name in pairs.filter(like="without_")],
         "all spreads at either end of their intervals": [
@@ -37,7 +37,7 @@ def of_spread(margins: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip
         "our own degraded clips for PSNR, SSIM, LPIPS and DISTS": [usual | by_clip.pooled(degraded)],
     }
     for label, entry in variants.items():
-        yield f"Spread: {label}", [printed.judge(margins, spread) for spread in entry]
+        yield f"Spread: {label}", [printed.add_significance(margins, spread) for spread in entry]
 
 
 def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
@@ -46,25 +46,31 @@ def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
 
 def of_counting(rows: pd.DataFrame, spread: dict[str, float]) -> Iterator[Choice]:
     """Yield other choices of the test, and of what counts as a lead; `rows`: of `printed.with_clips`."""
-    margins = printed.judge(printed.find_leads(rows), spread)
+    margins = printed.add_significance(printed.find_leads(rows), spread)
     in_table = margins.groupby(["protocol", "dataset"])["lead"].transform("size")
     in_paper = margins.groupby("protocol")["lead"].transform("size")
-    yield "Test: as if the clips had this very spread", [printed.judge(margins, spread, sources=margins["clips"])]
-    yield "Test: at 90 % and at 99 %", [printed.judge(margins, spread, alpha) for alpha in (0.1, 0.01)]
-    yield "Test: Bonferroni over the metrics of a table", [printed.judge(margins, spread, ALPHA / in_table)]
-    yield "Test: Bonferroni over all leads of a paper", [printed.judge(margins, spread, ALPHA / in_paper)]
+    yield (
+        "Test: as if the clips had this very spread",
+        [printed.add_significance(margins, spread, sources=margins["clips"])],
+    )
+    yield "Test: at 90 % and at 99 %", [printed.add_significance(margins, spread, alpha) for alpha in (0.1, 0.01)]
+    yield "Test: Bonferroni over the metrics of a table", [printed.add_significance(margins, spread, ALPHA / in_table)]
+    yield "Test: Bonferroni over all leads of a paper", [printed.add_significance(margins, spread, ALPHA / in_paper)]
     yield "Leads: each paper left out in turn", [margins[margins["protocol"] != paper] for paper in printed.PAPERS]
     yield "Leads: only where the paper's own method is first", [margins[margins["own"]]]
-    yield "Leads: versions of a method ranked apart", [printed.judge(printed.find_leads(rows, "method"), spread)]
+    yield (
+        "Leads: versions of a method ranked apart",
+        [printed.add_significance(printed.find_leads(rows, "method"), spread)],
+    )
     yield f"Leads: only {', '.join(SAME_DEFINITION)}", [margins[margins["metric"].isin(SAME_DEFINITION)]]
 
 
-def order_on_other_sets(margins: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
+def order_on_other_datasets(margins: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
     """Return whether the two methods of each lead keep their order on the paper's other synthetic datasets."""
-    degraded = rows[rows["dataset"].isin(DEGRADED_SETS)]
+    degraded = rows[rows["dataset"].isin(DEGRADED_DATASETS)]
     merit = degraded[["protocol", "metric", "method", "dataset", "merit"]].rename(columns={"dataset": "other"})
     both = (
-        margins[margins["dataset"].isin(DEGRADED_SETS)]
+        margins[margins["dataset"].isin(DEGRADED_DATASETS)]
         .merge(merit.rename(columns={"method": "first"}), on=["protocol", "metric", "first"])
         .merge(merit.rename(columns={"method": "second"}), on=["protocol", "metric", "second", "other"])
         .query("other != dataset")
@@ -72,12 +78,12 @@ def order_on_other_sets(margins: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFra
     return both.assign(kept=both["merit_x"] > both["merit_y"])
 
 
-def spreads_between_sets(rows: pd.DataFrame) -> dict[str, float]:
+def spreads_between_datasets(rows: pd.DataFrame) -> dict[str, float]:
     """Return the per-clip spread that would explain how differences vary between a paper's synthetic datasets.
 
     It uses the three best methods per metric, and is an overestimate because datasets also differ systematically.
     """
-    chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["dataset"].isin(DEGRADED_SETS)]
+    chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["dataset"].isin(DEGRADED_DATASETS)]
     by_metric: dict[str, list[float]] = {}
     for (_, metric), part in chosen.groupby(["protocol", "metric"]):
         merit = part.pivot_table("merit", "dataset", "family", "max").dropna(axis=1)

@@ -35,19 +35,19 @@ CLEAN_INPUT = (
 class Count(NamedTuple):
     """The numbers of published columns that support a claim, are inconclusive, and contradict it."""
 
-    carried: int
-    untold: int
+    significant: int
+    inconclusive: int
     opposite: int
 
     def __str__(self) -> str:
-        return f"{self.verdict} ({self.carried}, {self.untold}, {self.opposite})"
+        return f"{self.verdict} ({self.significant}, {self.inconclusive}, {self.opposite})"
 
     @property
     def verdict(self) -> str:
         """Return the overall verdict of the columns."""
-        if min(self.carried, self.opposite) >= sum(self) / 5:
+        if min(self.significant, self.opposite) >= sum(self) / 5:
             return "depends on the table"
-        if self.carried > sum(self) / 2:
+        if self.significant > sum(self) / 2:
             return "stands"
         if self.opposite > sum(self) / 2:
             return "the opposite stands"
@@ -60,13 +60,15 @@ def count_columns(rows: pd.DataFrame, claim: str, kind: str, spreads: Mapping[st
     better, worse = (
         chosen[chosen["family"].isin(side)].groupby([*printed.COLUMN, "clips"])["merit"].max() for side in CLAIMS[claim]
     )
-    judged = printed.judge((better - worse).dropna().rename("lead").reset_index(), spreads)
-    carried = judged[judged["carried"]]
-    return Count(int((carried["lead"] > 0).sum()), len(judged) - len(carried), int((carried["lead"] < 0).sum()))
+    tested = printed.add_significance((better - worse).dropna().rename("lead").reset_index(), spreads)
+    significant = tested[tested["carried"]]
+    return Count(
+        int((significant["lead"] > 0).sum()), len(tested) - len(significant), int((significant["lead"] < 0).sum())
+    )
 
 
 def leads_on_clean_input(rows: pd.DataFrame) -> Iterator[dict[str, object]]:
-    """Yield the leads of CLEAN_INPUT, as `printed.judge` takes them."""
+    """Yield the leads of CLEAN_INPUT, as `printed.add_significance` takes them."""
     psnr = rows[rows["metric"].str.startswith("PSNR")].set_index(["protocol", "dataset", "method"]).sort_index()
     values = psnr["value"].to_dict()
     for protocol, dataset, first, second in CLEAN_INPUT:

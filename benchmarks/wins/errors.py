@@ -6,7 +6,7 @@ from numpy.typing import NDArray
 from scipy import stats
 from wins import spreads
 from wins.by_clip import POOR, Scores
-from wins.printed import least_printed_lead
+from wins.printed import min_reported_lead
 
 from oasis.score import significance
 from oasis.score.verdict import ALPHA
@@ -34,7 +34,7 @@ def of_real_differences(scores: Scores) -> dict[str, list[float]]:
     for clips in CLIPS:
         resampled = np.take_along_axis(differences, random.randint(values.shape[1], size=(DRAWS, clips)), axis=1)
         shares["own"].append(float(np.mean(significance.p_values(resampled) < ALPHA)))
-        shares["borrowed"].append(float(np.mean(np.abs(resampled.mean(axis=1)) > least_printed_lead(borrowed, clips))))
+        shares["borrowed"].append(float(np.mean(np.abs(resampled.mean(axis=1)) > min_reported_lead(borrowed, clips))))
     return shares
 
 
@@ -51,4 +51,4 @@ def of_rated_pairs(pairs: pd.DataFrame) -> NDArray[np.float64]:
     """
     good = pairs[pairs["kind"] == "good"]
     common = good["metric"].map(spreads.pooled(pairs))
-    return np.asarray(2 * stats.norm.sf(least_printed_lead(common, 1) / good["one_input"]))
+    return np.asarray(2 * stats.norm.sf(min_reported_lead(common, 1) / good["one_input"]))

@@ -24,7 +24,7 @@ class Rows:
     pairs: pd.DataFrame
     published: pd.DataFrame
     measured: list[by_clip.Scores]
-    printed_by_clip: list[by_clip.Scores]
+    reported_by_clip: list[by_clip.Scores]
 
     @property
     def spread(self) -> dict[str, float]:
@@ -41,36 +41,37 @@ def read_rows(reports: Path) -> Rows:
         pairs=files.read_csv(reports / "wins" / "spreads.csv"),
         published=printed.with_clips(files.read_csv(reports / "results" / "reported" / "published.csv")),
         measured=by_clip.read_measured(reports / "results"),
-        printed_by_clip=by_clip.read_printed(reports / "wins" / "printed_by_clip.csv"),
+        reported_by_clip=by_clip.read_reported(reports / "wins" / "printed_by_clip.csv"),
     )
 
 
 def fill_page(rows: Rows, margins: pd.DataFrame) -> str:
     """Render the page for the leads returned by `printed.find_leads`."""
-    judged = printed.judge(margins, rows.spread)
-    by_paper = judged.groupby("protocol")["carried"].mean()
+    tested = printed.add_significance(margins, rows.spread)
+    by_paper = tested.groupby("protocol")["carried"].mean()
     shares = _shares_of_choices(rows, margins)
+    between_datasets = printed.add_significance(margins, choices.spreads_between_datasets(rows.published))
     environment = Environment(undefined=StrictUndefined, keep_trailing_newline=True)
     environment.filters |= {"percent": _percent, "number": _number, "span": _span}
     template = environment.from_string(Path(__file__).with_name("page.md.j2").read_text(encoding="utf-8"))
     return template.render(
-        leads=len(judged),
-        carried=judged["carried"].sum(),
-        left_out=len(margins) - len(judged),
-        own=judged[judged["own"]]["carried"],
-        by_table=judged.groupby(["protocol", "dataset"])["carried"].agg(["all", "any"]),
+        leads=len(tested),
+        carried=tested["carried"].sum(),
+        left_out=len(margins) - len(tested),
+        own=tested[tested["own"]]["carried"],
+        by_table=tested.groupby(["protocol", "dataset"])["carried"].agg(["all", "any"]),
         by_paper=by_paper,
         over_papers=stats.t.interval(1 - ALPHA, len(by_paper) - 1, by_paper.mean(), by_paper.sem()),
         shares=np.concatenate(list(shares.values())),
         planned=significance.plan_leads({"psnr": 0.3})[0].clips,
-        kept=choices.order_on_other_sets(judged, rows.published),
-        between_sets=printed.judge(margins, choices.spreads_between_sets(rows.published))["carried"].mean(),
+        kept=choices.order_on_other_datasets(tested, rows.published),
+        between_sets=between_datasets["carried"].mean(),
         rated_errors=errors.of_rated_pairs(rows.pairs),
         neighbours=_count_neighbours(rows),
-        table_of_least=_table_of_least(judged, rows.spread),
+        table_of_thresholds=_table_of_thresholds(tested, rows.spread),
         table_of_claims=_table_of_claims(rows),
         table_of_clean_input=_table_of_clean_input(rows),
-        table_of_spreads=_table_of_spreads(rows.pairs, judged),
+        table_of_spreads=_table_of_spreads(rows.pairs, tested),
         table_of_estimates=_table_of_estimates(rows),
         table_of_errors=_table_of_errors(rows.measured),
         table_of_choices=_table(
@@ -93,21 +94,23 @@ def _span(shares: Sequence[float]) -> str:
     return high if low == high else f"{low.removesuffix(' %')} to {high}"
 
 
-def _count(carried: "pd.Series[bool]") -> str:
-    return f"{carried.sum()} of {len(carried)}"
+def _count(significant: "pd.Series[bool]") -> str:
+    return f"{significant.sum()} of {len(significant)}"
 
 
-def _table_of_least(judged: pd.DataFrame, spread: dict[str, float]) -> str:
-    names = {4: "Vid4, REDS4"} | judged.groupby("clips")["dataset"].agg(
-        lambda sets: ", ".join(sorted(set(sets)))
+def _table_of_thresholds(tested: pd.DataFrame, spread: dict[str, float]) -> str:
+    names = {4: "Vid4, REDS4"} | tested.groupby("clips")["dataset"].agg(
+        lambda datasets: ", ".join(sorted(set(datasets)))
     ).to_dict()
     lines = []
-    for clips, sets in names.items():
-        threshold = printed.least_printed_lead(list(spread.values()), clips)
-        carried = judged[judged["clips"] == clips]["carried"]
-        lines.append([sets, f"{clips:.0f}", *map(_number, threshold), _count(carried) if len(carried) else ""])
-    totals = [_count(judged[judged["metric"] == metric]["carried"]) for metric in spread]
-    lines.append(["**Significant leads**", "", *totals, f"**{_count(judged['carried'])}**"])
+    for clips, datasets in names.items():
+        threshold = printed.min_reported_lead(list(spread.values()), clips)
+        significant = tested[tested["clips"] == clips]["carried"]
+        lines.append(
+            [datasets, f"{clips:.0f}", *map(_number, threshold), _count(significant) if len(significant) else ""]
+        )
+    totals = [_count(tested[tested["metric"] == metric]["carried"]) for metric in spread]
+    lines.append(["**Significant leads**", "", *totals, f"**{_count(tested['carried'])}**"])
     return _table(["Dataset", "Clips", *spread, "Significant leads"], lines)
 
 
@@ -121,10 +124,10 @@ def _table_of_claims(rows: Rows) -> str:
 
 def _table_of_clean_input(rows: Rows) -> str:
     largest = max(
-        (entry for entry in rows.printed_by_clip if entry.metric == "PSNR"), key=lambda entry: len(entry.values)
+        (entry for entry in rows.reported_by_clip if entry.metric == "PSNR"), key=lambda entry: len(entry.values)
     )
     margins = pd.DataFrame(claims.leads_on_clean_input(rows.published))
-    judged = printed.judge(margins, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
+    tested = printed.add_significance(margins, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
     lines = [
         [
             f"{row['first']} beats {row['second']}",
@@ -133,12 +136,12 @@ def _table_of_clean_input(rows: Rows) -> str:
             f"{row['least']:.2f}",
             "significant" if row["carried"] else "not significant",
         ]
-        for row in judged.to_dict("records")
+        for row in tested.to_dict("records")
     ]
     return _table(["Claim", "Dataset", "Lead, dB", "Threshold, dB", "Verdict"], lines)
 
 
-def _table_of_spreads(pairs: pd.DataFrame, judged: pd.DataFrame) -> str:
+def _table_of_spreads(pairs: pd.DataFrame, tested: pd.DataFrame) -> str:
     good = pairs[pairs["kind"] == "good"].groupby("metric")["one_input"]
     mixed = spreads.pooled(pairs, kind="mixed")
     lines = [
@@ -147,7 +150,7 @@ def _table_of_spreads(pairs: pd.DataFrame, judged: pd.DataFrame) -> str:
             f"{_number(spread.value)} ({_number(spread.low)} to {_number(spread.high)})",
             f"{_number(good.min()[metric])} to {_number(good.max()[metric])}",
             _number(mixed[metric]),
-            _number(judged[judged["metric"] == metric]["lead"].median()),
+            _number(tested[tested["metric"] == metric]["lead"].median()),
         ]
         for metric, spread in spreads.with_intervals(pairs).items()
     ]
@@ -156,7 +159,7 @@ def _table_of_spreads(pairs: pd.DataFrame, judged: pd.DataFrame) -> str:
 
 def _table_of_estimates(rows: Rows) -> str:
     cells: dict[tuple[str, int], dict[str, str]] = {}
-    for kind, scores in (("measured", rows.measured), ("reported", rows.printed_by_clip)):
+    for kind, scores in (("measured", rows.measured), ("reported", rows.reported_by_clip)):
         for entry in scores:
             cell = _number(spreads.pool(entry.spreads()))
             if len(mixed := entry.spreads("mixed")):
@@ -170,9 +173,9 @@ def _table_of_estimates(rows: Rows) -> str:
 def _count_neighbours(rows: Rows) -> "pd.Series[int]":
     """Count the leads between adjacent methods in per-clip tables, and how many are significant by each spread."""
     counts = []
-    for entry in rows.printed_by_clip:
+    for entry in rows.reported_by_clip:
         differences = entry.differences("neighbours")
-        threshold = printed.least_printed_lead(rows.spread[entry.metric], len(entry.values))
+        threshold = printed.min_reported_lead(rows.spread[entry.metric], len(entry.values))
         is_significant = significance.p_values(differences) < ALPHA
         exceeds = abs(differences.mean(axis=1)) > threshold
         counts.append({"leads": len(is_significant), "own": is_significant.sum(), "borrowed": exceeds.sum()})
@@ -180,7 +183,7 @@ def _count_neighbours(rows: Rows) -> "pd.Series[int]":
 
 
 def _table_of_errors(measured: list[by_clip.Scores]) -> str:
-    shares = {entry.metric: errors.of_real_differences(entry) for entry in measured if entry.name == by_clip.FILMS}
+    shares = {entry.metric: errors.of_real_differences(entry) for entry in measured if entry.name == by_clip.VIDEOS}
     labels = {"borrowed": "from six clips of four other networks, as on this page", "own": "of the clips themselves"}
     lines = [[labels[kind], metric, *map(_percent, entry[kind])] for kind in labels for metric, entry in shares.items()]
     return _table(["Spread", "Metric", *(f"{clips} clips" for clips in errors.CLIPS)], lines)

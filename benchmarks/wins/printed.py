@@ -63,7 +63,7 @@ def _leads_of_columns(rows: pd.DataFrame, by: str) -> Iterator[dict[str, object]
         }
 
 
-def least_printed_lead(
+def min_reported_lead(
     spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
 ) -> NDArray[np.float64]:
     """Return the smallest significant lead on `clips` clips, for a spread estimated from `sources` other videos.
@@ -73,10 +73,10 @@ def least_printed_lead(
     return np.asarray(min_significant_lead(spread, sources, alpha) * np.sqrt(np.divide(sources, clips)))
 
 
-def judge(
+def add_significance(
     margins: pd.DataFrame, spreads: Mapping[str, float], alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
 ) -> pd.DataFrame:
     """Return the leads whose spread and clips are known, with the threshold `least` and significance `carried`."""
-    threshold = least_printed_lead(margins["metric"].map(spreads), margins["clips"], alpha, sources)
-    judged = margins.assign(least=threshold, carried=margins["lead"].abs() > threshold)
-    return judged.dropna(subset="least")
+    threshold = min_reported_lead(margins["metric"].map(spreads), margins["clips"], alpha, sources)
+    tested = margins.assign(least=threshold, carried=margins["lead"].abs() > threshold)
+    return tested.dropna(subset="least")

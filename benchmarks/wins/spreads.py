@@ -18,8 +18,8 @@ class Rated(NamedTuple):
     """A metric of the rated videos: its `column`, its name here, and the divisors to the papers' units and ours."""
 
     column: str
-    measure: str
-    to_printed: float = 1
+    metric: str
+    to_reported: float = 1
     to_ours: float = 1
 
 
@@ -31,7 +31,7 @@ RATED = {
     "NIQE": Rated("niqe", "niqe"),
     "MUSIQ": Rated("musiq", "musiq"),
     "CLIP-IQA": Rated("clipiqa+", "clipiqa"),
-    "DOVER": Rated("dover", "dover@fused", to_printed=100, to_ours=100),
+    "DOVER": Rated("dover", "dover@fused", to_reported=100, to_ours=100),
     "DOVER-technical": Rated("dover_technical", "dover@technical", to_ours=100),
     "FasterVQA": Rated("fastervqa", "fastervqa"),
     "VMAF": Rated("vmaf", "vmaf"),
@@ -66,7 +66,7 @@ def _rows_of_metric(videos: pd.DataFrame, metric: str) -> Iterator[dict[str, obj
     rated = RATED[metric]
     values = videos.pivot(index="source", columns=["method", "resolution", "codec"], values=rated.column)
     for one, two in itertools.combinations(sorted(set(videos["method"])), 2):
-        differences = (values[one] - values[two]).to_numpy() / rated.to_printed  # (sources, inputs)
+        differences = (values[one] - values[two]).to_numpy() / rated.to_reported  # (sources, inputs)
         without = [np.delete(differences, source, axis=0) for source in range(len(differences))]
         yield {
             "metric": metric,
@@ -107,7 +107,7 @@ def package_file(pairs: pd.DataFrame) -> str:
     by_metric = {}
     for metric, spread in with_intervals(pairs).items():
         rated = RATED[metric]
-        by_metric[rated.measure] = [float(f"{value * rated.to_printed / rated.to_ours:.3g}") for value in spread]
+        by_metric[rated.metric] = [float(f"{value * rated.to_reported / rated.to_ours:.3g}") for value in spread]
     return (
         "# Written by benchmarks/worth_of_wins.py; reports/wins.md says what limits these numbers.\n"
         "# Standard deviation between clips of the difference of two good upscalers, and its 95 % interval;\n"

@@ -18,12 +18,12 @@ from oasis.model.configs import VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD, WanDecoder
 from oasis.runs.timing.results import TimingSetting
 
-STREAMED = DecoderCandidate(way="streamed", width=2, tile=(3, 3), overlap=1, vae=None, setting=TimingSetting())
+STREAMED = DecoderCandidate(mode="streamed", width=2, tile=(3, 3), overlap=1, vae=None, setting=TimingSetting())
 
 
 def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: Path) -> None:
-    ways = [dataclasses.replace(STREAMED, way=way) for way in get_args(decoder.Way)[:4]]
-    result = decoder.time_decoders(Profile(setting=TimingSetting(rounds=1)), ways, [(2, 1, 2)])
+    candidates = [dataclasses.replace(STREAMED, mode=mode) for mode in get_args(decoder.Mode)[:4]]
+    result = decoder.time_decoders(Profile(setting=TimingSetting(rounds=1)), candidates, [(2, 1, 2)])
     assert [row.subject for row in result.rows] == ["diffusers", "streamed", "whole", "tiles 3x3 sharing 1"]
     assert {(row.case, row.frames, row.what) for row in result.rows} == {("2x1x2", 5, "decoder")}
     assert {row.baseline for row in result.rows} == {"diffusers"} and result.rows[0].ratio == 1
@@ -33,14 +33,14 @@ def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: P
 
 def test_graphs_are_refused_on_the_processor() -> None:
     with raises_about("CUDA graph cpu"):
-        decoder.decoding_call(dataclasses.replace(STREAMED, way="graphed"), (2, 1, 2))
+        decoder.decoding_call(dataclasses.replace(STREAMED, mode="graphed"), (2, 1, 2))
 
 
 def test_diffusers_decodes_with_the_same_weights(monkeypatch: pytest.MonkeyPatch) -> None:
     clips: list[torch.Tensor] = []
     plain = diffusers.AutoencoderKLWan.decode
     monkeypatch.setattr(diffusers.AutoencoderKLWan, "decode", lambda *a, **k: clips.append(plain(*a, **k)[0]))
-    candidate = dataclasses.replace(STREAMED, way="diffusers")
+    candidate = dataclasses.replace(STREAMED, mode="diffusers")
     decoder.decoding_call(candidate, (2, 2, 2))()
     mean, std = (torch.tensor(values)[:, None, None, None] for values in (WAN_MEAN, WAN_STD))
     z = (decoder.random_latents(candidate, (2, 2, 2)) - mean) / std
@@ -51,7 +51,7 @@ def test_diffusers_decodes_with_the_same_weights(monkeypatch: pytest.MonkeyPatch
 def test_errors_are_told_by_distance_from_the_seam() -> None:
     bands = decoder.seam_errors(STREAMED, (1, 3, 5))  # tiles at 0 and 2 share one column: a seam at 20 of 40 pixels
     assert [(band.start, band.stop) for band in bands] == [(0, 8), (8, 16), (16, 24)]
-    assert all(0 < band.mean <= band.most for band in bands)
+    assert all(0 < band.mean <= band.max for band in bands)
     assert decoder.seam_errors(STREAMED, (1, 3, 3)) == []
 
 
