@@ -21,7 +21,7 @@ from oasis.runs.timing.results import TimingSetting
 STREAMED = DecoderCandidate(mode="streamed", width=2, tile=(3, 3), overlap=1, vae=None, setting=TimingSetting())
 
 
-def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: Path) -> None:
+def test_every_mode_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: Path) -> None:
     candidates = [dataclasses.replace(STREAMED, mode=mode) for mode in get_args(decoder.Mode)[:4]]
     result = decoder.time_decoders(Profile(setting=TimingSetting(rounds=1)), candidates, [(2, 1, 2)])
     assert [row.subject for row in result.rows] == ["diffusers", "streamed", "whole", "tiles 3x3 sharing 1"]
@@ -31,7 +31,7 @@ def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: P
     assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == result.rows
 
 
-def test_graphs_are_refused_on_the_processor() -> None:
+def test_graphs_are_refused_on_the_cpu() -> None:
     with raises_about("CUDA graph cpu"):
         decoder.decoding_call(dataclasses.replace(STREAMED, mode="graphed"), (2, 1, 2))
 

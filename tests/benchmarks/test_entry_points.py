@@ -94,13 +94,13 @@ def test_a_profiler_prints_and_writes(
         "--no-memory",
     ]
     assert run(monkeypatch, "profile_attention.py", *small, "--cold", "--device", "cpu", "--csv", str(out)) == 0
-    printed = capsys.readouterr().out
-    for wanted in ("tokens^", "beats dense:", "of the FLOPs", "cold", "MHz", str(out)):
-        assert wanted in printed
+    output = capsys.readouterr().out
+    for expected in ("tokens^", "beats dense:", "of the FLOPs", "cold", "MHz", str(out)):
+        assert expected in output
     assert ",cold," in out.read_text()
-    about = tables.read_rows(out, tables.Timing)[1]
-    assert (about["heads"], about["head_dim"]) == (3, 8)
-    assert any("of the FLOPs" in finding for finding in about["findings"])
+    fingerprint = tables.read_rows(out, tables.Timing)[1]
+    assert (fingerprint["heads"], fingerprint["head_dim"]) == (3, 8)
+    assert any("of the FLOPs" in finding for finding in fingerprint["findings"])
 
 
 def test_the_decoder_s_profile_says_first_that_weights_are_random(
@@ -109,9 +109,9 @@ def test_the_decoder_s_profile_says_first_that_weights_are_random(
     out = tmp_path / "rows.csv"
     small = ["--latents", "2x1x4", "--width", "2", "--tile", "3x3", "--overlap", "1", "--rounds", "1", "--no-memory"]
     assert run(monkeypatch, "profile_decoder.py", *small, "--device", "cpu", "--csv", str(out)) == 0
-    printed = capsys.readouterr().out
-    assert printed.startswith("RANDOM WEIGHTS") and "width 2" in printed.splitlines()[0]
-    assert "latent frame" in printed and "seam" in printed
+    output = capsys.readouterr().out
+    assert output.startswith("RANDOM WEIGHTS") and "width 2" in output.splitlines()[0]
+    assert "latent frame" in output and "seam" in output
     assert tables.read_rows(out, tables.Timing)[1]["weights"] == "RANDOM WEIGHTS"
 
 
@@ -136,17 +136,19 @@ def test_methods_side_by_side_begin_with_what_they_are_not_and_ours_are_counted_
     assert run(monkeypatch, "profile_peers.py", *small, "--no-memory", "--csv", str(out)) == 0
     first, *_, last = capsys.readouterr().out.splitlines()
     assert first.startswith("RANDOM WEIGHTS") and last == str(out)
-    rows, about = tables.read_rows(out, tables.Timing)
+    rows, fingerprint = tables.read_rows(out, tables.Timing)
     names = list(profile_peers.network_builders(small=True))
-    wanted = {TOTAL: "total", "encode": "unshuffle", "transformer": "dit", "decode": "decoder"}
-    assert [(row.subject, row.phase) for row in rows] == [(name, phase) for name in names for phase in wanted]
-    assert {row.baseline for row in rows} == {names[0]} and about["not timed"] == {}
-    assert set(about["kernels"]) == set(about["flops"]) == set(about["parameters"]) == set(names)
+    expected = {TOTAL: "total", "encode": "unshuffle", "transformer": "dit", "decode": "decoder"}
+    assert [(row.subject, row.phase) for row in rows] == [(name, phase) for name in names for phase in expected]
+    assert {row.baseline for row in rows} == {names[0]} and fingerprint["not timed"] == {}
+    assert set(fingerprint["kernels"]) == set(fingerprint["flops"]) == set(fingerprint["parameters"]) == set(names)
     for total, *steps in zip(*[iter(rows)] * 4, strict=True):
         assert sum(row.p50 for row in steps) == pytest.approx(total.p50, rel=0.5)
     for name, table in zip(names, (None, read_or_build_table(THIRDS, profile_peers.SMALL.name, 2, 12)), strict=False):
         counted = cost.sums_by_level(cost.operations(profile_peers.SMALL, (9, 8, 12), table))
-        assert about["flops"][name] == {step: counted[SumLevel(phase)].executed for step, phase in wanted.items()}
+        assert fingerprint["flops"][name] == {
+            step: counted[SumLevel(phase)].executed for step, phase in expected.items()
+        }
 
 
 def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:

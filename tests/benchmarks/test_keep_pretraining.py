@@ -20,12 +20,12 @@ def test_the_pretrained_start_is_near_z_and_ends_ahead_of_a_random_one_with_ever
     last = rows[rows["steps"] == 100].pivot_table("super-resolution", "seed", "variant")
     assert len(last) == 3 and (last[study.DENSE] < last[study.RANDOM]).all()
     by_clip = rows[rows["steps"] == 100].pivot_table("super-resolution", "clip", "variant")
-    chapter = (REPORTS / "paper.md").read_text(encoding="utf-8")
-    assert f"on {(by_clip[study.DENSE] < by_clip[study.RANDOM]).sum()} of {len(by_clip)} videos" in chapter
+    report = (REPORTS / "paper.md").read_text(encoding="utf-8")
+    assert f"on {(by_clip[study.DENSE] < by_clip[study.RANDOM]).sum()} of {len(by_clip)} videos" in report
     summary = study.beside_dense(rows).set_index(["variant", "measure", "steps"])
     for variant in (study.RAW, study.RANDOM):
         row = summary.loc[variant, "super-resolution", 100]
-        assert f"{row['value']:z.1f} % ({row['low']:z.1f} to {row['high']:z.1f})" in chapter
+        assert f"{row['value']:z.1f} % ({row['low']:z.1f} to {row['high']:z.1f})" in report
 
 
 @torch.no_grad()

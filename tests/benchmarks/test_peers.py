@@ -61,10 +61,10 @@ def test_routed_is_what_the_quota_rule_gives_with_equal_shares_per_layer() -> No
     pairs = np.array([attended_pairs(pattern, Grid(9, 45, 80)) for pattern in patterns])
     choices = Choices(patterns=patterns, pairs=pairs, loss=np.random.default_rng(0).random((2, 12, 3)) * [0, 1, 1])
     chosen = quota(choices, {pattern.name: 4 for pattern in patterns}, per_layer=True)
-    wanted = read_or_build_table(THIRDS, SMALL.name, 2, 12)
+    expected = read_or_build_table(THIRDS, SMALL.name, 2, 12)
     for layer, heads in enumerate(chosen):
         assert sorted(patterns[head].name for head in heads) == sorted(
-            item.name for item in wanted.layer_patterns(layer)
+            item.name for item in expected.layer_patterns(layer)
         )
 
 
@@ -102,7 +102,7 @@ def test_seedvr2_is_as_large_as_published_and_its_shapes_cost_what_a_run_does() 
     assert peers.count_parameters_and_flops(small, CLIP)[1] == peers.flops_by_step(peers.peer_call(small, CLIP, ONCE))
 
 
-def test_a_network_without_room_says_so_and_the_others_go_on() -> None:
+def test_a_network_without_memory_says_so_and_the_others_go_on() -> None:
     chosen = {"greedy": partial(Greedy, SMALL), "heavy": Heavy, "ours": partial(Oasis, SMALL)}
     result = peers.time_peers(Profile(setting=ONCE), chosen, CLIP)
     assert [row.phase for row in result.rows] == [TOTAL, *STEPS] and {row.baseline for row in result.rows} == {"ours"}

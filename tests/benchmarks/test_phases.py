@@ -77,7 +77,7 @@ def test_compiled_code_is_one_piece() -> None:
     assert torch.equal(out[0], expected) and torch.equal(out[0], model.decode(latents, clip))
 
 
-def test_the_wall_clock_is_that_of_the_processor() -> None:
+def test_the_wall_clock_is_that_of_the_cpu() -> None:
     assert wall_clock("cpu")(lambda: time.sleep(0.01))[TOTAL] >= 0.01
 
 

@@ -30,8 +30,8 @@ def test_a_flush_writes_every_byte_of_its_buffer(monkeypatch: pytest.MonkeyPatch
 
 
 def allocating(mib: int) -> object:
-    kept = torch.ones(16 * MIB)  # what is there before the call does not count
-    return lambda: torch.ones(mib * MIB).sum() + kept[0]
+    resident = torch.ones(16 * MIB)  # what is there before the call does not count
+    return lambda: torch.ones(mib * MIB).sum() + resident[0]
 
 
 @pytest.mark.usefixtures("default_allocator")

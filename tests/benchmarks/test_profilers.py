@@ -45,8 +45,8 @@ def test_attention_has_a_baseline_growth_and_crossover_and_its_rows_come_back(tm
     assert set(trends.crossover_by_routing(result)) == {"1 frame + 1 global (folded)"}
     assert trends.growth_by_candidate(result, ["2x8x8"]) == {}
     result.write(tmp_path / "rows.csv")
-    rows, about = tables.read_rows(tmp_path / "rows.csv", tables.Timing)
-    assert rows == result.rows and about["kernels"] == result.kernels and about["harness_overhead"] > 0
+    rows, fingerprint = tables.read_rows(tmp_path / "rows.csv", tables.Timing)
+    assert rows == result.rows and fingerprint["kernels"] == result.kernels and fingerprint["harness_overhead"] > 0
     assert all(row.subject in result.table() for row in rows)
 
 
@@ -140,8 +140,8 @@ def test_the_pipeline_is_timed_as_decode_network_encode(tmp_path: Path) -> None:
 
 
 def test_pipeline_phases_lie_side_by_side() -> None:
-    shown = {TOTAL: 10.0, "encode": 9.0, "encode/network": 7.0, "encode/network/decode": 1.0}
-    result = pipeline.clock_with_separate_phases(lambda function: shown)(lambda: None)
+    seconds = {TOTAL: 10.0, "encode": 9.0, "encode/network": 7.0, "encode/network/decode": 1.0}
+    result = pipeline.clock_with_separate_phases(lambda function: seconds)(lambda: None)
     assert result == {TOTAL: 10.0, "decode": 1.0, "network": 6.0, "encode": 2.0}
     assert list(pipeline.items_made_in_section("decode", iter(np.arange(3)))) == [0, 1, 2]
 

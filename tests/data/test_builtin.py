@@ -142,8 +142,8 @@ def test_bad_names_and_sizes_are_refused():
 def test_no_path_leaves_the_photograph(seed, motion, photo, frames):
     path = camera.draw_camera_path(np.random.default_rng(seed), motion, photo, (192, 320), frames)
     corners = np.array([-159.5, 159.5, -159.5, 159.5]), np.array([-95.5, -95.5, 95.5, 95.5])
-    places = np.array([path.to_photo(t, *corners) for t in range(frames)])
-    x, y = places[:, 0], places[:, 1]
+    positions = np.array([path.to_photo(t, *corners) for t in range(frames)])
+    x, y = positions[:, 0], positions[:, 1]
     assert x.min() >= 0 and x.max() <= photo[1] - 1
     assert y.min() >= 0 and y.max() <= photo[0] - 1
     back = [path.to_frame(t, x[t], y[t]) for t in range(frames)]

@@ -122,12 +122,14 @@ def test_videolq_is_46_long_clips_and_vid4() -> None:
 
 def test_the_card_of_the_builtin_clips_says_what_the_code_does() -> None:
     card = cards.load("builtin")
-    drawn = {name: parameter.default for name, parameter in inspect.signature(builtin.render_clip).parameters.items()}
+    defaults = {
+        name: parameter.default for name, parameter in inspect.signature(builtin.render_clip).parameters.items()
+    }
     assert card.clips.names == tuple(builtin.builtin_clip_names())
-    assert card.clips.frames == (drawn["frames"],)
-    assert card.hr_size == FrameSize(drawn["width"], drawn["height"])
+    assert card.clips.frames == (defaults["frames"],)
+    assert card.hr_size == FrameSize(defaults["width"], defaults["height"])
     cuts = [name for name, spec in builtin.CLIPS.items() if spec.motion == "cut"]
-    assert f"{' and '.join(cuts)} change the scene at frame {drawn['frames'] // 2};" in card.traps[2]
+    assert f"{' and '.join(cuts)} change the scene at frame {defaults['frames'] // 2};" in card.traps[2]
     assert all(name in card.traps[0] for name in builtin.builtin_clip_names("test"))
     assert not any(name in card.traps[0] for name in builtin.builtin_clip_names("train"))
 
@@ -142,7 +144,7 @@ def test_the_card_of_the_held_out_clips_holds_those_and_no_others() -> None:
     assert any(trap.startswith(f"{' and '.join(cuts)} changes the scene at frame 8;") for trap in card.traps)
 
 
-def test_inputs_of_one_ground_truth_are_data_sets_of_their_own() -> None:
+def test_inputs_of_one_ground_truth_are_datasets_of_their_own() -> None:
     whole, one = cards.load("vid4"), cards.load("Vid4-BI")
     assert one == dataclasses.replace(whole, name="vid4-bi", aliases=(), recipes={"bi": "bi-double"})
     assert {"vid4-bi", "vid4-bd", "vid4-real", "reds4-bi"} < set(cards.cards_of_lq_inputs())
@@ -168,12 +170,12 @@ def test_every_published_dataset_links_to_its_download(card: DatasetCard) -> Non
 def test_facts_are_those_of_the_survey(shared: Any) -> None:
     survey = yaml.safe_load(shared("protocol/datasets.yaml").read_text(encoding="utf-8"))
     names = dict(reds4="REDS4", udm10="UDM10", realvsr="RealVSR", mvsr4x="MVSR4x", vid4="Vid4")
-    for name, there in names.items():
-        card, fact = cards.load(name), survey[there]
+    for name, survey_name in names.items():
+        card, fact = cards.load(name), survey[survey_name]
         assert card.clips.names is not None and sorted(card.clips.names) == sorted(fact["clip_names"])
         assert card.clips.frames == fact["frames_per_clip"] or card.clips.frames == (fact["frames_per_clip"],)
-    for name, there in dict(names, spmcs="SPMCS", youhq40="YouHQ40", videolq="VideoLQ").items():
-        card, fact = cards.load(name), survey[there]
+    for name, survey_name in dict(names, spmcs="SPMCS", youhq40="YouHQ40", videolq="VideoLQ").items():
+        card, fact = cards.load(name), survey[survey_name]
         assert (card.task, card.has_gt, card.clips.count) == (fact["task"], fact["has_gt"], fact["n_clips"])
         for field, key in (("hr_size", "resolution_hr"), ("lr_size", "resolution_lr"), ("licence", "licence")):
             output = fact.get(key)
@@ -188,24 +190,24 @@ def test_facts_are_those_of_the_survey(shared: Any) -> None:
 
 def test_anchors_are_those_of_the_survey(shared: Any) -> None:
     survey = yaml.safe_load(shared("protocol/datasets.yaml").read_text(encoding="utf-8"))
-    there = {"BasicVSR++": "BasicVSRpp", "IconVSR": "IconVSR", "BasicVSR": "BasicVSR", "EDVR-L": "EDVR_L_basicsr"}
+    survey_name = {"BasicVSR++": "BasicVSRpp", "IconVSR": "IconVSR", "BasicVSR": "BasicVSR", "EDVR-L": "EDVR_L_basicsr"}
     for anchor in cards.load("reds4").anchors:
-        psnr, ssim = survey["REDS4"]["anchors"][there[anchor.method]]
+        psnr, ssim = survey["REDS4"]["anchors"][survey_name[anchor.method]]
         assert anchor.value == {"psnr@rgb": psnr, "ssim@rgb": ssim}[anchor.measure]
     videolq = {anchor.measure: anchor.value for anchor in cards.load("videolq").anchors}
-    for measure, value in survey["VideoLQ"]["anchors"]["RealBasicVSR"].items():
-        assert videolq[f"{measure} (MATLAB, Y, 3 frames)"] == value
+    for metric, value in survey["VideoLQ"]["anchors"]["RealBasicVSR"].items():
+        assert videolq[f"{metric} (MATLAB, Y, 3 frames)"] == value
 
 
 def test_the_text_says_everything(card: DatasetCard) -> None:
     text = cards.describe_card(card)
     assert text.startswith(f"{card.title} ({card.name})\n")
     assert max(map(len, text.splitlines())) <= 110
-    words = " ".join(text.split())
+    one_line = " ".join(text.split())
     for output in (card.lq_recipe, card.source, card.licence, *card.traps, *(card.clips.names or ())):
-        assert " ".join(output.split()) in words
+        assert " ".join(output.split()) in one_line
     for layout in card.layouts:
-        assert all(place in words for place in (*layout.gt, *layout.lq))
+        assert all(pattern in one_line for pattern in (*layout.gt, *layout.lq))
     for field in dataclasses.fields(card):
         label = field.name.replace("_", " ")
         assert (f"\n  {label} (unconfirmed):" in text) == (field.name in card.uncertain)

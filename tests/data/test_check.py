@@ -135,7 +135,7 @@ def test_missing_clips(root: Path) -> None:
     assert_mentions(findings[1].message, f"{root}/BIx4/b PNG")
 
 
-def test_a_clip_of_another_size_is_one_finding_and_doubt_is_said(root: Path) -> None:
+def test_a_clip_of_another_size_is_one_finding_and_doubt_is_reported(root: Path) -> None:
     for number in range(3):
         frame(root / f"BIx4/a/{number:04d}.png", FrameSize(4, 3))
     (finding,) = check_dataset_copy(CARD, root)
@@ -226,11 +226,11 @@ def test_a_whole_clip_has_nothing_wrong(tmp_path: Path, name: str, first: int) -
 
 
 @settings(max_examples=25)
-@given(kept=st.sets(st.integers(0, 30), min_size=1))
-def test_gaps_are_counted_and_named(tmp_path_factory: pytest.TempPathFactory, kept: set[int]) -> None:
-    clip = inspect_clip(frames(tmp_path_factory.mktemp("clip"), sorted(kept), size=(1, 1)))
-    absent = set(range(min(kept), max(kept))) - kept
-    assert (clip.frames, clip.gaps, kinds(clip)) == (len(kept), len(absent), ["frames"] * bool(absent))
+@given(remaining=st.sets(st.integers(0, 30), min_size=1))
+def test_gaps_are_counted_and_named(tmp_path_factory: pytest.TempPathFactory, remaining: set[int]) -> None:
+    clip = inspect_clip(frames(tmp_path_factory.mktemp("clip"), sorted(remaining), size=(1, 1)))
+    absent = set(range(min(remaining), max(remaining))) - remaining
+    assert (clip.frames, clip.gaps, kinds(clip)) == (len(remaining), len(absent), ["frames"] * bool(absent))
     if absent:
         runs = clip.flaws[0][1].rpartition("missing: ")[2].split(", ")
         spans = [[int(number) for number in run.split(" to ")] for run in runs]
@@ -259,11 +259,11 @@ def test_what_is_no_frame_is_named(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.parametrize("kept", [0, 5, 30, 60, 0.5, 0.99, -1, -12])
-def test_a_frame_that_is_cut_off(tmp_path: Path, kept: float) -> None:
+@pytest.mark.parametrize("remaining", [0, 5, 30, 60, 0.5, 0.99, -1, -12])
+def test_a_frame_that_is_truncated(tmp_path: Path, remaining: float) -> None:
     frames(tmp_path, [0, 1])
     whole = (tmp_path / "0001.png").read_bytes()
-    (tmp_path / "0001.png").write_bytes(whole[: int(kept * len(whole)) if 0 < kept < 1 else int(kept)])
+    (tmp_path / "0001.png").write_bytes(whole[: int(remaining * len(whole)) if 0 < remaining < 1 else int(remaining)])
     clip = inspect_clip(tmp_path)
     assert kinds(clip) == ["damaged"]
     assert str(tmp_path / "0001.png") in clip.flaws[0][1]
@@ -276,7 +276,7 @@ def test_bytes_after_the_end_do_no_harm(tmp_path: Path) -> None:
     assert inspect_clip(tmp_path).flaws == ()
 
 
-def test_other_pictures_under_the_name_of_a_png(tmp_path: Path) -> None:
+def test_other_images_under_the_name_of_a_png(tmp_path: Path) -> None:
     frames(tmp_path, [0])
     Image.new("RGB", (8, 6)).save(tmp_path / "0001.png", format="JPEG")
     Image.new("I;16", (8, 6)).save(tmp_path / "0002.png")
@@ -286,7 +286,7 @@ def test_other_pictures_under_the_name_of_a_png(tmp_path: Path) -> None:
     assert "mode 'I;16'" in clip.flaws[1][1]
 
 
-def test_any_damage_is_said_and_never_raised(tmp_path: Path) -> None:
+def test_any_damage_is_reported_and_never_raised(tmp_path: Path) -> None:
     whole = (frames(tmp_path, [0]) / "0000.png").read_bytes()
     chance = random.Random(0)
     for _ in range(200):

@@ -66,7 +66,7 @@ def test_one_clip(tmp_path, frames, name):
 
 
 @pytest.mark.parametrize("name", ["long.mkv", "long.mp4"])
-def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, name):
+def test_of_a_long_video_only_the_first_frames_are_read(tmp_path, monkeypatch, name):
     video_file = torch.arange(200, dtype=torch.uint8)[:, None, None, None].expand(-1, 3, 16, 16).contiguous()
     video.write_clip(tmp_path / name, video_file, 30)
     whole = next(clips.load_clips(tmp_path / name))
@@ -85,7 +85,7 @@ def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, na
     assert len(decoded) == 3 and len(packets) < 100  # the encoder may look 60 frames ahead, and the first is read twice
 
 
-def test_of_very_many_pictures_some_tell_whether_they_are_one_clip(tmp_path, monkeypatch):
+def test_of_very_many_images_some_tell_whether_they_are_one_clip(tmp_path, monkeypatch):
     for number in range(2500):
         (tmp_path / f"{number}.png").touch()
     opened = []
@@ -127,7 +127,7 @@ def held(root: Path, *names: str) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("names", "found", "left_out"),
+    ("names", "expected", "left_out"),
     [
         (("holiday thumb 1.png", "holiday.mp4", "party.mp4"), ("holiday", "party"), "holiday thumb 1.png"),
         (("thumb 1.png", "thumb 2.png", "film.mp4"), ("film",), "thumb 1.png, thumb 2.png"),
@@ -157,9 +157,9 @@ def held(root: Path, *names: str) -> Path:
         (("0.png", "1.png", "masks/0.png", "masks/preview/a.mp4"), (".",), "masks"),
     ],
 )
-def test_clips_of_a_folder(tmp_path, recwarn, names, found, left_out):
+def test_clips_of_a_folder(tmp_path, recwarn, names, expected, left_out):
     clips_found = clips.find_clips(held(tmp_path, *names))
-    assert tuple(clips_found) == tuple(tmp_path.name if name == "." else name for name in found)
+    assert tuple(clips_found) == tuple(tmp_path.name if name == "." else name for name in expected)
     assert all(video.count_frames(path) for path in clips_found.values())
     assert ", ".join(str(item.message).split(": ")[-1] for item in recwarn) == left_out
 
@@ -177,7 +177,7 @@ def test_links_are_followed_but_not_in_a_circle_and_those_to_nothing_fail_by_nam
         video.read_clip(result["unmounted"])
 
 
-def test_missing_frames_are_said(tmp_path, recwarn):
+def test_missing_frames_are_reported(tmp_path, recwarn):
     held(tmp_path, *(f"a/{number}_x4.png" for number in (1, 2, 4, 8)), "a/cover.png", "b/3.png")
     assert list(clips.find_clips(tmp_path)) == ["a", "b"]
     assert [str(item.message) for item in recwarn] == [
@@ -193,16 +193,16 @@ def test_a_damaged_video_is_found_so_that_it_fails_by_its_name(tmp_path):
     assert list(clips.find_clips(tmp_path)) == ["a", "b"]
 
 
-def test_a_large_folder_is_found_without_opening_its_pictures(tmp_path, monkeypatch):
+def test_a_large_folder_is_found_without_opening_its_images(tmp_path, monkeypatch):
     held(tmp_path, "clip/0.png")
     for number in range(1, 3000):
         (tmp_path / "clip" / f"{number}.png").hardlink_to(tmp_path / "clip" / "0.png")
     (tmp_path / "film.mp4").symlink_to("gone.mp4")
 
-    def refuse(path, *_, **__):
+    def deny(path, *_, **__):
         raise AssertionError(f"{path} is opened")
 
-    monkeypatch.setattr(av, "open", refuse)
+    monkeypatch.setattr(av, "open", deny)
     assert list(clips.find_clips(tmp_path)) == ["clip", "film"]
     assert list(clips.find_clips(tmp_path / "clip")) == ["clip"]
 
@@ -245,11 +245,13 @@ def test_a_clip_is_cut_in_the_middle() -> None:
 
 
 def test_one_clip_is_as_in_all_and_the_splits_share_none(small):
-    cut = ClipSelection(frames=2, crop=(8, 8))
+    selection = ClipSelection(frames=2, crop=(8, 8))
     every = clips.load_selected_clips("builtin-train", ClipSelection(frames=2, crop=(8, 8), clips=2))
-    again = clips.load_selected_clip("builtin-train", cut, 1)
+    again = clips.load_selected_clip("builtin-train", selection, 1)
     assert again.name == every[1].name and torch.equal(again.lq, every[1].lq)
-    assert not {clip.name for clip in every} & {clip.name for clip in clips.load_selected_clips("builtin-test", cut)}
+    assert not {clip.name for clip in every} & {
+        clip.name for clip in clips.load_selected_clips("builtin-test", selection)
+    }
 
 
 def test_a_folder_of_clean_clips_is_the_ground_truth(tmp_path: Path) -> None:
@@ -259,11 +261,11 @@ def test_a_folder_of_clean_clips_is_the_ground_truth(tmp_path: Path) -> None:
     for name in ("a", "b"):
         video.write_clip(tmp_path / "lq" / name, clean[:, :, ::4, ::4], 25)
     video.write_clip(tmp_path / "gt" / "a", clean, 25)
-    cut = ClipSelection(frames=3, crop=(8, 8), truth=str(tmp_path / "gt"))
-    clip = clips.load_selected_clip(str(tmp_path / "lq"), cut, 0)
+    selection = ClipSelection(frames=3, crop=(8, 8), truth=str(tmp_path / "gt"))
+    clip = clips.load_selected_clip(str(tmp_path / "lq"), selection, 0)
     assert clip.hr is not None and torch.equal(clip.hr[:, :, ::4, ::4], clip.lq)
     with raises_about("gt clip 'b'"):
-        clips.load_selected_clips(str(tmp_path / "lq"), cut)
+        clips.load_selected_clips(str(tmp_path / "lq"), selection)
     video.write_clip(tmp_path / "gt" / "b", clean[:, :, :60], 25)
     with pytest.raises(ValueError, match=r"3 frames of 96x60.* 96x64"):
-        clips.load_selected_clips(str(tmp_path / "lq"), cut)
+        clips.load_selected_clips(str(tmp_path / "lq"), selection)

@@ -21,7 +21,7 @@ def write(folder: Path, name: str = "{:08d}.png", recipe: str | None = None) -> 
 
 
 @pytest.mark.parametrize(
-    ("truth", "inputs", "found"),
+    ("gt", "inputs", "expected"),
     [
         ("REDS/train/train_sharp/{}", "REDS/train/train_sharp_bicubic/X4/{}", ("reds4", "015", "bi")),
         ("REDS4/GT/{}", "REDS4/sharp_bicubic/{}", ("reds4", "015", "bi")),
@@ -32,19 +32,19 @@ def write(folder: Path, name: str = "{:08d}.png", recipe: str | None = None) -> 
     ],
 )
 def test_sets_are_found_as_their_makers_pack_them(
-    tmp_path: Path, truth: str | None, inputs: str, found: tuple[str, str, str]
+    tmp_path: Path, gt: str | None, inputs: str, expected: tuple[str, str, str]
 ) -> None:
-    card, clip, recipe = found
+    card, clip, recipe = expected
     others = {"walk": "city", "lake": "band"}  # a name alone may be anybody's
     for name in filter(None, (clip, others.get(clip))):
-        if truth:
-            write(tmp_path / truth.format(name))
+        if gt:
+            write(tmp_path / gt.format(name))
         kind = {"bi": "bi", "bd": "bd-mmagic", "pfnl": "bd-pfnl", "": "bi"}[recipe]
         write(tmp_path / inputs.format(name), recipe=kind)
     (copy,) = copies.find_copies(tmp_path)
     assert (copy.card.name, list(copy.inputs)) == (card, [recipe])
     assert copy.inputs[recipe][clip] == tmp_path / inputs.format(clip)
-    assert truth is None or copy.gt[clip] == tmp_path / truth.format(clip)
+    assert gt is None or copy.gt[clip] == tmp_path / gt.format(clip)
 
 
 def test_numbers_alone_are_no_set(tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ def reds4() -> DatasetCard:
 
 
 @pytest.mark.parametrize(
-    ("name", "role", "place", "clips"),
+    ("name", "role", "subfolder", "clips"),
     [
         ("reds4", "gt", "train_sharp", REDS4),
         ("reds4", "lq", "train_sharp_bicubic/X4", REDS4),
@@ -53,14 +53,14 @@ def reds4() -> DatasetCard:
     ],
 )
 def test_layouts_found_in_the_wild(
-    tmp_path: Path, name: str, role: layout.Role, place: str, clips: tuple[str, ...]
+    tmp_path: Path, name: str, role: layout.Role, subfolder: str, clips: tuple[str, ...]
 ) -> None:
     for clip in clips:
-        png(tmp_path / place / clip)
+        png(tmp_path / subfolder / clip)
     result = layout.find_dataset_clips(cards.load(name), tmp_path, role)
-    assert result.clips == {clip: tmp_path / place / clip for clip in clips}
+    assert result.clips == {clip: tmp_path / subfolder / clip for clip in clips}
     assert (result.missing, result.extra) == ((), {})
-    assert (result.layout is None) == (place == ".")
+    assert (result.layout is None) == (subfolder == ".")
 
 
 def test_layouts_are_found_in_any_letter_case(tmp_path: Path) -> None:
@@ -101,8 +101,8 @@ def test_accents_may_be_signs_of_their_own_as_macos_writes_them(tmp_path: Path) 
 
 def test_clips_of_other_sets_are_extra_unless_they_belong_there(tmp_path: Path, reds4: DatasetCard) -> None:
     for clip in (*REDS4[:3], "001"):
-        for place in ("train_sharp", "outputs"):
-            png(tmp_path / place / clip)
+        for subfolder in ("train_sharp", "outputs"):
+            png(tmp_path / subfolder / clip)
     result = layout.find_dataset_clips(reds4, tmp_path, "gt")
     assert (tuple(result.clips), result.missing, result.extra) == (REDS4[:3], ("020",), {})
     result = layout.find_dataset_clips(reds4, tmp_path / "outputs", "outputs")
@@ -118,8 +118,8 @@ def test_a_clip_that_is_there_twice_is_refused(tmp_path: Path, reds4: DatasetCar
 
 
 def test_nothing_is_chosen_among_layouts(tmp_path: Path) -> None:
-    for place in ("GT", "BIx4", "BDx4"):
-        png(tmp_path / place / "walk")
+    for subfolder in ("GT", "BIx4", "BDx4"):
+        png(tmp_path / subfolder / "walk")
     card = cards.load("vid4")
     assert layout.find_dataset_clips(card, tmp_path, "gt").clips == {"walk": tmp_path / "GT" / "walk"}
     with raises_about("vid4 BIx4/{clip} BDx4/{clip}"):
@@ -186,20 +186,20 @@ def test_one_clip_is_the_other_whatever_its_name(tmp_path: Path) -> None:
 
 
 def test_a_second_set_of_names_is_its_own_layout(tmp_path: Path, reds4: DatasetCard) -> None:
-    named = Layout(used_by="x", gt=("GT/{clip}",), lq=(), names=("a", "b", "c", "d"))
-    card = dataclasses.replace(reds4, layouts=(named,))
+    renamed = Layout(used_by="x", gt=("GT/{clip}",), lq=(), names=("a", "b", "c", "d"))
+    card = dataclasses.replace(reds4, layouts=(renamed,))
     png(tmp_path / "GT" / "a")
     result = layout.find_dataset_clips(card, tmp_path, "gt")
-    assert (tuple(result.clips), result.missing, result.layout) == (("a",), ("b", "c", "d"), named)
+    assert (tuple(result.clips), result.missing, result.layout) == (("a",), ("b", "c", "d"), renamed)
 
 
 @pytest.mark.parametrize("above", ["train", "train_sharp/train", "a/b/c"])
 def test_a_set_is_found_below_the_folders_of_its_archive(above: str, tmp_path: Path) -> None:
     """REDS unpacks into train/train_sharp, beside which the validation clips have the same names."""
     for name in ("000", "011", "015", "020", "100"):
-        for place in (f"{above}/train_sharp", f"{above}/train_sharp_bicubic/X4", "val/val_sharp"):
-            (tmp_path / place / name).mkdir(parents=True)
-            (tmp_path / place / name / "00000000.png").touch()
+        for subfolder in (f"{above}/train_sharp", f"{above}/train_sharp_bicubic/X4", "val/val_sharp"):
+            (tmp_path / subfolder / name).mkdir(parents=True)
+            (tmp_path / subfolder / name / "00000000.png").touch()
     card = cards.load("reds4")
     gt = layout.find_dataset_clips(card, tmp_path, "gt")
     assert [path.parent for path in gt.clips.values()] == [tmp_path / above / "train_sharp"] * 4

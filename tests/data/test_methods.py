@@ -30,7 +30,7 @@ def test_a_card_is_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("more", "said"),
+    ("more", "message"),
     [
         ({"name": ""}, "field 'name' is ''"),
         ({"title": 3}, "field 'title' is 3"),
@@ -42,8 +42,8 @@ def test_a_card_is_read(tmp_path: Path) -> None:
         ({"colour": "red"}, "field .colour. is unknown"),
     ],
 )
-def test_what_does_not_fit_is_named(tmp_path: Path, more: dict, said: str) -> None:
-    with pytest.raises(ValueError, match=said) as error:
+def test_what_does_not_fit_is_named(tmp_path: Path, more: dict, message: str) -> None:
+    with pytest.raises(ValueError, match=message) as error:
         methods.load_method_card(write(tmp_path, "card.yaml", **more))
     assert "card.yaml" in str(error.value)
 

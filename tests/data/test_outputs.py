@@ -58,7 +58,7 @@ def found(*paths: str, **options: bool) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(
-    ("there", "typed", "expected"),
+    ("existing", "typed", "expected"),
     [
         ("a.mp4 b.mp4", "a.mp4 b.mp4", {"a.mp4": "a-x4.mp4", "b.mp4": "b-x4.mp4"}),
         ("a.mp4 b.mp4", "a.mp4 b.mp4 new", {"a.mp4": "new/a.mkv", "b.mp4": "new/b.mkv"}),
@@ -72,8 +72,8 @@ def found(*paths: str, **options: bool) -> dict[str, str]:
         ("a.mp4", "a.mp4 new", {"a.mp4": "new"}),
     ],
 )
-def test_the_last_path_is_an_output_where_it_can_be_one(there: str, typed: str, expected: dict[str, str]) -> None:
-    held(*there.split())
+def test_the_last_path_is_an_output_where_it_can_be_one(existing: str, typed: str, expected: dict[str, str]) -> None:
+    held(*existing.split())
     assert found(*typed.split()) == expected
 
 
@@ -89,12 +89,12 @@ def test_the_last_path_is_an_output_where_it_can_be_one(there: str, typed: str, 
 )
 def test_what_an_earlier_run_made_is_no_clip_of_the_next(first: str, second: str) -> None:
     held("a.mp4", "b.mp4", "c/a.mp4", "c/b.mp4")
-    made = assign_output_paths([Path(path) for path in first.split()], MAKING)
-    make(made)
-    assert assign_output_paths([Path(path) for path in second.split()], MAKING).keys() == made.keys()
+    outputs = assign_output_paths([Path(path) for path in first.split()], MAKING)
+    make(outputs)
+    assert assign_output_paths([Path(path) for path in second.split()], MAKING).keys() == outputs.keys()
 
 
-def test_an_empty_folder_holds_the_film_if_its_name_ends_like_that_of_a_folder() -> None:
+def test_an_empty_folder_holds_the_video_if_its_name_ends_like_that_of_a_folder() -> None:
     held("a.mp4")
     for name in ("new", "larger"):
         Path(name).mkdir()
@@ -146,7 +146,7 @@ def test_nobody_loses_a_file() -> None:
     assert found("a.mp4", "b.mp4", overwrite=True) == {"a.mp4": "b.mp4"}
 
 
-def test_a_film_beside_its_larger_one_is_never_the_output() -> None:
+def test_a_video_beside_its_larger_one_is_never_the_output() -> None:
     held("a.mp4", "a-x4.mp4", "b.mp4", "b-x4.mp4")
     make({Path("a.mp4"): Path("a-x4.mp4")})
     for name in "ab":  # one that this program made, and one that another did
@@ -174,7 +174,7 @@ def test_only_what_was_made_of_this_clip_is_replaced() -> None:
 
 
 @pytest.mark.parametrize(
-    ("there", "camera", "apart"),
+    ("existing", "camera", "apart"),
     [
         ("IMG_1.jpg IMG_2.jpg|lying", False, True),
         ("IMG_1.jpg IMG_2.jpg", True, True),
@@ -185,26 +185,26 @@ def test_only_what_was_made_of_this_clip_is_replaced() -> None:
         ("1.png 2.png cover.png", False, True),
     ],
 )
-def test_photographs_are_told_from_frames(there: str, camera: bool, apart: bool) -> None:
-    held(*(f"album/{name}" for name in there.split()), camera=camera)
+def test_photographs_are_told_from_frames(existing: str, camera: bool, apart: bool) -> None:
+    held(*(f"album/{name}" for name in existing.split()), camera=camera)
     assert bool(clips.photographs_in_folder(Path("album"))) == apart
-    names = [name.partition("|")[0] for name in there.split()]
+    names = [name.partition("|")[0] for name in existing.split()]
     assert found("album", "new") == (
         {f"album/{name}": f"new/{Path(name).stem}.png" for name in names} if apart else {"album": "new"}
     )
     assert found("album", "film.mp4") == {"album": "film.mp4"}
 
 
-def test_pictures_by_name_are_no_clip_for_the_next_run() -> None:
+def test_images_by_name_are_no_clip_for_the_next_run() -> None:
     held("album/IMG_1.jpg", "album/IMG_2.jpg", camera=True)
-    made = assign_output_paths([Path("album"), Path("new")], MAKING)
-    for to in made.values():
+    outputs = assign_output_paths([Path("album"), Path("new")], MAKING)
+    for to in outputs.values():
         Image.new("RGB", (24, 36)).save(to)
         Path(f"{to}.json").write_text(json.dumps({"output_sha256": None, "source_path": f"../album/{to.stem}.jpg"}))
-    assert assign_output_paths([Path("album"), Path("new")], MAKING) == made
+    assert assign_output_paths([Path("album"), Path("new")], MAKING) == outputs
 
 
-def test_a_camera_has_films_and_photographs() -> None:
+def test_a_camera_has_videos_and_photographs() -> None:
     held("dcim/IMG_1.mov", "dcim/IMG_1.jpg", "dcim/IMG_2.jpg", camera=True)
     held("dcim/poster.jpg")
     assert found("dcim", "new") == {

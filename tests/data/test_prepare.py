@@ -42,10 +42,10 @@ def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
         expected = recipes.FIXED[recipe](clip())
         assert not (tmp_path / "out/recipes").exists()
     else:
-        drawn = recipes.load_recipe(tmp_path / "out/recipes/a.json")  # so that `oasis degrade --recipe` takes it, too
-        assert drawn["name"] == recipe
+        sampled = recipes.load_recipe(tmp_path / "out/recipes/a.json")  # so that `oasis degrade --recipe` takes it, too
+        assert sampled["name"] == recipe
         noise_seed = json.loads((tmp_path / "out/recipes/a.json").read_text())["noise_seed"]
-        expected = np.stack(list(recipes.apply_recipe(drawn, clip(), noise_seed)))
+        expected = np.stack(list(recipes.apply_recipe(sampled, clip(), noise_seed)))
     np.testing.assert_array_equal(result, expected)
     assert record == json.loads((tmp_path / "out/prepared.json").read_text())
     assert {name: record[name] for name in record if name != "clips"} == {
@@ -71,7 +71,7 @@ def test_sides_that_do_not_fit_are_cropped_at_the_right_and_bottom(tmp_path):
     assert read(tmp_path / "out/lq/odd").shape == (2, 6, 8, 3)
 
 
-def test_draws_depend_on_data_set_clip_and_seed_and_on_nothing_else(tmp_path):
+def test_draws_depend_on_dataset_clip_and_seed_and_on_nothing_else(tmp_path):
     def recipe(out, name="a", **options):
         run(tmp_path / out, "dove", **options, b=clip(1, 8, 8), **{name: clip()})
         return (tmp_path / out / "recipes" / f"{name}.json").read_bytes()
@@ -131,10 +131,10 @@ def test_builtin_clips_are_written_as_they_are_rendered(tmp_path, monkeypatch):
     monkeypatch.setattr(builtin, "render_clip", functools.partial(builtin.render_clip, frames=3, height=64, width=96))
     record = prepare.prepare_builtin_clips(tmp_path)
     for name in record["clips"]:
-        made = builtin.render_clip(name)
-        np.testing.assert_array_equal(read(tmp_path / "gt" / name), made.hr)
-        np.testing.assert_array_equal(read(tmp_path / "lq" / name), made.lq)
-        assert recipes.load_recipe(tmp_path / "recipes" / f"{name}.json") == made.recipe
+        rendered = builtin.render_clip(name)
+        np.testing.assert_array_equal(read(tmp_path / "gt" / name), rendered.hr)
+        np.testing.assert_array_equal(read(tmp_path / "lq" / name), rendered.lq)
+        assert recipes.load_recipe(tmp_path / "recipes" / f"{name}.json") == rendered.recipe
     assert (record["recipe"], len(record["clips"])) == ("builtin", 2)
     before = stored(tmp_path)
     prepare.prepare_builtin_clips(tmp_path)

@@ -19,7 +19,7 @@ def test_the_committed_tables_are_read_whole() -> None:
     assert any(row.runtime_s is None for row in tables.read_rows(ROWS / "efficiency.csv", reported.Efficiency)[0])
 
 
-def test_every_named_measure_and_card_exists_and_directions_agree() -> None:
+def test_every_named_metric_and_card_exists_and_directions_agree() -> None:
     rows = tables.read_rows(ROWS / "published.csv", reported.Reported)[0]
     result = [reported.metric_of_reported_column(row.metric, row.protocol) for row in rows]
     for row, one in zip(rows, result, strict=True):
@@ -29,7 +29,7 @@ def test_every_named_measure_and_card_exists_and_directions_agree() -> None:
     assert names <= {*cards.card_names(), *cards.cards_of_lq_inputs()}
 
 
-def test_every_printed_dover_says_its_scale_and_keeps_to_it() -> None:
+def test_every_reported_dover_says_its_scale_and_keeps_to_it() -> None:
     rows = [
         row for row in tables.read_rows(ROWS / "published.csv", reported.Reported)[0] if row.metric.startswith("DOVER")
     ]
@@ -39,7 +39,7 @@ def test_every_printed_dover_says_its_scale_and_keeps_to_it() -> None:
         assert 0 < row.value < scales[reported.metric_of_reported_column(row.metric, row.protocol).scale], row
 
 
-def test_the_column_that_nobody_can_reproduce_has_no_measure() -> None:
+def test_the_column_that_nobody_can_reproduce_has_no_metric() -> None:
     for protocol in ("DOVE", "OASIS"):
         result = reported.metric_of_reported_column("DOVER", protocol)
         assert (result.measure, result.status) == (None, "irreproducible")
@@ -50,7 +50,7 @@ def test_the_column_that_nobody_can_reproduce_has_no_measure() -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("A,x,UDM10,PSNR,high,true,DOVE,paper", "line 2: value is 'high'"),
         ("A,x,UDM10,PSNR,nan,true,DOVE,paper", "line 2: value is 'nan'"),
@@ -60,7 +60,7 @@ def test_the_column_that_nobody_can_reproduce_has_no_measure() -> None:
         ("A,x,UDM10,PSNR,24,true,DOVE", "line 2 .*fields"),
     ],
 )
-def test_bad_lines_are_named(tmp_path: Path, line: str, said: str) -> None:
+def test_bad_lines_are_named(tmp_path: Path, line: str, message: str) -> None:
     (tmp_path / "r.csv").write_text(HEADER + line + "\n", encoding="utf-8")
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=message):
         tables.read_rows(tmp_path / "r.csv", reported.Reported)[0]

@@ -48,7 +48,7 @@ def test_backslashes_that_should_be_folders_are_named(folder: str, tmp_path: Pat
         clips.find_clips(tmp_path)
 
 
-def test_a_film_may_be_called_anything_but_is_explained_where_its_name_fits_none(tmp_path: Path) -> None:
+def test_a_video_may_be_called_anything_but_is_explained_where_its_name_fits_none(tmp_path: Path) -> None:
     (tmp_path / "videos\\city.mp4").write_bytes(b"0" * 2000)
     assert [*clips.find_clips(tmp_path)] == ["videos\\city"]
     card = layout.card_of_clip_names("gt", ["city", "walk"])
@@ -62,11 +62,11 @@ def test_databases_and_archives_are_called_what_they_are(inside: bool, tmp_path:
     database.mkdir()
     for name in ("data.mdb", "lock.mdb", "meta_info.txt"):
         (database / name).write_bytes(b"0")
-    asked = database if inside else tmp_path
+    requested = database if inside else tmp_path
     with pytest.raises(ValueError, match=r"train_sharp.lmdb is an LMDB database"):
-        clips.find_clips(asked)
+        clips.find_clips(requested)
     with pytest.raises(FileNotFoundError, match=r"train_sharp.lmdb is an LMDB database"):
-        layout.find_dataset_clips(cards.load("reds4"), asked, "gt")
+        layout.find_dataset_clips(cards.load("reds4"), requested, "gt")
     (tmp_path / "other").mkdir()
     (tmp_path / "other/val_sharp.zip").write_bytes(b"PK")
     with raises_about("val_sharp.zip archive"):

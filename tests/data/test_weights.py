@@ -107,14 +107,14 @@ def test_every_weight_says_where_it_is_from_and_what_it_is_for() -> None:
         assert not stated or (weight.sha256 or "").startswith(stated[1])
 
 
-def test_every_weight_of_a_measure_is_listed_with_its_licence() -> None:
+def test_every_weight_of_a_metric_is_listed_with_its_licence() -> None:
     listed = (Path(__file__).parents[2] / "THIRD_PARTY.md").read_text(encoding="utf-8")
-    of_measures = [w for w in weights.WEIGHTS.values() if not w.network]  # the others have cards
-    assert [w.name for w in of_measures if f"| {w.name} | {w.licence} | {w.what} |" not in listed] == []
+    of_metrics = [w for w in weights.WEIGHTS.values() if not w.network]  # the others have cards
+    assert [w.name for w in of_metrics if f"| {w.name} | {w.licence} | {w.what} |" not in listed] == []
 
 
-def test_measures_and_weights_need_each_other() -> None:
-    needed = {weight for measure in METRICS.values() for weight in measure.weights}
+def test_metrics_and_weights_need_each_other() -> None:
+    needed = {weight for metric in METRICS.values() for weight in metric.weights}
     assert needed <= set(weights.WEIGHTS)
 
 

@@ -105,7 +105,7 @@ def test_no_file_of_a_user_is_replaced_and_no_input_lost(tmp_path):
         files.check_overwrite([empty / "a", empty / "a"])
 
 
-def test_folder_appears_whole(tmp_path):
+def test_folder_appears_atomically(tmp_path):
     target = tmp_path / "runs" / "first"
     with files.replacing_folder(target) as temporary:
         (temporary / "heads.csv").write_text("rows")

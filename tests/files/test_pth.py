@@ -47,7 +47,7 @@ def test_code_in_a_file_does_not_run(tmp_path: Path, zipped: bool) -> None:
     assert not (tmp_path / "ran").exists()
 
 
-def test_an_old_file_that_is_cut_off_anywhere_is_refused(tmp_path: Path) -> None:
+def test_an_old_file_that_is_truncated_anywhere_is_refused(tmp_path: Path) -> None:
     torch.save({"x": torch.ones(3)}, tmp_path / "a.pth", _use_new_zipfile_serialization=False)
     whole = (tmp_path / "a.pth").read_bytes()
     for length in range(len(whole)):

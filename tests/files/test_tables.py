@@ -71,7 +71,7 @@ def test_costs_keep_every_digit(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "said"),
+    ("before", "after", "message"),
     [
         (",fingerprint", ",about", "'fingerprint'"),
         ('""kind"": ""timings""', '""kind"": ""costs""', "timings"),
@@ -86,13 +86,13 @@ def test_costs_keep_every_digit(tmp_path: Path) -> None:
         ("tiny-dense", "x" * 200_000, "line 2: field larger than"),
     ],
 )
-def test_what_does_not_fit_is_named(tmp_path: Path, before: str, after: str, said: str) -> None:
+def test_what_does_not_fit_is_named(tmp_path: Path, before: str, after: str, message: str) -> None:
     path = tmp_path / "timings.csv"
     tables.write_rows(path, Timing, [timing()], {})
     text = path.read_text(encoding="utf-8")
     assert before in text
     path.write_text(text.replace(before, after, 1), encoding="utf-8")
-    with pytest.raises(ValueError, match=said) as error:
+    with pytest.raises(ValueError, match=message) as error:
         tables.read_rows(path, Timing)
     assert "timings.csv" in str(error.value)
 
@@ -151,7 +151,7 @@ def test_equal_rows_give_equal_bytes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "said"),
+    ("before", "after", "message"),
     [
         (",fingerprint", ",about", "'fingerprint'"),
         ('"{""format""', '"{format', "fingerprint.*corrupted"),
@@ -164,11 +164,11 @@ def test_equal_rows_give_equal_bytes(tmp_path: Path) -> None:
         (",ok,", ",", "number of fields"),
     ],
 )
-def test_scores_that_do_not_fit_are_named(tmp_path: Path, before: str, after: str, said: str) -> None:
+def test_scores_that_do_not_fit_are_named(tmp_path: Path, before: str, after: str, message: str) -> None:
     path = tmp_path / "scores.csv"
     tables.write_rows(path, Score, [score()], {})
     path.write_text(path.read_text().replace(before, after, 1))
-    with pytest.raises(ValueError, match=said) as refusal:
+    with pytest.raises(ValueError, match=message) as refusal:
         tables.read_rows(path, Score)
     assert str(path) in str(refusal.value)
 
@@ -208,11 +208,11 @@ SAVED: dict[str, tuple[str, Callable[[str], str]]] = {
 def test_a_table_saved_again_is_read_like_the_first(tmp_path: Path, form: str) -> None:
     encoding, saved = SAVED[form]
     failed = score(clip="wälder", value=None, status="failed", frames=0, reason='cut off, "short"')
-    rows, about = [failed, score(), score(clip="=1+1")], {"dataset": 'UDM10, # "x"', "grid": [3, 4, 6]}
+    rows, fingerprint = [failed, score(), score(clip="=1+1")], {"dataset": 'UDM10, # "x"', "grid": [3, 4, 6]}
     path = tmp_path / "scores.csv"
-    tables.write_rows(path, Score, rows, about)
+    tables.write_rows(path, Score, rows, fingerprint)
     path.write_text(saved(path.read_text(encoding="utf-8")), encoding=encoding, newline="")
-    assert tables.read_rows(path, Score) == (rows, {"format": 1, **about})
+    assert tables.read_rows(path, Score) == (rows, {"format": 1, **fingerprint})
 
 
 def test_another_code_page_is_refused_with_a_remedy(tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ def test_no_text_is_a_formula_in_any_table(tmp_path: Path, text: str) -> None:
     assert files.read_csv(tmp_path / "b.csv")["clip"][0] == text
 
 
-def test_whole_numbers_that_pandas_saved_as_floats_are_whole(tmp_path: Path) -> None:
+def test_integers_that_pandas_saved_as_floats_are_integers(tmp_path: Path) -> None:
     common = {
         "study": "routing",
         "model": "tiny",
@@ -265,8 +265,8 @@ def test_whole_numbers_that_pandas_saved_as_floats_are_whole(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("rows", [[], [score()], [score(), score(clip="001"), score(clip="002")]])
 def test_a_long_fingerprint_fits_into_the_cells_of_spreadsheets(tmp_path: Path, rows: list[Score]) -> None:
-    about = {"lq_sha256": {f"{number:05d}": "a" * 64 for number in range(700)}}
-    tables.write_rows(tmp_path / "s.csv", Score, rows, about)
+    fingerprint = {"lq_sha256": {f"{number:05d}": "a" * 64 for number in range(700)}}
+    tables.write_rows(tmp_path / "s.csv", Score, rows, fingerprint)
     with open(tmp_path / "s.csv", newline="") as file:
         assert max(len(cell) for row in csv.reader(file) for cell in row) < 32_767
-    assert tables.read_rows(tmp_path / "s.csv", Score) == (rows, {"format": 1, **about})
+    assert tables.read_rows(tmp_path / "s.csv", Score) == (rows, {"format": 1, **fingerprint})

@@ -18,9 +18,9 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_what_is_made_of_the_same_goes_on_and_of_others_gets_a_folder_of_its_own() -> None:
-    made = [default_folder("score-out-gt", [name, "gt"]) for name in ("a/out", "b/out", "a/out", "./b/../b/out")]
-    assert [path.as_posix() for path in made] == ["runs/score-out-gt", "runs/score-out-gt-2"] * 2
+def test_what_is_made_of_the_same_resumes_and_of_others_gets_a_folder_of_its_own() -> None:
+    folders = [default_folder("score-out-gt", [name, "gt"]) for name in ("a/out", "b/out", "a/out", "./b/../b/out")]
+    assert [path.as_posix() for path in folders] == ["runs/score-out-gt", "runs/score-out-gt-2"] * 2
     assert default_folder("score-out-gt", ["a/out", "other/gt"]).name == "score-out-gt-3"
 
 
@@ -47,17 +47,17 @@ def test_the_note_holds_after_all_of_it_has_moved(tmp_path: Path, monkeypatch: p
 
 def test_programs_that_start_together_get_a_folder_each() -> None:
     with ThreadPoolExecutor(16) as threads:
-        made = list(threads.map(lambda number: default_folder("score-out-gt", [f"{number}/out"]), range(16)))
-    assert len(set(made)) == 16
+        folders = list(threads.map(lambda number: default_folder("score-out-gt", [f"{number}/out"]), range(16)))
+    assert len(set(folders)) == 16
 
 
 def test_scores_of_other_outputs_stay(capsys: pytest.CaptureFixture[str]) -> None:
     random = np.random.default_rng(0)
-    for place in ("a/out", "b/out", "gt"):
-        Path(place, "clip").mkdir(parents=True)
+    for name in ("a/out", "b/out", "gt"):
+        Path(name, "clip").mkdir(parents=True)
         for number in range(2):
             frame = random.integers(0, 256, (32, 48, 3), dtype=np.uint8)
-            Image.fromarray(frame).save(Path(place, "clip", f"{number}.png"))
+            Image.fromarray(frame).save(Path(name, "clip", f"{number}.png"))
     command = ["--metrics", "psnr@y", "--align", "as-is", "--workers", "1"]
     assert main(["score", "a/out", "gt", *command]) == 0
     first = Path("runs/score-out-gt/scores.csv").read_bytes()

@@ -85,7 +85,7 @@ def test_only_data_changes_the_hash_of_a_yaml_file(package: Path) -> None:
 
 
 @pytest.mark.parametrize("name", PACKAGE)
-def test_a_stopped_run_goes_on_after_an_update_and_says_when_a_source_that_it_used_has_changed(
+def test_a_stopped_run_resumes_after_an_update_and_says_when_a_source_that_it_used_has_changed(
     package: Path, tmp_path: Path, name: str
 ) -> None:
     runs.Store(tmp_path / "run").check_settings({"seed": 0}, "scratch.work")
@@ -97,7 +97,7 @@ def test_a_stopped_run_goes_on_after_an_update_and_says_when_a_source_that_it_us
 
 
 @pytest.mark.parametrize("updated", ["oasis", "torch"])
-def test_a_run_goes_on_after_an_update_of_a_package_and_says_so(updated: str, tmp_path: Path) -> None:
+def test_a_run_resumes_after_an_update_of_a_package_and_says_so(updated: str, tmp_path: Path) -> None:
     store = runs.Store(tmp_path)
     store.check_settings({"seed": 0, updated: "1.0"})
     store.put("clip", {"value": 1})
@@ -128,18 +128,18 @@ def test_refresh_makes_files_only_if_an_input_or_output_changed(tmp_path: Path) 
 
 
 def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> None:
-    def kept() -> str:
+    def cached() -> str:
         return runs.Store(tmp_path).file("a.csv", lambda path: path.write_text("whole")).read_text()
 
     file, record = tmp_path / "a.csv", tmp_path / "a.csv.json"
     file.write_text("of a version that wrote no record")
-    assert kept() == "of a version that wrote no record"
+    assert cached() == "of a version that wrote no record"
     file.unlink()
-    assert kept() == "whole"
+    assert cached() == "whole"
     for damaged in ([file], [file, record]):
         for path in damaged:
             path.write_text("")
-        assert kept() == "whole"
+        assert cached() == "whole"
 
 
 SCRIPT = """
@@ -189,15 +189,15 @@ def test_other_settings_are_refused_by_name_and_value(tmp_path: Path) -> None:
     [("chunks", "request.json"), ("frontier-chunks", "frontier.json"), (".", "study.json"), (".", "request.json")],
 )
 def test_the_settings_that_0_1_0_noted_elsewhere_hold(tmp_path: Path, folder: str, note: str) -> None:
-    place = tmp_path / folder
-    place.mkdir(exist_ok=True)
+    work = tmp_path / folder
+    work.mkdir(exist_ok=True)
     settings = {"model": "one", "weights_sha256": "0", "crop": (32, 48)}
     (tmp_path / note).write_text(json.dumps(settings))
-    runs.Store(place).check_settings(settings)
-    runs.Store(place).check_settings({"network": "one"}, earlier_settings=settings)
+    runs.Store(work).check_settings(settings)
+    runs.Store(work).check_settings({"network": "one"}, earlier_settings=settings)
     for _ in range(2):
         with raises_about("model 'one' 'other'"):
-            runs.Store(place).check_settings(settings | {"model": "other"})
+            runs.Store(work).check_settings(settings | {"model": "other"})
 
 
 def test_a_note_beside_a_folder_goes_with_the_folder(tmp_path: Path) -> None:

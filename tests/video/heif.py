@@ -63,10 +63,12 @@ def photograph(
         )
         for item in used
     ]
-    about_it = [(b"Exif", b"cdsc", grid + 1)] if exif else []
-    items += [box(b"infe", struct.pack(">HH4sx", item, 0, name), version=(2 << 24) + 1) for name, _, item in about_it]
+    metadata_items = [(b"Exif", b"cdsc", grid + 1)] if exif else []
+    items += [
+        box(b"infe", struct.pack(">HH4sx", item, 0, name), version=(2 << 24) + 1) for name, _, item in metadata_items
+    ]
     parts = struct.pack(f">HH{thumbnail - 1}H", grid, thumbnail - 1, *range(1, thumbnail))
-    about = [
+    meta_boxes = [
         box(b"hdlr", b"\0\0\0\0pict", bytes(13), version=0),
         box(b"pitm", struct.pack(">H", grid), version=0),
         box(b"iinf", struct.pack(">H", len(items)), *items, version=0),
@@ -74,7 +76,7 @@ def photograph(
             b"iref",
             box(b"dimg", parts),
             box(b"thmb", struct.pack(">HHH", thumbnail, 1, grid)),
-            *(box(kind, struct.pack(">HHH", item, 1, grid)) for _, kind, item in about_it),
+            *(box(kind, struct.pack(">HHH", item, 1, grid)) for _, kind, item in metadata_items),
             version=0,
         ),
         box(
@@ -89,11 +91,11 @@ def photograph(
         ),
     ]
     start = box(b"ftyp", path.suffix[1:].lower().encode(), bytes(4), b"mif1")
-    place = len(start) + len(box(b"meta", *about, version=0)) + 16 + 14 * len(coded) + 8
-    places = b""
+    offset = len(start) + len(box(b"meta", *meta_boxes, version=0)) + 16 + 14 * len(coded) + 8
+    locations = b""
     for item, content in enumerate(coded, 1):
-        places += struct.pack(">HHHII", item, 0, 1, place, len(content))
-        place += len(content)
-    about.append(box(b"iloc", b"\x44\0", struct.pack(">H", len(coded)), places, version=0))
-    path.write_bytes(start + box(b"meta", *about, version=0) + box(b"mdat", *coded))
+        locations += struct.pack(">HHHII", item, 0, 1, offset, len(content))
+        offset += len(content)
+    meta_boxes.append(box(b"iloc", b"\x44\0", struct.pack(">H", len(coded)), locations, version=0))
+    path.write_bytes(start + box(b"meta", *meta_boxes, version=0) + box(b"mdat", *coded))
     return path

@@ -33,11 +33,11 @@ def smooth(count, height, width, bits=8):
 FINE = {"movie_timescale": "720000"}
 
 
-PICTURE = ["-f", "lavfi", "-i", "testsrc=size=64x64:rate=25:duration=0.4"]
-SOUND = ["-f", "lavfi", "-i", "sine=duration=0.4:sample_rate=48000"]
+VIDEO_INPUT = ["-f", "lavfi", "-i", "testsrc=size=64x64:rate=25:duration=0.4"]
+AUDIO_INPUT = ["-f", "lavfi", "-i", "sine=duration=0.4:sample_rate=48000"]
 
 
-def filmed(path, *arguments):
+def write_with_ffmpeg(path, *arguments):
     """Write a video by ffmpeg."""
     done, output = ffmpeg.run_ffmpeg(*arguments, str(path))
     assert done, output
@@ -48,14 +48,14 @@ def boxed(path, kind, content):
     """Put a box into the description of the samples of an MP4 of H.264 or HEVC, behind the decoder's settings."""
     record = struct.pack(">I4s", 8 + len(content), kind) + content
     video_file = bytearray(path.read_bytes())
-    sample, place = (
+    sample, offset = (
         (b"hvc1", video_file.find(b"hvcC") - 4) if b"hvcC" in video_file else (b"avc1", video_file.find(b"avcC") - 4)
     )
-    place += struct.unpack_from(">I", video_file, place)[0]
+    offset += struct.unpack_from(">I", video_file, offset)[0]
     for box in (b"moov", b"trak", b"mdia", b"minf", b"stbl", b"stsd", sample):
         start = video_file.index(box, video_file.index(b"moov")) - 4
         struct.pack_into(">I", video_file, start, struct.unpack_from(">I", video_file, start)[0] + len(record))
-    path.write_bytes(video_file[:place] + record + video_file[place:])
+    path.write_bytes(video_file[:offset] + record + video_file[offset:])
     return path
 
 
@@ -83,10 +83,10 @@ def encode(
         stream.codec_context.time_base = tick
         if prepare:
             prepare(stream)
-        sound = container.add_stream(audio, rate=48000) if audio else None
-        if sound:
-            sound.codec_context.layout = "mono"
-            sound.metadata["language"] = "fin"
+        audio_stream = container.add_stream(audio, rate=48000) if audio else None
+        if audio_stream:
+            audio_stream.codec_context.layout = "mono"
+            audio_stream.metadata["language"] = "fin"
             container.metadata["title"] = "A title"
         for number, image in enumerate(images):
             form = {3: "rgb24", 4: "rgba"}[image.shape[2]] if image.dtype == np.uint8 else "rgb48le"
@@ -94,8 +94,8 @@ def encode(
             frame.pts, frame.time_base = times[number] if times else number, tick
             container.mux(stream.encode(frame))
         container.mux(stream.encode(None))
-        if sound:
-            container.mux(_sound(sound, round(len(images) * 1920)))
+        if audio_stream:
+            container.mux(_encode_audio(audio_stream, round(len(images) * 1920)))
     return path
 
 
@@ -111,7 +111,7 @@ def repacked(source, target, change=lambda number, packet: None, **options):
     return target
 
 
-def _sound(stream, samples):
+def _encode_audio(stream, samples):
     wave = (np.random.default_rng(0).standard_normal((1, samples)) * 3000).astype(np.int16)
     frame = av.AudioFrame.from_ndarray(wave, format="s16", layout="mono")
     frame.sample_rate, frame.pts, frame.time_base = 48000, 0, Fraction(1, 48000)
@@ -122,7 +122,7 @@ def _sound(stream, samples):
 
 def plain(folder, height, width, *, bits=8, fps=Fraction(25), tick=None, **more):
     """Return a source of RGB, without anything beside it."""
-    about = {
+    properties = {
         "path": folder,
         "height": height,
         "width": width,
@@ -137,7 +137,7 @@ def plain(folder, height, width, *, bits=8, fps=Fraction(25), tick=None, **more)
         "decoder": "png",
         "interlaced": False,
     }
-    return source.Source(**(about | more))
+    return source.Source(**(properties | more))
 
 
 def upscaled(before, after, *options):
@@ -148,8 +148,8 @@ def upscaled(before, after, *options):
 
 def seconds(path):
     """Return when every frame of a clip is shown."""
-    about = video.describe_source(path)
-    return [pts * about.time_base for pts, _ in about.times]
+    properties = video.describe_source(path)
+    return [pts * properties.time_base for pts, _ in properties.times]
 
 
 def packets(path, kind):

@@ -112,10 +112,10 @@ class Kind:
 
     def turn(self, frames: ndarray) -> ndarray:
         """Return frames as players turn them; ffmpeg counts against the clock."""
-        words = [word for mark in self.marks if mark.copy for word in mark.copy[0].split()]
-        if "-display_hflip" in words:
+        arguments = [word for mark in self.marks if mark.copy for word in mark.copy[0].split()]
+        if "-display_hflip" in arguments:
             return frames[:, :, ::-1]
-        angle = int(words[words.index("-display_rotation") + 1]) if "-display_rotation" in words else 0
+        angle = int(arguments[arguments.index("-display_rotation") + 1]) if "-display_rotation" in arguments else 0
         return np.rot90(frames, angle // 90, axes=(1, 2))
 
     def __str__(self) -> str:
@@ -132,7 +132,7 @@ def kinds(count: int, seed: int = 0) -> list[Kind]:
 
 
 @cache
-def pictures(moving_down: bool) -> ndarray:
+def pattern_frames(moving_down: bool) -> ndarray:
     """Return frames of smooth, strong colours, which tell by a few levels if they lie half a pixel off."""
     y, x, t = np.meshgrid(*map(np.arange, (SIZE[0], SIZE[1], FRAMES)), indexing="ij")
     y = y if moving_down else 0 * y
@@ -148,8 +148,8 @@ def write_film(kind: Kind, path: Path) -> Path | None:
     filters = [mark.filters for mark in kind.marks if mark.filters]
     # What changes pixels comes before their format.
     filters = sorted(filters, key=lambda item: not item.startswith("format"))
-    place = sum(item.startswith("format") for item in filters)
-    filters.insert(place, f"format={kind.pixels}")
+    index = sum(item.startswith("format") for item in filters)
+    filters.insert(index, f"format={kind.pixels}")
     fields = any("field_mode" in item for item in filters)
     options = ["-c:v", *codec.split(), "-fps_mode", "passthrough"]
     options += ["-flags", "+ilme+ildct"] if fields and "libx264" in codec else []
@@ -158,7 +158,7 @@ def write_film(kind: Kind, path: Path) -> Path | None:
         return None
     raw = ["-f", "rawvideo", "-pix_fmt", "rgb24", "-video_size", f"{SIZE[1]}x{SIZE[0]}", "-r", str(RATE), "-i", "-"]
     # Fields have chroma of their own, which zscale does not know: then colours are the same from top to bottom.
-    content = pictures(not fields).tobytes()
+    content = pattern_frames(not fields).tobytes()
     if _ffmpeg([*raw, "-vf", ",".join(filters), *options, str(whole if copies else video_file)], content) is None:
         return None
     for before, after in copies:
@@ -253,7 +253,7 @@ def _to_rgb(levels: ndarray, bits: int, pixels: str, stored: dict[str, str]) -> 
     return 255 * np.stack([r, g, b], axis=-1).clip(0, 1)
 
 
-def films(chosen: Sequence[Kind], folder: Path) -> Iterator[tuple[Kind, Path]]:
+def videos(chosen: Sequence[Kind], folder: Path) -> Iterator[tuple[Kind, Path]]:
     """Write films of these kinds, and yield those that ffmpeg can write and read."""
     for number, kind in enumerate(chosen):
         path = write_film(kind, folder / f"{number:04d}")

@@ -14,8 +14,8 @@ from oasis.video import source
 
 
 def times_of(path):
-    about = video.describe_source(path)
-    return [(pts * about.time_base, duration * about.time_base) for pts, duration in about.times]
+    info = video.describe_source(path)
+    return [(pts * info.time_base, duration * info.time_base) for pts, duration in info.times]
 
 
 @pytest.mark.parametrize(
@@ -34,12 +34,12 @@ def test_times_are_as_stored_and_a_frame_lasts_until_the_next(tmp_path_factory, 
         options={"preset": "ultrafast"},
         settings={} if "mkv" in name else FINE,
     )
-    about = video.describe_source(path)
+    info = video.describe_source(path)
     result = times_of(path)
     assert [pts for pts, _ in result] == [time * tick for time in times]
     assert [duration for _, duration in result[:-1]] == [step * tick for step in steps]
     assert result[-1][1] > 0
-    assert (about.height, about.width, about.bits, about.decoder.split()[0]) == (16, 16, 8, "h264")
+    assert (info.height, info.width, info.bits, info.decoder.split()[0]) == (16, 16, 8, "h264")
 
 
 def test_what_has_no_times_is_numbered(tmp_path):
@@ -48,10 +48,10 @@ def test_what_has_no_times_is_numbered(tmp_path):
     (tmp_path / "png").mkdir()
     for number in range(3):
         av.VideoFrame.from_ndarray(GREY[number], format="rgb24").to_image().save(tmp_path / f"png/{number:03d}.png")
-    about = video.describe_source(tmp_path / "png", fps=Fraction(30000, 1001))
-    assert (about.fps, about.time_base, about.frames) == (Fraction(30000, 1001), Fraction(1001, 30000), 3)
-    assert (about.constant_rate, about.tags, about.bits) == (True, source.Tags(2, 2, 2, 0), 8)
-    assert about.times == ((0, 1), (1, 1), (2, 1))
+    info = video.describe_source(tmp_path / "png", fps=Fraction(30000, 1001))
+    assert (info.fps, info.time_base, info.frames) == (Fraction(30000, 1001), Fraction(1001, 30000), 3)
+    assert (info.constant_rate, info.tags, info.bits) == (True, source.Tags(2, 2, 2, 0), 8)
+    assert info.times == ((0, 1), (1, 1), (2, 1))
 
 
 MATRICES = [[a, b, c, d] for a, d in itertools.product((1, -1), repeat=2) for b, c in [(0, 0)]]
@@ -71,17 +71,17 @@ def test_frames_are_turned_and_mirrored_as_a_player_does_it(tmp_path, matrix):
         options={"qp": "0"},
         prepare=lambda stream: stream.set_display_matrix(fixed),
     )
-    about = video.describe_source(path)
+    info = video.describe_source(path)
     result = [*source.upright_frames(path)]
     # Where a player puts the pixel in column p and row q, moved so that the least is 0.
     q, p = np.indices((6, 10))
     x, y = a * p + c * q, b * p + d * q
-    wanted = np.zeros_like(result[0])
-    wanted[y - y.min(), x - x.min()] = images[0]
-    assert np.array_equal(result[0], wanted)
-    assert (about.height, about.width) == wanted.shape[:2]
-    assert np.array_equal(next(video.frame_arrays(path)), wanted)
-    assert (video.clip_info(path).height, video.clip_info(path).width) == wanted.shape[:2]
+    expected = np.zeros_like(result[0])
+    expected[y - y.min(), x - x.min()] = images[0]
+    assert np.array_equal(result[0], expected)
+    assert (info.height, info.width) == expected.shape[:2]
+    assert np.array_equal(next(video.frame_arrays(path)), expected)
+    assert (video.clip_info(path).height, video.clip_info(path).width) == expected.shape[:2]
 
 
 def test_other_angles_are_refused(tmp_path):
@@ -105,9 +105,9 @@ def test_times_that_do_not_increase_are_repaired(tmp_path):
         packet.pts = packet.dts = 40 * (number - (number == 2))
 
     encode(tmp_path / "a.mkv", codec="ffv1", pixels="bgr0")
-    about = video.describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
-    assert about.times == ((0, 40), (40, 20), (60, 60), (120, 40))
-    assert any("do not increase" in note for note in about.notes)
+    info = video.describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
+    assert info.times == ((0, 40), (40, 20), (60, 60), (120, 40))
+    assert any("do not increase" in note for note in info.notes)
 
 
 def test_10_bits_stay_apart(tmp_path):
@@ -133,16 +133,16 @@ def test_frames_that_were_passed_do_not_wait_for_the_garbage_collector(tmp_path,
 @pytest.mark.parametrize("name", READ)
 def test_odd_inputs_are_read(tmp_path, name):
     path = encode(tmp_path / name, **READ[name])
-    about = video.describe_source(path)
+    info = video.describe_source(path)
     result = list(source.upright_frames(path))
     images = READ[name].get("images", GREY)
-    assert len(result) == len(about.times) == len(images)
-    assert {frame.shape for frame in result} == {(about.height, about.width, 3)} == {(*images.shape[1:3], 3)}
-    assert result[0].dtype == (np.uint8 if about.bits == 8 else np.uint16)
-    assert all(after[0] == sum(before) for before, after in itertools.pairwise(about.times))
-    assert about.interlaced == ("interlaced" in name)
-    assert about.notes == about.lost == ()
-    assert about.times[0][0] == 0 or not name.endswith("avi")
+    assert len(result) == len(info.times) == len(images)
+    assert {frame.shape for frame in result} == {(info.height, info.width, 3)} == {(*images.shape[1:3], 3)}
+    assert result[0].dtype == (np.uint8 if info.bits == 8 else np.uint16)
+    assert all(after[0] == sum(before) for before, after in itertools.pairwise(info.times))
+    assert info.interlaced == ("interlaced" in name)
+    assert info.notes == info.lost == ()
+    assert info.times[0][0] == 0 or not name.endswith("avi")
     assert len(beside(path)) == ("sound" in name)
 
 

@@ -15,7 +15,7 @@ import av
 import numpy as np
 import pytest
 from imageio_ffmpeg import get_ffmpeg_exe
-from made import beside, filmed, packets, seconds, upscaled
+from made import beside, packets, seconds, upscaled, write_with_ffmpeg
 
 from oasis.cli import main
 from oasis.upscale.job import FinishedSegments
@@ -33,7 +33,7 @@ CHANNELS = {
     "7.1": 8,
     "hexadecagonal": 16,
 }
-SOUNDS = [  # the container, the encoder, and layouts
+AUDIO_FORMATS = [  # the container, the encoder, and layouts
     (".mkv", "flac", ("mono", "2.1", "quad", "5.1(side)", "7.1")),
     (".mkv", "wavpack", ("quad", "6.1", "7.1", "hexadecagonal")),
     (".mkv", "truehd", ("5.1(side)",)),
@@ -47,7 +47,7 @@ SOUNDS = [  # the container, the encoder, and layouts
     (".avi", "libmp3lame", ("stereo",)),
     (".wmv", "wmav2", ("stereo",)),
 ]
-COMBINATIONS = [(*kind[:2], layout, suffix) for kind in SOUNDS for layout in kind[2] for suffix in SUFFIXES]
+COMBINATIONS = [(*kind[:2], layout, suffix) for kind in AUDIO_FORMATS for layout in kind[2] for suffix in SUFFIXES]
 SAMPLE = [(".mkv", "flac", "7.1", ".mov"), (".mkv", "wavpack", "quad", ".mp4")]
 LINES = ("Hello", "Café one", "Café two")
 
@@ -86,7 +86,7 @@ def marked_slow(cases: list[tuple], quick: list[tuple]) -> list:
 
 
 @pytest.fixture(scope="module")
-def film_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str, str], tuple[Path, np.ndarray]]:
+def video_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str, str], tuple[Path, np.ndarray]]:
     """Return a function that gives a film and its sound, made once for all outputs."""
 
     @functools.cache
@@ -94,7 +94,7 @@ def film_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, 
         encoders = ["-c:v", "mpeg4" if container in (".avi", ".wmv") else "libx264", "-c:a", codec, "-strict", "-2"]
         if codec == "pcm_bluray":  # ffmpeg writes noise for 24 bits
             encoders += ["-sample_fmt", "s16"]
-        video_file = filmed(
+        video_file = write_with_ffmpeg(
             tmp_path_factory.mktemp("tones") / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders
         )
         return video_file, sound(video_file, CHANNELS[layout])
@@ -103,8 +103,8 @@ def film_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, 
 
 
 @pytest.mark.parametrize(("container", "codec", "layout", "suffix"), marked_slow(COMBINATIONS, SAMPLE))
-def test_every_channel_arrives_in_its_place(tmp_path: Path, film_with_tones, container, codec, layout, suffix) -> None:
-    video_file, before = film_with_tones(container, codec, layout)
+def test_every_channel_arrives_in_its_place(tmp_path: Path, video_with_tones, container, codec, layout, suffix) -> None:
+    video_file, before = video_with_tones(container, codec, layout)
     after = sound(upscaled(video_file, tmp_path / f"o{suffix}"), CHANNELS[layout])
     assert all(len(item) == 1 for item in pitches(before))
     order = sorted if layout == "6.1" else list  # ALAC has the same channels, the one behind last
@@ -117,13 +117,13 @@ def broadcast(folder: Path, *parts: tuple[str, ...]) -> Path:
     content = b""
     for number, (codec, layout, *more) in enumerate(parts):
         options = ["-c:v", "libx264", "-bf", "0", "-c:a", codec, "-output_ts_offset", str(10 + number), *more]
-        content += filmed(folder / "part.ts", *picture(1), *tones(layout, 1), *options).read_bytes()
+        content += write_with_ffmpeg(folder / "part.ts", *picture(1), *tones(layout, 1), *options).read_bytes()
     (folder / "a.ts").write_bytes(content)
     return folder / "a.ts"
 
 
 @pytest.mark.parametrize("suffix", [".mp4", pytest.param(".mkv", marks=pytest.mark.slow)])
-def test_sound_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suffix: str, capsys) -> None:
+def test_audio_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suffix: str, capsys) -> None:
     samples = sound(upscaled(broadcast(tmp_path, ("aac", "stereo"), ("aac", "5.1")), tmp_path / f"o{suffix}"), 6)
     assert abs(len(samples) / 48000 - 2) < 0.1
     assert pitches(samples) == [[300], [400], [500], [60], [700], [800]]
@@ -131,13 +131,13 @@ def test_sound_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suf
     assert "5.1, because" in capsys.readouterr().err
 
 
-def test_sound_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
+def test_audio_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
     upscaled(broadcast(tmp_path, ("mp2", "stereo"), ("ac3", "5.1(side)")), tmp_path / "o.mkv")
     assert "1.0 s of it" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("padding", [0, 2**23])
-def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, padding: int, capsys) -> None:
+def test_audio_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, padding: int, capsys) -> None:
     video_file = broadcast(tmp_path, *[("mp2", "stereo")] * 8, ("ac3", "5.1(side)", "-streamid", "1:261"))
     content, last = video_file.read_bytes(), (tmp_path / "part.ts").stat().st_size
     nothing = b"\x47\x1f\xff\x10".ljust(188, b"\xff") * (padding // 188)
@@ -149,8 +149,10 @@ def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, paddin
         assert "stream 2: audio ac3: lost" in capsys.readouterr().err
 
 
-def test_sound_of_a_recording_that_begins_after_the_picture_stays_there(tmp_path: Path) -> None:
-    video_file = filmed(tmp_path / "a.ts", *picture(1), "-itsoffset", "0.4", *tones("stereo", 0.6), "-c:v", "libx264")
+def test_audio_of_a_recording_that_begins_after_the_image_stays_there(tmp_path: Path) -> None:
+    video_file = write_with_ffmpeg(
+        tmp_path / "a.ts", *picture(1), "-itsoffset", "0.4", *tones("stereo", 0.6), "-c:v", "libx264"
+    )
     out = upscaled(video_file, tmp_path / "o.mkv")
     assert abs(packets(out, "audio")[0][0] - seconds(out)[0] - 0.4) < 0.03
 
@@ -163,14 +165,14 @@ DAMAGED = [
 
 
 @pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(DAMAGED, DAMAGED[:1]))
-def test_damaged_sound_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
+def test_damaged_audio_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
-    video_file = filmed(
+    video_file = write_with_ffmpeg(
         tmp_path / f"a{container}", *picture(3), *tones("stereo", 3), "-c:v", "libx264", "-c:a", codec, *unchecked
     )
     with av.open(str(video_file)) as opened:
-        places = [packet.pos for packet in opened.demux(audio=0) if packet.size and packet.pos is not None]
-    content, start = bytearray(video_file.read_bytes()), places[len(places) // 2]
+        offsets = [packet.pos for packet in opened.demux(audio=0) if packet.size and packet.pos is not None]
+    content, start = bytearray(video_file.read_bytes()), offsets[len(offsets) // 2]
     for block in range(6 if container == ".ts" else 1):  # behind the headers of the container, which stay whole
         content[start + 188 * block + 30 : start + 188 * (block + 1)] = random.Random(block).randbytes(158)
     video_file.write_bytes(content)
@@ -188,7 +190,9 @@ def subtitled(folder: Path, container: str, codec: str, starts: tuple[int, ...] 
     )
     (folder / "s.srt").write_text(text, encoding="utf-8")
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
-    return filmed(folder / f"a{container}", *picture(3), "-i", str(folder / "s.srt"), "-c:s", codec, *unchecked)
+    return write_with_ffmpeg(
+        folder / f"a{container}", *picture(3), "-i", str(folder / "s.srt"), "-c:s", codec, *unchecked
+    )
 
 
 TEXTS = [
@@ -230,7 +234,7 @@ def join_with(monkeypatch: pytest.MonkeyPatch, *options: str) -> None:
 
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
 def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name: str, monkeypatch, capsys) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
     out = tmp_path / name
     with monkeypatch.context() as failing:
         join_with(failing, "-f", "no such muxer")
@@ -245,8 +249,8 @@ def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name
     assert sorted(path.name for path in tmp_path.iterdir()) == ["a.mp4", name, f"{name}.json"]
 
 
-def test_a_film_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch, capsys) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *picture(1))
+def test_a_video_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch, capsys) -> None:
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *picture(1))
     join_with(monkeypatch, "-frames:v", "2")
     assert main(["upscale", str(video_file), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
     assert "2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()

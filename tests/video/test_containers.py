@@ -5,7 +5,7 @@ from pathlib import Path
 
 import av
 import pytest
-from made import GREY, PICTURE, SOUND, boxed, encode, filmed, packets, upscaled
+from made import AUDIO_INPUT, GREY, VIDEO_INPUT, boxed, encode, packets, upscaled, write_with_ffmpeg
 
 from oasis import video
 from oasis.video import ffmpeg, source
@@ -23,20 +23,20 @@ def test_files_are_opened_by_what_pyav_18_and_19_have(tmp_path: Path, monkeypatc
 
 
 def test_tags_in_other_encodings_are_carried(tmp_path: Path) -> None:
-    path = filmed(tmp_path / "a.mkv", *PICTURE, "-write_crc32", "0", "-metadata", "title=Caf_")
+    path = write_with_ffmpeg(tmp_path / "a.mkv", *VIDEO_INPUT, "-write_crc32", "0", "-metadata", "title=Caf_")
     path.write_bytes(path.read_bytes().replace(b"Caf_", b"Caf\xe9"))
     assert b"Caf\xe9" in upscaled(path, tmp_path / "o.mkv").read_bytes()
 
 
 def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *PICTURE, "-pix_fmt", "yuv420p", "-c:v", "libx264")
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, "-pix_fmt", "yuv420p", "-c:v", "libx264")
     whole = [*source.upright_frames(video_file)]
     # The clean aperture: 48 columns, 40 rows, its centre 4 to the right and 2 above that of the picture; pairs of a
     # fraction.
     boxed(video_file, b"clap", struct.pack(">IIIIiIiI", 48, 1, 40, 1, 4, 1, -2, 1))
-    for path in (video_file, filmed(tmp_path / "a.mkv", "-i", str(video_file), "-c", "copy")):
-        about = video.describe_source(path)
-        assert (about.width, about.height) == (48, 40)
+    for path in (video_file, write_with_ffmpeg(tmp_path / "a.mkv", "-i", str(video_file), "-c", "copy")):
+        info = video.describe_source(path)
+        assert (info.width, info.height) == (48, 40)
         for frame, before in zip(source.upright_frames(path), whole, strict=True):
             assert abs(frame.astype(int) - before[10:50, 12:60]).mean() < 0.5  # chroma ends at the border
 
@@ -53,16 +53,16 @@ def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
         ("a.avi", ["-c:v", "mpeg4"]),
     ],
 )
-def test_a_film_that_is_cut_off_is_named_and_shown(tmp_path: Path, name: str, options: list[str]) -> None:
-    video_file = filmed(tmp_path / name, *PICTURE, *options)
+def test_a_video_that_is_truncated_is_named_and_shown(tmp_path: Path, name: str, options: list[str]) -> None:
+    video_file = write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)
     assert (video.count_frames(video_file), video.describe_source(video_file).notes) == (10, ())
     with av.open(str(video_file)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size and packet.pos is not None][-3]
     video_file.write_bytes(video_file.read_bytes()[: hit.pos + hit.size // 2])
     with pytest.raises(ValueError, match="truncated"):
         video.count_frames(video_file)
-    about = video.describe_source(video_file)
-    assert 5 <= len(about.times) < 10 and "truncated" in " ".join(about.notes)
+    info = video.describe_source(video_file)
+    assert 5 <= len(info.times) < 10 and "truncated" in " ".join(info.notes)
 
 
 @pytest.mark.parametrize(
@@ -76,26 +76,28 @@ def test_a_film_that_is_cut_off_is_named_and_shown(tmp_path: Path, name: str, op
     ],
 )
 def test_rare_kinds_are_read(tmp_path: Path, name: str, options: list[str]) -> None:
-    assert video.count_frames(filmed(tmp_path / name, *PICTURE, *options)) == (12 if name == "a.roq" else 10)
+    assert video.count_frames(write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)) == (
+        12 if name == "a.roq" else 10
+    )
 
 
 @pytest.mark.parametrize(("name", "codec"), [("b.nut", "ffv1"), ("b.ogv", "libtheora")])
-def test_what_a_film_was_before_it_was_trimmed_counts_not(tmp_path: Path, name: str, codec: str) -> None:
-    video_file = filmed(tmp_path / "a.mkv", *PICTURE, "-c:v", codec)
-    trimmed = filmed(tmp_path / name, "-i", str(video_file), "-t", "0.2", "-c", "copy")
+def test_what_a_video_was_before_it_was_trimmed_counts_not(tmp_path: Path, name: str, codec: str) -> None:
+    video_file = write_with_ffmpeg(tmp_path / "a.mkv", *VIDEO_INPUT, "-c:v", codec)
+    trimmed = write_with_ffmpeg(tmp_path / name, "-i", str(video_file), "-t", "0.2", "-c", "copy")
     with av.open(str(trimmed)) as container:
         assert "DURATION" in container.streams.video[0].metadata
     assert video.count_frames(trimmed) == 5
 
 
-def test_sound_and_picture_of_a_trimmed_film_start_together(tmp_path: Path) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-g", "5")
+def test_audio_and_image_of_a_trimmed_video_start_together(tmp_path: Path) -> None:
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *AUDIO_INPUT, "-g", "5")
     options = ["-c", "copy", "-avoid_negative_ts", "disabled"]  # an edit list hides what lies before 0
-    trimmed = filmed(tmp_path / "b.mp4", "-itsoffset", "-0.2", "-i", str(video_file), *options)
+    trimmed = write_with_ffmpeg(tmp_path / "b.mp4", "-itsoffset", "-0.2", "-i", str(video_file), *options)
     out = upscaled(trimmed, tmp_path / "o.mkv")
-    sound, image = packets(out, "audio"), packets(out, "video")
+    audio, image = packets(out, "audio"), packets(out, "video")
     assert len(image) == 5 and image[0][0] == 0
-    assert sound[0][0] == 0 and 0.1 < sound[-1][0] < 0.2
+    assert audio[0][0] == 0 and 0.1 < audio[-1][0] < 0.2
 
 
 def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
@@ -108,10 +110,10 @@ def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
     ]
 
 
-def test_a_film_is_opened_once_to_be_described_and_once_for_what_lies_beside(
+def test_a_video_is_opened_once_to_be_described_and_once_for_what_lies_beside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "artist=Someone")
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *AUDIO_INPUT, "-metadata", "artist=Someone")
     calls: list[str] = []
     for module, name in ((av, "open"), (ffmpeg, "run_ffmpeg")):
         call = getattr(module, name)

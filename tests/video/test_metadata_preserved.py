@@ -7,13 +7,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 from heif import box, photograph
-from made import PICTURE, SOUND, boxed, filmed, upscaled
+from made import AUDIO_INPUT, VIDEO_INPUT, boxed, upscaled, write_with_ffmpeg
 from PIL import ExifTags, Image
 from PIL.PngImagePlugin import PngInfo
 
 from oasis import video
 
-DATE, PLACE = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)
+DATE, LOCATION = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)
 
 
 def exif() -> Image.Exif:
@@ -22,7 +22,7 @@ def exif() -> Image.Exif:
     result[ExifTags.Base.Model], result[ExifTags.Base.Orientation] = "Phone 1", 6
     shot = {ExifTags.Base.DateTimeOriginal: DATE, ExifTags.Base.ExifImageWidth: 64, ExifTags.Base.MakerNote: b"notes"}
     result.get_ifd(ExifTags.IFD.Exif).update(shot)
-    result.get_ifd(ExifTags.IFD.GPSInfo).update({ExifTags.GPS.GPSLatitudeRef: "N", ExifTags.GPS.GPSLatitude: PLACE})
+    result.get_ifd(ExifTags.IFD.GPSInfo).update({ExifTags.GPS.GPSLatitudeRef: "N", ExifTags.GPS.GPSLatitude: LOCATION})
     stored = Image.Exif()
     stored.load(result.tobytes())  # as Pillow needs it for TIFF
     return stored
@@ -41,13 +41,13 @@ def test_a_photograph_keeps_its_date_and_place(tmp_path: Path, suffix: str) -> N
         assert larger.size == (192, 256)
     assert result[ExifTags.Base.Model] == "Phone 1"
     assert result.get(ExifTags.Base.Orientation, 1) == 1  # its pixels are upright now
-    assert result.get_ifd(ExifTags.IFD.GPSInfo)[ExifTags.GPS.GPSLatitude] == PLACE
+    assert result.get_ifd(ExifTags.IFD.GPSInfo)[ExifTags.GPS.GPSLatitude] == LOCATION
     shot = result.get_ifd(ExifTags.IFD.Exif)
     assert (shot[ExifTags.Base.DateTimeOriginal], shot[ExifTags.Base.MakerNote]) == (DATE, b"notes")
     assert shot[ExifTags.Base.ExifImageWidth] == 192
 
 
-def test_prompts_stay_with_their_pictures_and_are_named_where_they_cannot(
+def test_prompts_stay_with_their_images_and_are_named_where_they_cannot(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     graph = json.dumps({"3": {"class_type": "KSampler", "inputs": {"text": "Leuchtturm, 灯台"}}}, ensure_ascii=False)
@@ -70,9 +70,9 @@ def test_prompts_stay_with_their_pictures_and_are_named_where_they_cannot(
 
 @pytest.mark.parametrize("suffix", ["png", "jpg"])
 def test_frames_of_a_dvd_stay_as_wide_as_they_were(tmp_path: Path, suffix: str) -> None:
-    dvd = filmed(tmp_path / "dvd.mpg", *PICTURE, "-vf", "setdar=16/9", "-c:v", "mpeg2video")
+    dvd = write_with_ffmpeg(tmp_path / "dvd.mpg", *VIDEO_INPUT, "-vf", "setdar=16/9", "-c:v", "mpeg2video")
     (tmp_path / "frames").mkdir()
-    filmed(tmp_path / f"frames/%d.{suffix}", "-i", str(dvd))
+    write_with_ffmpeg(tmp_path / f"frames/%d.{suffix}", "-i", str(dvd))
     for name in ("o.mkv", "o"):
         for source in (dvd, tmp_path / "frames"):
             larger = upscaled(source, tmp_path / f"{source.stem}-{name}")
@@ -86,11 +86,11 @@ def spherical(path: Path, *encoder: str) -> Path:
         box(b"svhd", b"\0", version=0),
         box(b"proj", box(b"prhd", angles, version=0), box(b"equi", bounds, version=0)),
     ]
-    return boxed(filmed(path, *PICTURE, *encoder), b"sv3d", b"".join(parts))
+    return boxed(write_with_ffmpeg(path, *VIDEO_INPUT, *encoder), b"sv3d", b"".join(parts))
 
 
 @pytest.mark.parametrize("name", ["o.mp4", "o.mkv"])
-def test_one_can_still_look_around_in_a_spherical_film(tmp_path: Path, name: str) -> None:
+def test_one_can_still_look_around_in_a_spherical_video(tmp_path: Path, name: str) -> None:
     video_file = spherical(tmp_path / "a.mp4", "-c:v", "libx265", "-tag:v", "hvc1", "-x265-params", "log-level=none")
     before = video.describe_source(video_file).projection
     assert struct.pack(">5I", 0, 0, 0, 1 << 30, 1 << 30) in before
@@ -102,8 +102,8 @@ def test_what_mov_cannot_say_of_a_part_of_a_sphere_is_named(tmp_path: Path, caps
     assert "spherical video: lost" in capsys.readouterr().err
 
 
-def test_what_a_folder_of_pictures_loses_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "title=Our lake")
+def test_what_a_folder_of_images_loses_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *AUDIO_INPUT, "-metadata", "title=Our lake")
     assert len([*upscaled(video_file, tmp_path / "o").glob("*.png")]) == 10
     assert "audio aac, 48000 Hz, mono; title: lost, because" in capsys.readouterr().err
     upscaled(video_file, tmp_path / "silent", "--streams", "none")

@@ -10,7 +10,7 @@ import av
 import numpy as np
 import pytest
 from heif import photograph
-from made import GREY, PICTURE, encode, filmed, packets, upscaled
+from made import GREY, VIDEO_INPUT, encode, packets, upscaled, write_with_ffmpeg
 from odd import ALPHA
 from PIL import Image, ImageCms
 
@@ -19,7 +19,7 @@ from oasis import video
 
 def test_a_recording_of_a_browser_is_transparent_only_where_its_frames_are(tmp_path: Path) -> None:
     marked = ["-c:v", "libvpx", "-pix_fmt", "yuv420p", "-metadata:s:v", "alpha_mode=1"]
-    assert video.count_frames(filmed(tmp_path / "page.webm", *PICTURE, *marked)) == 10
+    assert video.count_frames(write_with_ffmpeg(tmp_path / "page.webm", *VIDEO_INPUT, *marked)) == 10
     blank = np.concatenate([ALPHA[:1] * 0, ALPHA[1:]])  # nothing is drawn yet
     canvas = encode(tmp_path / "canvas.webm", blank, codec="libvpx-vp9", pixels="yuva420p")
     assert len(video.describe_source(canvas).times) == 4
@@ -29,13 +29,13 @@ def test_a_recording_of_a_browser_is_transparent_only_where_its_frames_are(tmp_p
         video.describe_source(canvas)
 
 
-def test_a_picture_may_lie_far_behind_the_first_sound(tmp_path: Path) -> None:
+def test_an_image_may_lie_far_behind_the_first_audio(tmp_path: Path) -> None:
     slides = ["-f", "lavfi", "-i", "testsrc=size=64x48:rate=1/2:duration=60", "-f", "lavfi", "-i", "sine=duration=60"]
-    path = filmed(tmp_path / "lecture.mkv", *slides, "-c:v", "libx264", "-c:a", "aac")
+    path = write_with_ffmpeg(tmp_path / "lecture.mkv", *slides, "-c:v", "libx264", "-c:a", "aac")
     with av.open(str(path)) as container:
         assert container.streams.video[0].codec_context.format is None  # that is what the first look does not tell
-    for about in (video.clip_info(path), video.describe_source(path)):
-        assert (about.frames, about.fps, about.width, about.height) == (30, Fraction(1, 2), 64, 48)
+    for info in (video.clip_info(path), video.describe_source(path)):
+        assert (info.frames, info.fps, info.width, info.height) == (30, Fraction(1, 2), 64, 48)
 
 
 @pytest.mark.parametrize(
@@ -48,16 +48,16 @@ def test_a_picture_may_lie_far_behind_the_first_sound(tmp_path: Path) -> None:
     ],
 )
 def test_the_rate_is_that_of_the_frames(tmp_path: Path, name: str, fps: Fraction, options: list[str]) -> None:
-    path = filmed(tmp_path / name, *PICTURE, *options)
+    path = write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)
     assert video.clip_info(path).fps == video.describe_source(path).fps == fps
 
 
 def test_frames_of_a_moving_png_last_as_long_as_it_says(tmp_path: Path) -> None:
     images = [Image.fromarray(image) for image in GREY]
     images[0].save(tmp_path / "a.png", save_all=True, append_images=images[1:], duration=[30, 1000, 70, 500])
-    about = video.describe_source(tmp_path / "a.png")
-    assert [round(1000 * duration * about.time_base) for _, duration in about.times[:3]] == [30, 1000, 70]
-    assert not about.constant_rate
+    info = video.describe_source(tmp_path / "a.png")
+    assert [round(1000 * duration * info.time_base) for _, duration in info.times[:3]] == [30, 1000, 70]
+    assert not info.constant_rate
 
 
 def test_of_a_raw_photograph_no_small_copy_is_taken(tmp_path: Path) -> None:
@@ -65,8 +65,8 @@ def test_of_a_raw_photograph_no_small_copy_is_taken(tmp_path: Path) -> None:
     small.save(tmp_path / "raw.nef", "TIFF", tiffinfo={254: 1})  # NewSubfileType: a smaller version of another picture
     small.save(tmp_path / "canon.tif")
     content = (tmp_path / "canon.tif").read_bytes()
-    place = int.from_bytes(content[4:8], "little") + 4
-    (tmp_path / "canon.cr2").write_bytes(content[:4] + place.to_bytes(4, "little") + b"CR\2\0" + content[8:])
+    offset = int.from_bytes(content[4:8], "little") + 4
+    (tmp_path / "canon.cr2").write_bytes(content[:4] + offset.to_bytes(4, "little") + b"CR\2\0" + content[8:])
     small.save(tmp_path / "small.jpg")
     (tmp_path / "sigma.x3f").write_bytes(b"FOVb\0\0\3\0" + (tmp_path / "small.jpg").read_bytes())
     for name in ("raw.nef", "canon.cr2", "sigma.x3f"):
@@ -74,16 +74,16 @@ def test_of_a_raw_photograph_no_small_copy_is_taken(tmp_path: Path) -> None:
             video.describe_source(tmp_path / name)
 
 
-def test_of_a_scan_that_begins_with_a_small_copy_the_large_picture_is_taken(tmp_path: Path) -> None:
+def test_of_a_scan_that_begins_with_a_small_copy_the_large_image_is_taken(tmp_path: Path) -> None:
     small, large, copy = Image.new("RGB", (4, 3)), Image.new("RGB", (40, 30)), struct.pack("<HHII", 254, 4, 1, 1)
     small.save(tmp_path / "a.tif", save_all=True, append_images=[large], tiffinfo={254: 1})
     before, _, after = (tmp_path / "a.tif").read_bytes().rpartition(copy)  # the mark of the second page
     (tmp_path / "a.tif").write_bytes(before + struct.pack("<HHII", 254, 4, 1, 0) + after)
-    about = video.describe_source(tmp_path / "a.tif")
-    assert (about.width, about.height, about.notes) == (40, 30, ())
+    info = video.describe_source(tmp_path / "a.tif")
+    assert (info.width, info.height, info.notes) == (40, 30, ())
 
 
-def test_a_photograph_may_have_a_film_behind_it(tmp_path: Path) -> None:
+def test_a_photograph_may_have_a_video_behind_it(tmp_path: Path) -> None:
     image = np.random.default_rng(0).integers(0, 256, (64, 64, 3), dtype=np.uint8)
     Image.fromarray(image).save(tmp_path / "a.jpg", progressive=True, exif=b"Exif\0\0\xff\xd8 a thumbnail \xff\xd9")
     photo, video_file = (
@@ -98,7 +98,7 @@ def test_a_photograph_may_have_a_film_behind_it(tmp_path: Path) -> None:
 
 
 def test_a_checksum_of_all_that_follows_is_no_damage(tmp_path: Path) -> None:
-    path = filmed(tmp_path / "a.mkv", *PICTURE, "-live", "1")
+    path = write_with_ffmpeg(tmp_path / "a.mkv", *VIDEO_INPUT, "-live", "1")
     head, segment, content = path.read_bytes().partition(b"\x18\x53\x80\x67\x01" + b"\xff" * 7)  # its length is unknown
     path.write_bytes(head + segment + b"\xbf\x84" + zlib.crc32(content).to_bytes(4, "little") + content)
     assert segment and video.count_frames(path) == 10
@@ -110,15 +110,15 @@ def test_a_profile_may_be_called_restricted(tmp_path: Path) -> None:
     assert video.describe_source(path).profile == profile
 
 
-def test_sound_that_pauses_while_the_picture_goes_on_stays_beside_it(tmp_path: Path) -> None:
+def test_audio_that_pauses_while_the_image_goes_on_stays_beside_it(tmp_path: Path) -> None:
     video_file = ["-f", "lavfi", "-i", "testsrc=size=32x32:rate=2:duration=14", "-f", "lavfi", "-i", "sine=duration=14"]
-    path = filmed(tmp_path / "a.ts", *video_file, "-af", "aselect=not(between(t\\,1\\,13))", "-c:a", "aac")
+    path = write_with_ffmpeg(tmp_path / "a.ts", *video_file, "-af", "aselect=not(between(t\\,1\\,13))", "-c:a", "aac")
     times = [time for time, _ in packets(upscaled(path, tmp_path / "o.mkv"), "audio")]
     assert max(after - before for before, after in itertools.pairwise(times)) > 11
 
 
-@pytest.mark.parametrize("sound", [True, False])
-def test_a_picture_that_pauses_is_no_new_clock(tmp_path: Path, sound: bool) -> None:
+@pytest.mark.parametrize("audio", [True, False])
+def test_an_image_that_pauses_is_no_new_clock(tmp_path: Path, audio: bool) -> None:
     pause = ["-vf", "select=not(between(t\\,1\\,19.9))", "-fps_mode", "vfr"]
     video_file = [
         "-f",
@@ -130,7 +130,7 @@ def test_a_picture_that_pauses_is_no_new_clock(tmp_path: Path, sound: bool) -> N
         "-i",
         "sine=duration=21",
     ]
-    path = filmed(tmp_path / "a.ts", *video_file, *pause, *(["-c:a", "aac"] if sound else ["-an"]))
-    about = video.describe_source(path)
-    longest = max(after - before for (before, _), (after, _) in itertools.pairwise(about.times)) * about.time_base
-    assert longest > 18 and not about.notes
+    path = write_with_ffmpeg(tmp_path / "a.ts", *video_file, *pause, *(["-c:a", "aac"] if audio else ["-an"]))
+    info = video.describe_source(path)
+    longest = max(after - before for (before, _), (after, _) in itertools.pairwise(info.times)) * info.time_base
+    assert longest > 18 and not info.notes

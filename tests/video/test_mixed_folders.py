@@ -6,7 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from made import filmed, upscaled
+from made import upscaled, write_with_ffmpeg
 from PIL import Image
 
 from oasis.cli import main
@@ -33,37 +33,39 @@ PAIRS = [
 
 
 @pytest.fixture(scope="module")
-def pictures(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[Path, np.ndarray]]:
+def images_by_kind(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[Path, np.ndarray]]:
     """A picture of each kind, and what ffmpeg shows of it, from 0 to 255."""
-    folder, made = tmp_path_factory.mktemp("pictures"), {}
+    folder, images = tmp_path_factory.mktemp("pictures"), {}
     ramp = ["-f", "lavfi", "-i", "color=size=32x24,format=gbrp16le,geq=r=9000+999*X+7*Y:g=50000-900*Y-X:b=20000"]
     for name, (codec, pixels) in KINDS.items():
-        path = filmed(folder / name, *ramp, "-frames:v", "1", "-c:v", codec, "-pix_fmt", pixels, "-f", "image2")
+        path = write_with_ffmpeg(
+            folder / name, *ramp, "-frames:v", "1", "-c:v", codec, "-pix_fmt", pixels, "-f", "image2"
+        )
         is_deep = "deep" in name or name == "TIFF"
-        shown = filmed(
+        decoded = write_with_ffmpeg(
             folder / "shown", "-i", str(path), "-pix_fmt", "rgb48le" if is_deep else "rgb24", "-f", "rawvideo"
         )
-        levels = np.fromfile(shown, "<u2") / 257 if is_deep else np.fromfile(shown, np.uint8)
-        made[name] = path, levels.reshape(24, 32, 3).astype(float)
-    return made
+        levels = np.fromfile(decoded, "<u2") / 257 if is_deep else np.fromfile(decoded, np.uint8)
+        images[name] = path, levels.reshape(24, 32, 3).astype(float)
+    return images
 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)
-def test_every_picture_keeps_its_depth_and_colours(tmp_path: Path, pictures: dict, first: str, second: str) -> None:
+def test_every_image_keeps_its_depth_and_colours(tmp_path: Path, images_by_kind: dict, first: str, second: str) -> None:
     (tmp_path / "scan").mkdir()
     for number, kind in enumerate((first, second)):
-        (tmp_path / f"scan/{number}.png").write_bytes(pictures[kind][0].read_bytes())
+        (tmp_path / f"scan/{number}.png").write_bytes(images_by_kind[kind][0].read_bytes())
     assert main(["repair", str(tmp_path / "scan"), str(tmp_path / "same.mkv"), "--always"]) == 0
     for kind, frame in zip((first, second), source.upright_frames(tmp_path / "same.mkv"), strict=True):
         levels = frame / (257 if frame.dtype == np.uint16 else 1)
-        assert np.abs(levels - pictures[kind][1]).max() < (1.1 if kind == "JPEG" else 0.02)
+        assert np.abs(levels - images_by_kind[kind][1]).max() < (1.1 if kind == "JPEG" else 0.02)
 
 
-def test_a_black_first_picture_of_one_bit_leaves_the_others_their_depth(tmp_path: Path, pictures: dict) -> None:
+def test_a_black_first_image_of_one_bit_leaves_the_others_their_depth(tmp_path: Path, images_by_kind: dict) -> None:
     (tmp_path / "scan").mkdir()
     Image.new("1", (32, 24)).save(tmp_path / "scan/0.png")
     Image.new("RGB", (32, 24), "white").save(tmp_path / "scan/1.png")
-    (tmp_path / "scan/2.png").write_bytes(pictures["deep grey"][0].read_bytes())
+    (tmp_path / "scan/2.png").write_bytes(images_by_kind["deep grey"][0].read_bytes())
     black, white, ramp = source.upright_frames(upscaled(tmp_path / "scan", tmp_path / "o.mkv"))
     assert black.max() == 0 and white.min() == 65535 and len(np.unique(ramp)) > 1000
 

@@ -17,7 +17,7 @@ def cv2():
 
 
 @pytest.fixture(scope="module")
-def picture():
+def image():
     """Smooth slopes, edges and noise, of sides that 32 does not divide."""
     y, x = np.mgrid[:150, :202]
     noise = np.random.default_rng(0).normal(0, 9, (150, 202, 3))
@@ -30,41 +30,41 @@ def test_grey_is_opencvs_for_every_bit(cv2):
 
 
 @pytest.mark.parametrize(
-    ("height", "width", "most"), [(75, 101, 0), (50, 60, 0.01), (37, 7, 0.01), (600, 808, 1e-3), (157, 190, 1e-3)]
+    ("height", "width", "max_share"), [(75, 101, 0), (50, 60, 0.01), (37, 7, 0.01), (600, 808, 1e-3), (157, 190, 1e-3)]
 )
-def test_resized_is_opencvs_but_for_a_few_roundings(cv2, picture, height, width, most):
+def test_resized_is_opencvs_but_for_a_few_roundings(cv2, image, height, width, max_share):
     smaller = height <= 150 and width <= 202
-    expected = cv2.resize(picture, (width, height), interpolation=cv2.INTER_AREA if smaller else cv2.INTER_CUBIC)
-    for result, wanted in (
-        (picture, expected),
-        (picture[..., 1], expected[..., 1]),
-        (picture[..., ::-1], expected[..., ::-1]),
+    expected = cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA if smaller else cv2.INTER_CUBIC)
+    for result, reference in (
+        (image, expected),
+        (image[..., 1], expected[..., 1]),
+        (image[..., ::-1], expected[..., ::-1]),
     ):
-        difference = np.abs(pixels.resize_like_opencv(result, height, width).astype(int) - wanted)
-        assert difference.max() <= 1 and (difference > 0).mean() <= most
+        difference = np.abs(pixels.resize_like_opencv(result, height, width).astype(int) - reference)
+        assert difference.max() <= 1 and (difference > 0).mean() <= max_share
 
 
-def test_filtered_is_opencvs_gaussian_inside(cv2, picture):
+def test_filtered_is_opencvs_gaussian_inside(cv2, image):
     taps = pixels.gaussian_weights(1.5, reach=5)
     np.testing.assert_allclose(taps, cv2.getGaussianKernel(11, 1.5)[:, 0], atol=1e-15)
-    expected = cv2.GaussianBlur(picture.astype(np.float32), (11, 11), 1.5)[5:-5, 5:-5]
-    result = pixels.filter_rows_and_columns(np.moveaxis(picture, -1, 0).astype(np.float32), taps)
+    expected = cv2.GaussianBlur(image.astype(np.float32), (11, 11), 1.5)[5:-5, 5:-5]
+    result = pixels.filter_rows_and_columns(np.moveaxis(image, -1, 0).astype(np.float32), taps)
     np.testing.assert_allclose(np.moveaxis(result, 0, -1), expected, atol=1e-3)
 
 
 @pytest.mark.parametrize("swapped", [False, True])
-def test_a_jpeg_is_opencvs_for_every_bit(cv2, picture, swapped):
+def test_a_jpeg_is_opencvs_for_every_bit(cv2, image, swapped):
     """Recipes that were stored when OpenCV made them give the same pixels."""
     for quality in (0, 30, 95):
         order = 1 if swapped else -1
-        _, data = cv2.imencode(".jpg", picture[..., ::order].copy(), [cv2.IMWRITE_JPEG_QUALITY, quality])
+        _, data = cv2.imencode(".jpg", image[..., ::order].copy(), [cv2.IMWRITE_JPEG_QUALITY, quality])
         expected = cv2.imdecode(data, cv2.IMREAD_COLOR)[..., ::order]
         np.testing.assert_array_equal(
-            stages.compress_as_jpeg(picture.astype(np.float32), quality, swapped=swapped), expected
+            stages.compress_as_jpeg(image.astype(np.float32), quality, swapped=swapped), expected
         )
 
 
-def test_what_needs_opencv_says_what_to_install(monkeypatch, picture):
+def test_what_needs_opencv_says_what_to_install(monkeypatch, image):
     monkeypatch.setitem(sys.modules, "cv2", None)
     with pytest.raises(opencv.OpenCVMissing, match=r"libgl1.*opencv-python-headless"):
-        flow.dis_flow(picture[..., 0], picture[..., 1])
+        flow.dis_flow(image[..., 0], image[..., 1])

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import av
 import pytest
-from made import PICTURE, SOUND, beside, boxed, packets, repacked, seconds, upscaled
-from made import filmed as made
+from made import AUDIO_INPUT, VIDEO_INPUT, beside, boxed, packets, repacked, seconds, upscaled, write_with_ffmpeg
 from PIL import Image
 
 from oasis import video
@@ -30,7 +29,9 @@ def tags(path: Path) -> dict[str, str]:
 )
 def test_light_levels_of_hdr10_are_carried(tmp_path: Path, name: str, options: list[str]) -> None:
     pq = ["-vf", "setparams=colorspace=9:color_primaries=9:color_trc=16:range=tv,format=yuv420p10le", "-c:v", "libx265"]
-    video_file = made(tmp_path / "hdr.mp4", "-mastering_display", DISPLAY, "-content_light", "1000,400", *PICTURE, *pq)
+    video_file = write_with_ffmpeg(
+        tmp_path / "hdr.mp4", "-mastering_display", DISPLAY, "-content_light", "1000,400", *VIDEO_INPUT, *pq
+    )
     for path in (video_file, upscaled(video_file, tmp_path / name, *options)):
         result = video.describe_source(path)
         assert (result.display, result.light, result.tags.transfer) == (DISPLAY, "1000,400", 16)
@@ -45,15 +46,17 @@ def test_place_date_and_words_of_a_phone_are_carried(tmp_path: Path, name: str, 
         "title": "Löwe\nand = more",
     }
     output["creation_time"] = "2019-07-14T10:11:12.000000Z"
-    words = [word for key, value in output.items() for word in ("-metadata", f"{key}={value}")]
-    phone = made(tmp_path / "phone.mp4", *PICTURE, *SOUND, *words)
+    options = [word for key, value in output.items() for word in ("-metadata", f"{key}={value}")]
+    phone = write_with_ffmpeg(tmp_path / "phone.mp4", *VIDEO_INPUT, *AUDIO_INPUT, *options)
     result = tags(upscaled(phone, tmp_path / name))
     assert {key: result.get(key) for key in output} == output
     assert "lost" not in capsys.readouterr().err
 
 
 def test_what_a_container_cannot_say_is_named_at_the_end(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    phone = made(tmp_path / "a.mkv", *PICTURE, "-metadata", "SHUTTER=1/50", "-metadata:s:v", "stereo_mode=left_right")
+    phone = write_with_ffmpeg(
+        tmp_path / "a.mkv", *VIDEO_INPUT, "-metadata", "SHUTTER=1/50", "-metadata:s:v", "stereo_mode=left_right"
+    )
     upscaled(phone, tmp_path / "o.mp4")
     output = capsys.readouterr().err
     assert "o.mp4: SHUTTER: lost" in output
@@ -66,7 +69,9 @@ def test_fonts_covers_and_text_are_carried_or_named(tmp_path: Path, capsys: pyte
     Image.new("RGB", (64, 64), "red").save(tmp_path / "cover.jpg")
     files = ["-attach", str(tmp_path / "font.ttf"), "-metadata:s:t:0", "mimetype=application/x-truetype-font"]
     files += ["-attach", str(tmp_path / "cover.jpg"), "-metadata:s:t:1", "mimetype=image/jpeg"]
-    video_file = made(tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), *files)
+    video_file = write_with_ffmpeg(
+        tmp_path / "a.mkv", *VIDEO_INPUT, *AUDIO_INPUT, "-i", str(tmp_path / "s.srt"), *files
+    )
     upscaled(video_file, tmp_path / "o.mkv")
     assert beside(tmp_path / "o.mkv") == beside(video_file)
     for path in (video_file, tmp_path / "o.mkv"):
@@ -84,7 +89,7 @@ def test_fonts_covers_and_text_are_carried_or_named(tmp_path: Path, capsys: pyte
 
 
 def test_a_timecode_is_carried(tmp_path: Path) -> None:
-    before = made(tmp_path / "a.mov", *PICTURE, "-timecode", "01:02:03:04")
+    before = write_with_ffmpeg(tmp_path / "a.mov", *VIDEO_INPUT, "-timecode", "01:02:03:04")
     with av.open(str(upscaled(before, tmp_path / "o.mov"))) as container:
         assert container.streams.video[0].metadata["timecode"] == "01:02:03:04"
     assert tags(upscaled(before, tmp_path / "o.mkv"))["timecode"] == "01:02:03:04"
@@ -92,7 +97,7 @@ def test_a_timecode_is_carried(tmp_path: Path) -> None:
 
 def test_a_recording_begins_with_its_first_whole_frame(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     groups = ["-c:v", "libx264", "-x264-params", "keyint=5:bframes=2:scenecut=0:repeat-headers=1"]
-    whole = made(tmp_path / "whole.ts", *PICTURE, *SOUND, *groups, "-c:a", "mp2")
+    whole = write_with_ffmpeg(tmp_path / "whole.ts", *VIDEO_INPUT, *AUDIO_INPUT, *groups, "-c:a", "mp2")
     content = whole.read_bytes()
     with av.open(str(whole)) as container:
         second = [packet.pos for packet in container.demux(video=0) if packet.size][1]
@@ -111,19 +116,19 @@ def test_a_recording_begins_with_its_first_whole_frame(tmp_path: Path, capsys: p
 
 
 def test_a_clock_that_starts_anew_is_joined(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    part = made(tmp_path / "a.ts", *PICTURE, *SOUND, "-c:a", "aac").read_bytes()
+    part = write_with_ffmpeg(tmp_path / "a.ts", *VIDEO_INPUT, *AUDIO_INPUT, "-c:a", "aac").read_bytes()
     (tmp_path / "b.ts").write_bytes(part * 3)
     out = upscaled(tmp_path / "b.ts", tmp_path / "o.mp4")
     assert "timestamps restart" in capsys.readouterr().err
     times = seconds(out)
     assert [after - before for before, after in itertools.pairwise(times)] == [Fraction(1, 25)] * 29
-    sound = packets(out, "audio")
-    assert abs(sound[-1][0] - times[-1]) < Fraction(1, 10)
+    audio = packets(out, "audio")
+    assert abs(audio[-1][0] - times[-1]) < Fraction(1, 10)
 
 
 def test_a_frame_before_empty_ones_stays(tmp_path: Path) -> None:
     gap = ["-vf", "select=not(between(n\\,3\\,4))", "-fps_mode", "vfr", "-c:v", "mpeg4"]
-    made(tmp_path / "a.avi", *PICTURE, *gap)
+    write_with_ffmpeg(tmp_path / "a.avi", *VIDEO_INPUT, *gap)
     assert [25 * time for time in seconds(upscaled(tmp_path / "a.avi", tmp_path / "o.mp4"))] == [0, 1, 2, 5, 6, 7, 8, 9]
 
 
@@ -133,8 +138,8 @@ def test_all_streams_end_with_the_last_frame(tmp_path: Path) -> None:
         ";FFMETADATA1\n[CHAPTER]\nTIMEBASE=1/1000\nSTART=0\nEND=100\n[CHAPTER]\nTIMEBASE=1/1000\nSTART=300\nEND=400\n"
     )
     (tmp_path / "c.txt").write_text(chapters, encoding="utf-8")
-    video_file = made(
-        tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), "-i", str(tmp_path / "c.txt")
+    video_file = write_with_ffmpeg(
+        tmp_path / "a.mkv", *VIDEO_INPUT, *AUDIO_INPUT, "-i", str(tmp_path / "s.srt"), "-i", str(tmp_path / "c.txt")
     )
     for name in ("o.mkv", "o.mp4"):
         with av.open(str(upscaled(video_file, tmp_path / name, "--frames", "5"))) as container:
@@ -151,7 +156,7 @@ def test_all_streams_end_with_the_last_frame(tmp_path: Path) -> None:
 
 
 def test_dolby_vision_without_known_colours_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    video_file = made(tmp_path / "a.mp4", *PICTURE, "-c:v", "libx265", "-tag:v", "hvc1")
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, "-c:v", "libx265", "-tag:v", "hvc1")
     boxed(
         video_file, b"dvcC", struct.pack(">BBHB19x", 1, 0, 5 << 9 | 1 << 3 | 1, 0)
     )  # profile 5, level 1, a base layer for nothing else
@@ -159,7 +164,7 @@ def test_dolby_vision_without_known_colours_is_refused(tmp_path: Path, capsys: p
     assert "Dolby Vision profile 5" in capsys.readouterr().err
 
 
-def test_pictures_with_exif_are_read(tmp_path: Path) -> None:
+def test_images_with_exif_are_read(tmp_path: Path) -> None:
     (tmp_path / "png").mkdir()
     exif = Image.Exif()
     exif[0x131] = "An editor"
@@ -168,14 +173,12 @@ def test_pictures_with_exif_are_read(tmp_path: Path) -> None:
         image.save(tmp_path / f"png/{number}.png", exif=exif)
         image.save(tmp_path / f"{number}.jpg", exif=exif)
     assert len(seconds(upscaled(tmp_path / "png", tmp_path / "o.mkv"))) == 3
-    lapse = made(tmp_path / "lapse.mov", "-i", str(tmp_path / "%d.jpg"), "-c", "copy")
+    lapse = write_with_ffmpeg(tmp_path / "lapse.mov", "-i", str(tmp_path / "%d.jpg"), "-c", "copy")
     assert len(seconds(upscaled(lapse, tmp_path / "o.mp4"))) == 3 == video.count_frames(lapse)
 
 
 @pytest.mark.parametrize("suffix", ["png", "jpg", "tif", "webp"])
-def test_the_colours_of_pictures_are_carried_or_named(
-    tmp_path: Path, suffix: str, capsys: pytest.CaptureFixture
-) -> None:
+def test_the_colours_of_images_are_carried_or_named(tmp_path: Path, suffix: str, capsys: pytest.CaptureFixture) -> None:
     profile = bytes(16) + b"RGB " + bytes(108)
     for number in range(2):
         Image.new("RGB", (64, 48), (60 * number, 9, 0)).save(tmp_path / f"{number}.{suffix}", icc_profile=profile)
@@ -199,7 +202,7 @@ def test_a_moving_png_with_a_profile_is_read(tmp_path: Path) -> None:
     assert len(seconds(tmp_path / "a-x4.mp4")) == 3
 
 
-def test_a_picture_becomes_a_picture_and_raw_samples_are_told_what_they_lack(
+def test_an_image_becomes_an_image_and_raw_samples_are_told_what_they_lack(
     tmp_path: Path, capsys: pytest.CaptureFixture
 ) -> None:
     Image.new("1", (64, 48), 1).save(tmp_path / "a.png")
@@ -211,7 +214,7 @@ def test_a_picture_becomes_a_picture_and_raw_samples_are_told_what_they_lack(
     assert "a.yuv: raw YUV" in capsys.readouterr().err
 
 
-def test_turned_pictures_are_upscaled_upright_and_not_scored(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+def test_turned_images_are_upscaled_upright_and_not_scored(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     exif = Image.Exif()
     exif[0x112] = 6  # a phone held upright
     for name in ("turned", "upright"):
@@ -232,16 +235,20 @@ def test_turned_pictures_are_upscaled_upright_and_not_scored(tmp_path: Path, cap
 
 @pytest.mark.parametrize(("name", "codec"), [("a.264", "libx264"), ("a.hevc", "libx265")])
 def test_a_raw_stream_has_the_rate_that_it_says(tmp_path: Path, name: str, codec: str) -> None:
-    video_file = made(tmp_path / name, "-f", "lavfi", "-i", "testsrc=size=64x64:rate=30:duration=0.4", "-c:v", codec)
+    video_file = write_with_ffmpeg(
+        tmp_path / name, "-f", "lavfi", "-i", "testsrc=size=64x64:rate=30:duration=0.4", "-c:v", codec
+    )
     assert video.clip_info(video_file, fps=Fraction(50)).fps == 30
     if codec == "libx265":
-        silent = made(tmp_path / "b.hevc", "-i", str(video_file), "-c:v", codec, "-x265-params", "vui-timing-info=0")
+        silent = write_with_ffmpeg(
+            tmp_path / "b.hevc", "-i", str(video_file), "-c:v", codec, "-x265-params", "vui-timing-info=0"
+        )
         assert video.clip_info(silent, fps=Fraction(50)).fps == 50
 
 
 def test_names_are_taken_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    made(tmp_path / "x.mp4", *PICTURE, *SOUND)
+    write_with_ffmpeg(tmp_path / "x.mp4", *VIDEO_INPUT, *AUDIO_INPUT)
     for name in ("-x", "two\nlines", "a:b", 'it\'s "said"', "100%03d"):
         shutil.copy("x.mp4", f"{name}.mp4")
         assert main(["upscale", "--model", "bicubic", "--", f"{name}.mp4", f"{name} large.MP4"]) == 0
@@ -258,7 +265,7 @@ def test_names_are_taken_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyP
 def test_what_cannot_end_well_is_refused_before_the_first_frame(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
-    video_file = made(tmp_path / "x.mp4", *PICTURE)
+    video_file = write_with_ffmpeg(tmp_path / "x.mp4", *VIDEO_INPUT)
     monkeypatch.setattr("oasis.upscale.job.FinishedSegments.add", None)
     long = "x" * (os.pathconf(tmp_path, "PC_NAME_MAX") - 4) + ".mkv"
     assert main(["upscale", str(video_file), str(tmp_path / long), "--model", "bicubic"]) == 2
@@ -273,32 +280,34 @@ def test_what_cannot_end_well_is_refused_before_the_first_frame(
 def test_a_recording_that_a_crash_ended_is_upscaled_as_far_as_it_goes(
     tmp_path: Path, capsys: pytest.CaptureFixture
 ) -> None:
-    content = made(tmp_path / "whole.mkv", *PICTURE, "-c:v", "mjpeg").read_bytes()
+    content = write_with_ffmpeg(tmp_path / "whole.mkv", *VIDEO_INPUT, "-c:v", "mjpeg").read_bytes()
     (tmp_path / "a.mkv").write_bytes(content[: content.index(b"Lavc", len(content) // 2)])
     upscaled(tmp_path / "a.mkv", tmp_path / "o.mp4")
     result = len(seconds(tmp_path / "o.mp4"))
     assert 4 <= result < 10 and "a.mkv: truncated" in capsys.readouterr().err
 
 
-def test_sound_that_begins_later_than_the_picture_stays_there(tmp_path: Path) -> None:
-    late = made(tmp_path / "a.mkv", *PICTURE, "-itsoffset", "0.3", *SOUND, "-c:a", "mp2")
+def test_audio_that_begins_later_than_the_image_stays_there(tmp_path: Path) -> None:
+    late = write_with_ffmpeg(tmp_path / "a.mkv", *VIDEO_INPUT, "-itsoffset", "0.3", *AUDIO_INPUT, "-c:a", "mp2")
     for name in ("o.mp4", "o.mkv"):
         assert abs(packets(upscaled(late, tmp_path / name), "audio")[0][0] - packets(late, "audio")[0][0]) <= Fraction(
             1, 1000
         )
 
 
-def test_old_films_with_two_frames_in_a_packet_are_whole(tmp_path: Path) -> None:
+def test_old_videos_with_two_frames_in_a_packet_are_whole(tmp_path: Path) -> None:
     def close_gap(number: int, packet: av.Packet) -> None:  # that the encoder left at the start
         packet.pts = packet.dts = number
 
-    video_file = made(tmp_path / "a.avi", *PICTURE, "-c:v", "libxvid", "-bf", "2")
+    video_file = write_with_ffmpeg(tmp_path / "a.avi", *VIDEO_INPUT, "-c:v", "libxvid", "-bf", "2")
     out = upscaled(repacked(video_file, tmp_path / "b.avi", close_gap), tmp_path / "o.mp4")
     assert [25 * time for time in seconds(out)] == list(range(8))
 
 
 def test_a_second_video_is_carried(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    camera = made(tmp_path / "a.mp4", *PICTURE, *PICTURE, *SOUND, "-map", "0", "-map", "1", "-map", "2")
+    camera = write_with_ffmpeg(
+        tmp_path / "a.mp4", *VIDEO_INPUT, *VIDEO_INPUT, *AUDIO_INPUT, "-map", "0", "-map", "1", "-map", "2"
+    )
     for name in ("o.mp4", "o.mkv"):
         with av.open(str(upscaled(camera, tmp_path / name))) as container:
             assert [video.width for video in container.streams.video] == [256, 64]
@@ -314,7 +323,7 @@ def test_a_tiff_may_say_more_than_its_pixels(tmp_path: Path) -> None:
 
 def test_damage_in_a_recording_costs_no_more_than_its_frame(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     groups = ["-c:v", "libx264", "-x264-params", "keyint=5:bframes=0:scenecut=0:repeat-headers=1"]
-    video_file = made(tmp_path / "a.mp4", *PICTURE, *groups)
+    video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *groups)
     with av.open(str(video_file)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size][2]
     content = bytearray(video_file.read_bytes())
@@ -327,7 +336,9 @@ def test_damage_in_a_recording_costs_no_more_than_its_frame(tmp_path: Path, caps
 def captioned(path: Path) -> Path:
     """Write 2.6 s of video in which the word "Hello" is shown from 0.48 to 2.4 s, as television says it (CEA-608)."""
     output = {7: (0x14, 0x70), 9: b"He", 10: b"ll", 11: b"o\0", 5: (0x14, 0x20), 12: (0x14, 0x2F), 60: (0x14, 0x2C)}
-    made(path.with_suffix(".264"), *PICTURE[:-1], "color=duration=2.6:size=64x64", "-c:v", "libx264", "-bf", "0")
+    write_with_ffmpeg(
+        path.with_suffix(".264"), *VIDEO_INPUT[:-1], "color=duration=2.6:size=64x64", "-c:v", "libx264", "-bf", "0"
+    )
     start, *units = path.with_suffix(".264").read_bytes().split(b"\0\0\1")
     frame = 0
     for number, unit in enumerate(units):
@@ -337,8 +348,8 @@ def captioned(path: Path) -> Path:
             units[number] = bytes([6, 4, len(text)]) + text + b"\x80\0\0\1" + unit
             frame += 1
     path.with_suffix(".264").write_bytes(b"\0\0\1".join([start, *units]))
-    return made(
-        path, "-r", "25", "-i", str(path.with_suffix(".264")), *SOUND, "-c:v", "copy", "-output_ts_offset", "100"
+    return write_with_ffmpeg(
+        path, "-r", "25", "-i", str(path.with_suffix(".264")), *AUDIO_INPUT, "-c:v", "copy", "-output_ts_offset", "100"
     )
 
 
@@ -350,8 +361,8 @@ def test_captions_of_television_become_subtitles(
     out = upscaled(video_file, tmp_path / after)
     assert "closed captions: converted" in capsys.readouterr().err
     with av.open(str(out)) as container:
-        shown = [packet for packet in container.demux(subtitles=0) if b"Hello" in bytes(packet)]
-        assert len(shown) == 1 and shown[0].pts is not None
-        start = shown[0].pts * shown[0].time_base - seconds(out)[0]
+        lines = [packet for packet in container.demux(subtitles=0) if b"Hello" in bytes(packet)]
+        assert len(lines) == 1 and lines[0].pts is not None
+        start = lines[0].pts * lines[0].time_base - seconds(out)[0]
         assert abs(start - Fraction(12, 25)) < Fraction(1, 25)
     assert len(beside(upscaled(video_file, tmp_path / f"none-{after}", "--streams", "audio", "--frames", "5"))) == 1

@@ -18,23 +18,23 @@ from oasis.video.source import Tags
 from oasis.video.target import choose_target, write_segment
 
 
-def written(out, about, frames, *, cuts=(), times=None, streams="all", **more):
+def written(out, info, frames, *, cuts=(), times=None, streams="all", **more):
     """Write frames through segments that begin at the cuts, as an upscaling would."""
-    wanted = choose_target(out, about, scale=1, streams=streams, **more)
+    target = choose_target(out, info, scale=1, streams=streams, **more)
     parts = []
     for start, stop in itertools.pairwise([0, *cuts, len(frames)]):
         parts.append(out.parent / f"{out.name}-part{start}")
-        write_segment(parts[-1], frames[start:stop], wanted)
-    join_segments(out, parts, wanted, about, times or [(number, 1) for number in range(len(frames))])
+        write_segment(parts[-1], frames[start:stop], target)
+    join_segments(out, parts, target, info, times or [(number, 1) for number in range(len(frames))])
     return parts
 
 
 def again(path, out, **more):
     """Write a video once more through two segments; return both descriptions and the frames that were read."""
-    about = video.describe_source(path)
+    info = video.describe_source(path)
     frames = list(source.upright_frames(path))
-    written(out, about, frames, cuts=[len(frames) // 2], times=about.times, **more)
-    return about, video.describe_source(out), frames
+    written(out, info, frames, cuts=[len(frames) // 2], times=info.times, **more)
+    return info, video.describe_source(out), frames
 
 
 @pytest.mark.parametrize(
@@ -77,17 +77,15 @@ def test_times_are_exact_or_the_nearest_millisecond(tmp_path_factory, suffix, ti
     times = list(zip(itertools.accumulate(steps, initial=start), [*steps, steps[-1]], strict=False))
     cut = data.draw(st.integers(0, len(times) - 1))
     mean = 1 / (tick * sum(steps) / len(steps))
-    about = dataclasses.replace(plain(folder, 2, 2, fps=mean, tick=tick), constant_rate=False)
-    written(
-        folder / f"o{suffix}", about, noise(len(times), 2, 2), cuts=[cut] if cut else [], times=times, lossless=True
-    )
+    info = dataclasses.replace(plain(folder, 2, 2, fps=mean, tick=tick), constant_rate=False)
+    written(folder / f"o{suffix}", info, noise(len(times), 2, 2), cuts=[cut] if cut else [], times=times, lossless=True)
     result = seconds(folder / f"o{suffix}")
-    wanted = [pts * tick for pts, _ in times]
+    expected = [pts * tick for pts, _ in times]
     if suffix == ".mkv":
-        assert all(abs(a - b) <= Fraction(1, 2000) for a, b in zip(result, wanted, strict=True))
-        assert result == wanted or tick != Fraction(1, 1000)
+        assert all(abs(a - b) <= Fraction(1, 2000) for a, b in zip(result, expected, strict=True))
+        assert result == expected or tick != Fraction(1, 1000)
     else:
-        assert result == wanted
+        assert result == expected
         assert video.describe_source(folder / f"o{suffix}").frames == len(times)
 
 
@@ -95,9 +93,9 @@ def test_times_are_exact_or_the_nearest_millisecond(tmp_path_factory, suffix, ti
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4", "o.mov"])
 def test_a_constant_rate_outlives_the_milliseconds_of_matroska(tmp_path, name, fps):
     written(tmp_path / "a.mkv", plain(tmp_path, 16, 16, fps=fps), noise(20, 16, 16))
-    before, about, _ = again(tmp_path / "a.mkv", tmp_path / name)
+    before, info, _ = again(tmp_path / "a.mkv", tmp_path / name)
     assert before.time_base == Fraction(1, 1000)
-    assert (about.fps, about.constant_rate) == (fps, True)
+    assert (info.fps, info.constant_rate) == (fps, True)
     even = [number / fps for number in range(20)]
     assert seconds(tmp_path / name) == (
         even if name != "o.mkv" else [Fraction(round(1000 * time), 1000) for time in even]
@@ -105,7 +103,7 @@ def test_a_constant_rate_outlives_the_milliseconds_of_matroska(tmp_path, name, f
 
 
 @pytest.mark.parametrize(
-    ("before", "sound", "after", "late"),
+    ("before", "audio", "after", "late"),
     [
         *itertools.product(["a.mp4"], ["aac"], ["o.mp4", "o.mkv", "o.mov"], [0, 7]),
         *itertools.product(["a.mkv"], ["flac", "libopus"], ["o.mp4", "o.mkv"], [0, 7]),
@@ -114,12 +112,12 @@ def test_a_constant_rate_outlives_the_milliseconds_of_matroska(tmp_path, name, f
         ("a.avi", "pcm_s16le", "o.mp4", 0),  # without times
     ],
 )
-def test_sound_is_bit_identical_and_in_sync(tmp_path, before, sound, after, late):
+def test_audio_is_bit_identical_and_in_sync(tmp_path, before, audio, after, late):
     frames = np.stack(smooth(12, 16, 16))
     times = [late + number for number in range(12)]
     settings = FINE if before in ("a.mp4", "a.mov") else {}
-    encode(tmp_path / before, frames, times=times, audio=sound, options={"bf": "0"}, settings=settings)
-    about, _, _ = again(tmp_path / before, tmp_path / after)
+    encode(tmp_path / before, frames, times=times, audio=audio, options={"bf": "0"}, settings=settings)
+    info, _, _ = again(tmp_path / before, tmp_path / after)
     assert beside(tmp_path / after) == beside(tmp_path / before)
     old, new = packets(tmp_path / before, "audio"), packets(tmp_path / after, "audio")
     assert [content for _, content in new] == [content for _, content in old]
@@ -127,7 +125,7 @@ def test_sound_is_bit_identical_and_in_sync(tmp_path, before, sound, after, late
     # Each time is rounded once.
     apart = [abs((a - b) - (old[0][0] - new[0][0])) for (a, _), (b, _) in zip(old, new, strict=True)]
     assert max(apart) <= 2 * tick
-    video_shift = about.times[0][0] * about.time_base - seconds(tmp_path / after)[0]
+    video_shift = info.times[0][0] * info.time_base - seconds(tmp_path / after)[0]
     assert video_shift == 0
     assert abs(old[0][0] - new[0][0]) <= tick / 2
     if not before.endswith("avi"):
@@ -137,26 +135,26 @@ def test_sound_is_bit_identical_and_in_sync(tmp_path, before, sound, after, late
 
 
 @pytest.mark.parametrize(
-    ("name", "codec", "sound", "late"), [("a.ts", "libx264", "aac", 90_003), ("a.mpg", "mpeg2video", "mp2", 3)]
+    ("name", "codec", "audio", "late"), [("a.ts", "libx264", "aac", 90_003), ("a.mpg", "mpeg2video", "mp2", 3)]
 )
-def test_a_clock_that_starts_anywhere_starts_at_0(tmp_path, name, codec, sound, late):
+def test_a_clock_that_starts_anywhere_starts_at_0(tmp_path, name, codec, audio, late):
     encode(
         tmp_path / name,
         np.stack(smooth(12, 16, 16)),
         codec=codec,
         times=[late + number for number in range(12)],
-        audio=sound,
+        audio=audio,
         options={"bf": "0"},
         settings={"output_ts_offset": "4321.7"},
     )
-    about, _, _ = again(tmp_path / name, tmp_path / "o.mp4")
+    info, _, _ = again(tmp_path / name, tmp_path / "o.mp4")
     with av.open(str(tmp_path / name)) as container:
         start = next(container.decode(video=0)).time
     old, new = packets(tmp_path / name, "audio"), packets(tmp_path / "o.mp4", "audio")
     assert len(new) == len(old)
     assert old[0][0] > 4321
     # The clock starts at the sound; the video follows, an hour later in one of them, as it did.
-    apart = about.times[0][0] * about.time_base
+    apart = info.times[0][0] * info.time_base
     assert abs(start - old[0][0] - apart) < 1e-4
     assert apart > Fraction(late, 25) - Fraction(1, 10)
     assert new[0][0] == 0
@@ -168,8 +166,8 @@ def test_a_last_frame_of_any_length_can_be_read(tmp_path, last):
     times = [(5, 30), (35, 3), (38, 100), (138, 900), (1038, 10), (1048, last)]
     for name in ("o.mkv", "o.mp4"):
         written(tmp_path / name, plain(tmp_path, 16, 16, tick=Fraction(1, 1000)), noise(6, 16, 16), times=times)
-        about = video.describe_source(tmp_path / name)
-        assert [tuple(1000 * time * about.time_base for time in shown) for shown in about.times] == times
+        info = video.describe_source(tmp_path / name)
+        assert [tuple(1000 * time * info.time_base for time in timing) for timing in info.times] == times
 
 
 def test_one_frame_is_a_video(tmp_path):
@@ -213,8 +211,8 @@ def test_subtitles_and_chapters_come_along(tmp_path):
 def test_tags_and_the_proportion_of_a_pixel_are_stored(tmp_path, name, codec, tags):
     yuv = Colour(pixels="yuv420p10le", matrix=video.Colorspace.BT2020, full_range=tags.range == 2)
     aspect = Fraction(4, 3)
-    about = plain(tmp_path, 64, 66, bits=10, tags=tags, colour=yuv, pixel_aspect=aspect)
-    written(tmp_path / name, about, smooth(2, 64, 66, 10), codec=codec)
+    info = plain(tmp_path, 64, 66, bits=10, tags=tags, colour=yuv, pixel_aspect=aspect)
+    written(tmp_path / name, info, smooth(2, 64, 66, 10), codec=codec)
     result = video.describe_source(tmp_path / name)
     assert result.pixel_aspect == aspect
     if codec == "ffv1":
@@ -231,22 +229,22 @@ def test_colours_survive_luma_and_chroma(tmp_path, name, codec, bits, tags):
     # Flat frames, so that neither transform nor chroma loses anything but the rounding of levels, and of the one
     # coefficient that is not 0, which at these rates is stepped finer than a level.
     yuv = Colour(pixels="yuv420p10le", matrix=video.Colorspace.BT2020, full_range=tags.range == 2)
-    about = plain(tmp_path, 32, 32, bits=bits, tags=tags, colour=yuv)
+    info = plain(tmp_path, 32, 32, bits=bits, tags=tags, colour=yuv)
     flat = [
         np.full((32, 32, 3), colour, np.uint16) * 257 for colour in ((200, 90, 30), (20, 180, 220), (128, 128, 128))
     ]
-    written(tmp_path / name, about, flat, codec=codec, **({} if codec == "prores" else {"crf": 0}))
+    written(tmp_path / name, info, flat, codec=codec, **({} if codec == "prores" else {"crf": 0}))
     levels = (255 / 219 + 1.9 * 255 / 224) / 2 / 2 ** ((10 if codec == "prores" else bits) - 8)
-    for frame, wanted in zip(source.upright_frames(tmp_path / name), flat, strict=True):
+    for frame, expected in zip(source.upright_frames(tmp_path / name), flat, strict=True):
         result = frame.astype(float) / (1 if frame.dtype == np.uint8 else 257)
         # Twice: chroma is rounded again when its resolution is halved and doubled; then a level of what is read.
-        assert np.abs(result - wanted / 257).max() <= 2 * levels + 0.5
+        assert np.abs(result - expected / 257).max() <= 2 * levels + 0.5
 
 
 def test_a_turned_video_becomes_an_upright_one(tmp_path):
     encode(tmp_path / "a.mp4", np.stack(smooth(4, 16, 32)), prepare=lambda stream: stream.set_display_rotation(90))
-    about, result, frames = again(tmp_path / "a.mp4", tmp_path / "o.mkv")
-    assert (about.height, result.height, result.width) == (32, 32, 16)
+    info, result, frames = again(tmp_path / "a.mp4", tmp_path / "o.mkv")
+    assert (info.height, result.height, result.width) == (32, 32, 16)
     assert all(np.array_equal(a, b) for a, b in zip(video.frame_arrays(tmp_path / "o.mkv"), frames, strict=True))
 
 
@@ -260,55 +258,55 @@ def test_png_are_put_in_order_and_old_ones_go(tmp_path):
     assert [video.count_frames(part) for part in parts] == [2, 1, 2]
 
 
-def other(parts, times, about):
+def other(parts, times, info):
     write_segment(
         parts[1],
         noise(2, 16, 16),
-        choose_target(parts[1].parent / "c.mkv", plain(about.path, 16, 16, bits=10), scale=1),
+        choose_target(parts[1].parent / "c.mkv", plain(info.path, 16, 16, bits=10), scale=1),
     )
     return {}
 
 
-def cut(parts, times, about):
+def cut(parts, times, info):
     parts[1].write_bytes(parts[1].read_bytes()[:-50])
     return {}
 
 
 @pytest.mark.parametrize(
-    ("name", "spoil", "says"),
+    ("name", "spoil", "message"),
     [
         ("o.mkv", other, r"b: .*different settings than a"),
         ("o.mp4", other, r"b: .*different settings than a"),
         ("o.mkv", cut, "b: truncated"),
-        ("o.mkv", lambda parts, times, about: {"times": times[:3]}, r"o\.mkv: .*segments .* 3 frames"),
+        ("o.mkv", lambda parts, times, info: {"times": times[:3]}, r"o\.mkv: .*segments .* 3 frames"),
         (
             "o.mp4",
-            lambda parts, times, about: {"times": [*times, (9, 1)]},
+            lambda parts, times, info: {"times": [*times, (9, 1)]},
             r"segments .* 5 frames",
         ),
         (
             "o.mkv",
-            lambda parts, times, about: {"source": dataclasses.replace(about, time_base=Fraction(1, 9000))},
+            lambda parts, times, info: {"source": dataclasses.replace(info, time_base=Fraction(1, 9000))},
             "less than 1 ms apart",
         ),
         (
             "o.mp4",
-            lambda parts, times, about: {"source": dataclasses.replace(about, time_base=Fraction(1, 2**31))},
+            lambda parts, times, info: {"source": dataclasses.replace(info, time_base=Fraction(1, 2**31))},
             r"MP4 .* time base",
         ),
     ],
 )
-def test_what_cannot_be_joined_is_refused_and_leaves_what_was(tmp_path, name, spoil, says):
-    about = plain(tmp_path, 16, 16)
-    wanted = choose_target(tmp_path / name, about, scale=1)
+def test_what_cannot_be_joined_is_refused_and_leaves_what_was(tmp_path, name, spoil, message):
+    info = plain(tmp_path, 16, 16)
+    target = choose_target(tmp_path / name, info, scale=1)
     parts = [tmp_path / "a", tmp_path / "b"]
     for part in parts:
-        write_segment(part, noise(2, 16, 16), wanted)
+        write_segment(part, noise(2, 16, 16), target)
     times = [(number, 1) for number in range(4)]
-    arguments = {"times": times, "source": about} | spoil(parts, times, about)
+    arguments = {"times": times, "source": info} | spoil(parts, times, info)
     (tmp_path / name).write_bytes(b"before")
-    with pytest.raises(ValueError, match=says) as refusal:
-        join_segments(tmp_path / name, parts, wanted, **arguments)
+    with pytest.raises(ValueError, match=message) as refusal:
+        join_segments(tmp_path / name, parts, target, **arguments)
     assert "\n" not in str(refusal.value)
     assert (tmp_path / name).read_bytes() == b"before"
     assert sorted(entry.name for entry in tmp_path.iterdir() if entry.name != "c") == ["a", "b", name]
@@ -355,15 +353,15 @@ class Resident(threading.Thread):
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
 def test_memory_does_not_grow_with_the_number_of_frames(tmp_path, name):
     # Sound that ends at once: the muxer would hold 10 s of video back to see whether more comes.
-    sound = encode(tmp_path / "short.mkv", np.stack(smooth(4, 16, 16)), audio="flac")
-    about = plain(sound, 64, 64, fps=Fraction(1000))
-    wanted = choose_target(tmp_path / name, about, scale=1)
+    audio = encode(tmp_path / "short.mkv", np.stack(smooth(4, 16, 16)), audio="flac")
+    info = plain(audio, 64, 64, fps=Fraction(1000))
+    target = choose_target(tmp_path / name, info, scale=1)
     image = noise(1, 64, 64)[0]
-    write_segment(tmp_path / "part", itertools.repeat(image, 100), wanted)
+    write_segment(tmp_path / "part", itertools.repeat(image, 100), target)
 
     def once(parts):
         join_segments(
-            tmp_path / name, [tmp_path / "part"] * parts, wanted, about, [(number, 1) for number in range(100 * parts)]
+            tmp_path / name, [tmp_path / "part"] * parts, target, info, [(number, 1) for number in range(100 * parts)]
         )
         assert sum(1 for _ in source.upright_frames(tmp_path / name)) == 100 * parts
 

@@ -38,15 +38,15 @@ def pixels(path):
 def test_cuts_leave_no_trace_where_nothing_is_lost(tmp_path_factory, kind, size, lengths, seed):
     suffix, codec, bits = kind
     folder = tmp_path_factory.mktemp("cuts")
-    about = plain(folder, *size, bits=bits)
-    wanted = choose_target(folder / f"o{suffix}", about, scale=1, codec=codec, lossless=True)
+    info = plain(folder, *size, bits=bits)
+    target = choose_target(folder / f"o{suffix}", info, scale=1, codec=codec, lossless=True)
     frames = noise(sum(lengths), *size, bits, seed)
     parts, rest = [], iter(frames)
     for number, length in enumerate(lengths):
         parts.append(folder / f"part{number}")
-        write_segment(parts[-1], (next(rest) for _ in range(length)), wanted)
+        write_segment(parts[-1], (next(rest) for _ in range(length)), target)
         assert video.count_frames(parts[-1]) == length
-    join_segments(folder / f"o{suffix}", parts, wanted, about, [(number, 1) for number in range(len(frames))])
+    join_segments(folder / f"o{suffix}", parts, target, info, [(number, 1) for number in range(len(frames))])
     result = pixels(folder / f"o{suffix}")
     assert len(result) == len(frames)
     depth = 16 if suffix == "" and bits > 8 else bits
@@ -55,10 +55,10 @@ def test_cuts_leave_no_trace_where_nothing_is_lost(tmp_path_factory, kind, size,
 
 
 def test_h265_loses_nothing_at_10_bits(tmp_path):
-    about = plain(tmp_path, 65, 67, bits=10)
-    wanted = choose_target(tmp_path / "o.mp4", about, scale=1, codec="h265", lossless=True)
+    info = plain(tmp_path, 65, 67, bits=10)
+    target = choose_target(tmp_path / "o.mp4", info, scale=1, codec="h265", lossless=True)
     frames = noise(3, 65, 67, 10)
-    write_segment(tmp_path / "part", frames, wanted)
+    write_segment(tmp_path / "part", frames, target)
     assert all(np.array_equal(a, b) for a, b in zip(pixels(tmp_path / "part"), frames, strict=True))
 
 
@@ -78,13 +78,13 @@ def test_depth_is_rounded_or_stretched_to_what_the_target_holds(tmp_path):
     [("o.mp4", "h264", 8), ("o.mp4", "h265", 10), ("o.mkv", "ffv1", 8), ("o.mov", "prores", 10)],
 )
 def test_bytes_do_not_depend_on_the_number_of_cores(tmp_path, name, codec, bits):
-    wanted = choose_target(tmp_path / name, plain(tmp_path, 256, 128, bits=bits), scale=1, codec=codec)
+    target = choose_target(tmp_path / name, plain(tmp_path, 256, 128, bits=bits), scale=1, codec=codec)
     frames = noise(6, 256, 128)
     cores = os.sched_getaffinity(0)
-    write_segment(tmp_path / "all", frames, wanted)
+    write_segment(tmp_path / "all", frames, target)
     try:
         os.sched_setaffinity(0, {min(cores)})
-        write_segment(tmp_path / "one", frames, wanted)
+        write_segment(tmp_path / "one", frames, target)
     finally:
         os.sched_setaffinity(0, cores)
     assert (tmp_path / "all").read_bytes() == (tmp_path / "one").read_bytes()
@@ -92,23 +92,23 @@ def test_bytes_do_not_depend_on_the_number_of_cores(tmp_path, name, codec, bits)
 
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4", "o"])
 def test_a_segment_is_whole_or_absent(tmp_path, name):
-    wanted = choose_target(tmp_path / name, plain(tmp_path, 16, 16), scale=1)
+    target = choose_target(tmp_path / name, plain(tmp_path, 16, 16), scale=1)
 
     def stops():
         yield from noise(3, 16, 16)
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        write_segment(tmp_path / "part", stops(), wanted)
+        write_segment(tmp_path / "part", stops(), target)
     assert list(tmp_path.iterdir()) == []
-    write_segment(tmp_path / "part", noise(3, 16, 16), wanted)
-    write_segment(tmp_path / "part", noise(2, 16, 16), wanted)
+    write_segment(tmp_path / "part", noise(3, 16, 16), target)
+    write_segment(tmp_path / "part", noise(2, 16, 16), target)
     assert video.count_frames(tmp_path / "part") == 2
     assert [entry.name for entry in tmp_path.iterdir()] == ["part"]
 
 
 @pytest.mark.parametrize(
-    ("frames", "says"),
+    ("frames", "message"),
     [
         ([], "without frames"),
         ([np.zeros((16, 17, 3), np.uint8)], r"frame 0 .*uint8.*\(16, 17, 3\).*\(16, 16, 3\)"),
@@ -117,8 +117,8 @@ def test_a_segment_is_whole_or_absent(tmp_path, name):
     ],
 )
 @pytest.mark.parametrize("name", ["o.mkv", "o"])
-def test_frames_that_do_not_fit_are_refused(tmp_path, name, frames, says):
-    with pytest.raises(ValueError, match=says):
+def test_frames_that_do_not_fit_are_refused(tmp_path, name, frames, message):
+    with pytest.raises(ValueError, match=message):
         write_segment(tmp_path / "part", frames, choose_target(tmp_path / name, plain(tmp_path, 16, 16), scale=1))
     assert list(tmp_path.iterdir()) == []
 
@@ -134,7 +134,7 @@ def test_damage_to_a_segment_is_found(tmp_path, name):
         with pytest.raises(ValueError, match="part: "):
             video.count_frames(part)
     start = whole.index(b"\x1f\x43\xb6\x75") + 20  # inside the frames
-    for place in generator.sample(range(start, len(whole) - 200), 40):
-        part.write_bytes(whole[:place] + bytes([whole[place] ^ 1 << generator.randrange(8)]) + whole[place + 1 :])
+    for offset in generator.sample(range(start, len(whole) - 200), 40):
+        part.write_bytes(whole[:offset] + bytes([whole[offset] ^ 1 << generator.randrange(8)]) + whole[offset + 1 :])
         with pytest.raises(ValueError, match="part: "):
             video.count_frames(part)

@@ -28,9 +28,9 @@ def shown(path: Path) -> np.ndarray:
     return frame if frame.dtype == np.uint8 else (frame // 257).astype(np.uint8)
 
 
-def apart(result: np.ndarray, wanted: np.ndarray) -> float:
-    assert result.shape == wanted.shape
-    return float(np.abs(result.astype(int) - wanted).mean())
+def apart(result: np.ndarray, expected: np.ndarray) -> float:
+    assert result.shape == expected.shape
+    return float(np.abs(result.astype(int) - expected).mean())
 
 
 @pytest.mark.parametrize(
@@ -49,8 +49,8 @@ def apart(result: np.ndarray, wanted: np.ndarray) -> float:
 )
 def test_a_photograph_in_tiles_is_shown_whole(tmp_path: Path, name, size, more, turned) -> None:
     path = photograph(tmp_path / name, scene(*size), **more)
-    about = video.describe_source(path)
-    assert (about.frames, about.bits, stills.is_still_image(path)) == (1, 16 if "deep" in name else 8, True)
+    info = video.describe_source(path)
+    assert (info.frames, info.bits, stills.is_still_image(path)) == (1, 16 if "deep" in name else 8, True)
     assert apart(shown(path), turned(scene(*size))) < 2
 
 
@@ -61,19 +61,19 @@ def test_a_photograph_keeps_its_profile_or_codes_of_colour(tmp_path: Path) -> No
         == profile
     )
     codes = struct.pack(">4sHHHB", b"nclx", 9, 16, 9, 1)
-    about = video.describe_source(photograph(tmp_path / "a.avif", scene(64, 64), colour=codes, pixels="yuv420p10le"))
-    assert about.tags == Tags(2, 9, 16, 0)
-    wanted = choose_target(tmp_path / "o", about, scale=1)
-    write_segment(tmp_path / "o", [*source.upright_frames(about.path)], wanted)
+    info = video.describe_source(photograph(tmp_path / "a.avif", scene(64, 64), colour=codes, pixels="yuv420p10le"))
+    assert info.tags == Tags(2, 9, 16, 0)
+    target = choose_target(tmp_path / "o", info, scale=1)
+    write_segment(tmp_path / "o", [*source.upright_frames(info.path)], target)
     assert b"cICP\x09\x10\0\1" in (tmp_path / "o/00000000.png").read_bytes()
     assert video.describe_source(tmp_path / "o").tags == Tags(2, 9, 16, 0)  # so it comes back
 
 
-def test_a_photograph_that_is_cut_off_is_refused(tmp_path: Path) -> None:
+def test_a_photograph_that_is_truncated_is_refused(tmp_path: Path) -> None:
     path = photograph(tmp_path / "a.heic", scene(96, 128))
     content = path.read_bytes()
-    for kept in (0.02, 0.3, 0.9, 0.99):
-        path.write_bytes(content[: int(kept * len(content))])
+    for share in (0.02, 0.3, 0.9, 0.99):
+        path.write_bytes(content[: int(share * len(content))])
         with pytest.raises(ValueError, match=r"a\.heic: .*truncated"):
             video.describe_source(path)
 
@@ -117,7 +117,7 @@ def tiff(path: Path, samples: np.ndarray, *, tile: int = 16, white: int = 1, lay
     return path
 
 
-def test_a_scan_in_tiles_is_no_black_picture(tmp_path: Path) -> None:
+def test_a_scan_in_tiles_is_no_black_image(tmp_path: Path) -> None:
     assert np.array_equal(shown(tiff(tmp_path / "bytes.tif", scene(50, 67))), scene(50, 67))
     samples = scene(50, 67).astype(np.uint16) * 257
     path = tiff(tmp_path / "deep.tif", samples)

@@ -42,13 +42,13 @@ def test_a_container_and_a_depth_choose_codec_and_pixel_format(tmp_path, name, b
 
 @pytest.mark.parametrize(("height", "width"), [(17, 18), (16, 17), (17, 17)])
 def test_odd_sides_keep_their_chroma(tmp_path, height, width):
-    about = plain(tmp_path, height, width)
-    assert choose_target(tmp_path / "o.mp4", about, scale=1).pixels == "yuv444p"
-    assert choose_target(tmp_path / "o.mov", about, scale=1).pixels == ("yuv444p10le" if width % 2 else "yuv422p10le")
+    info = plain(tmp_path, height, width)
+    assert choose_target(tmp_path / "o.mp4", info, scale=1).pixels == "yuv444p"
+    assert choose_target(tmp_path / "o.mov", info, scale=1).pixels == ("yuv444p10le" if width % 2 else "yuv422p10le")
 
 
 @pytest.mark.parametrize(
-    ("name", "bits", "more", "says"),
+    ("name", "bits", "more", "message"),
     [
         ("o.avi", 8, {}, r"'\.avi'.* \.mp4, \.mkv, \.mov"),
         ("o.mp4", 8, {"codec": "ffv1"}, r"'ffv1'.* h264, h265"),
@@ -66,14 +66,14 @@ def test_odd_sides_keep_their_chroma(tmp_path, height, width):
         ("o.mp4", 8, {"scale": 2000}, r"libx264 .* 36000x32000 .* yuv420p"),
     ],
 )
-def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, more, says):
-    with pytest.raises(ValueError, match=says) as refusal:
+def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, more, message):
+    with pytest.raises(ValueError, match=message) as refusal:
         choose_target(tmp_path / name, plain(tmp_path, 16, 18, bits=bits), **{"scale": 4, **more})
     assert str(refusal.value).startswith(f"{tmp_path / name}: ")
     assert "\n" not in str(refusal.value)
 
 
-def test_depth_that_a_lossy_codec_lacks_is_rounded_and_that_is_said(tmp_path):
+def test_depth_that_a_lossy_codec_lacks_is_rounded_and_that_is_reported(tmp_path):
     result = choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18, bits=16), scale=4)
     assert result.bits == 10 and len(result.notes) == 1 and "16 bits" in result.notes[0]
 
@@ -85,15 +85,15 @@ def test_an_encoder_knows_its_smallest_size(tmp_path):
 
 
 def test_streams_that_do_not_fit_are_converted_and_that_is_known_before_the_run(tmp_path):
-    about = video.describe_source(encode(tmp_path / "in.mkv", audio="flac"))
-    result = choose_target(tmp_path / "o.mov", about, scale=1)
+    info = video.describe_source(encode(tmp_path / "in.mkv", audio="flac"))
+    result = choose_target(tmp_path / "o.mov", info, scale=1)
     assert result.carried == ((1, "alac"),)
-    sound = "stream 1: audio flac, 48000 Hz, mono, fin"
-    assert len(result.notes) == 1 and result.notes[0].startswith(f"{sound}: converted to alac")
-    assert choose_target(tmp_path / "o.mov", about, scale=1, streams="none").carried == ()
-    assert choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio").carried == ((1, "copy"),)
-    with pytest.raises(ValueError, match=rf"in\.mkv: .*'2'.* {sound}"):
-        choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio,2")
+    audio = "stream 1: audio flac, 48000 Hz, mono, fin"
+    assert len(result.notes) == 1 and result.notes[0].startswith(f"{audio}: converted to alac")
+    assert choose_target(tmp_path / "o.mov", info, scale=1, streams="none").carried == ()
+    assert choose_target(tmp_path / "o.mp4", info, scale=1, streams="audio").carried == ((1, "copy"),)
+    with pytest.raises(ValueError, match=rf"in\.mkv: .*'2'.* {audio}"):
+        choose_target(tmp_path / "o.mp4", info, scale=1, streams="audio,2")
 
 
 def test_tags_are_kept_or_bt709(tmp_path):

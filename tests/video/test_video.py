@@ -68,10 +68,10 @@ def test_all_ways_of_reading_agree(tmp_path, name, codec):
     assert torch.equal(torch.stack(list(video.frame_tensors(tmp_path / name))), whole)
     assert np.array_equal(arrays, whole.permute(0, 2, 3, 1))
     assert all(frame.dtype == np.uint8 and frame.flags.c_contiguous and frame.flags.writeable for frame in arrays)
-    about = video.clip_info(tmp_path / name)
-    assert (about.height, about.width, about.frames, video.count_frames(tmp_path / name)) == (16, 16, 6, 6)
-    assert (about.constant_rate, about.pixel_aspect, about.interlaced) == (True, 1, False)
-    assert about.decoder.startswith(f"{codec} (PyAV") and "libavcodec" in about.decoder
+    info = video.clip_info(tmp_path / name)
+    assert (info.height, info.width, info.frames, video.count_frames(tmp_path / name)) == (16, 16, 6, 6)
+    assert (info.constant_rate, info.pixel_aspect, info.interlaced) == (True, 1, False)
+    assert info.decoder.startswith(f"{codec} (PyAV") and "libavcodec" in info.decoder
 
 
 def test_a_shorter_clip_leaves_no_frames_of_a_longer_one(tmp_path):
@@ -182,12 +182,12 @@ def test_network_range_is_an_exact_inverse():
 )
 def test_real_files(shared, name, count, fps, matrix, full):
     path = shared(f"data/{name}")
-    about = video.clip_info(path)
-    assert (about.fps, about.colour.matrix.name, about.colour.full_range) == (fps, matrix, full)
-    if count and about.height < 700:
+    info = video.clip_info(path)
+    assert (info.fps, info.colour.matrix.name, info.colour.full_range) == (fps, matrix, full)
+    if count and info.height < 700:
         assert sum(1 for _ in video.frame_tensors(path)) == count
     else:
-        assert next(video.frame_tensors(path)).shape == (3, about.height, about.width)
+        assert next(video.frame_tensors(path)).shape == (3, info.height, info.width)
 
 
 def test_a_real_lossless_file(shared):

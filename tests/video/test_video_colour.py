@@ -79,11 +79,11 @@ def test_every_matrix_range_and_depth_is_the_formula_rounded(seed, code, pixels,
     (name, bits), generator = pixels, np.random.default_rng(seed)
     low, *tops = (0, *(2**bits,) * 3) if full else (16 << bits - 8, *((top << bits - 8) + 1 for top in (235, 240, 240)))
     planes = [generator.integers(low, top, (24, 40)) for top in tops]
-    frame, wanted = frame_of(name, planes, code, full), formula(*planes, code, bits, full)
+    frame, expected = frame_of(name, planes, code, full), formula(*planes, code, bits, full)
     # swscale's fixed point at 8 bits; our own floating point above.
-    assert np.abs(frame_to_rgb(frame) - wanted).max() <= (0.52 if bits == 8 else 0.5 + 1e-9)
+    assert np.abs(frame_to_rgb(frame) - expected).max() <= (0.52 if bits == 8 else 0.5 + 1e-9)
     if bits > 8:
-        assert np.abs(frame_to_rgb(frame, 65535) - 257 * wanted).max() <= 0.5 + 1e-6
+        assert np.abs(frame_to_rgb(frame, 65535) - 257 * expected).max() <= 0.5 + 1e-6
 
 
 @pytest.mark.parametrize(("pixels", "bits"), [("yuv420p", 8), ("yuv420p10le", 10), ("yuv422p12le", 12), ("p010le", 10)])
@@ -109,8 +109,8 @@ def test_grey_keeps_its_range_and_is_rounded(pixels, bits, full):
 def test_every_level_of_rgb_is_rounded_and_comes_back_from_16_bits(pixels, bits):
     green = np.arange(2**bits).reshape(16, -1)
     planes = [green, green[::-1], green.T.reshape(16, -1)]
-    wanted = np.stack([planes[2], planes[0], planes[1]], axis=-1) / (2**bits - 1)
-    assert np.abs(frame_to_rgb(frame_of(pixels, planes)) - 255 * wanted).max() < 0.5
+    expected = np.stack([planes[2], planes[0], planes[1]], axis=-1) / (2**bits - 1)
+    assert np.abs(frame_to_rgb(frame_of(pixels, planes)) - 255 * expected).max() < 0.5
     deep = frame_to_rgb(frame_of(pixels, planes), 65535)
     assert np.array_equal(np.rint(deep[..., 1] * ((2**bits - 1) / 65535)), green)
     assert (deep.min(), deep.max()) == (0, 65535)
@@ -197,11 +197,11 @@ def test_odd_sizes_keep_every_row_and_column(tmp_path, pixels, bits):
 @pytest.mark.parametrize("code", sorted(SHARES))
 def test_luma_and_chroma_lead_back_to_rgb(tmp_path, code, bits, full):
     yuv = Colour(pixels="yuv444p", matrix=MATRICES[code], full_range=full)
-    about = plain(tmp_path, 33, 35, bits=bits, tags=Tags(code, 2, 2, 2 if full else 1), colour=yuv)
+    info = plain(tmp_path, 33, 35, bits=bits, tags=Tags(code, 2, 2, 2 if full else 1), colour=yuv)
     pixels = noise(1, 33, 35, bits)[0]
-    wanted = choose_target(tmp_path / "o.mp4", about, scale=1, crf=0)
+    target = choose_target(tmp_path / "o.mp4", info, scale=1, crf=0)
     # Of 10 bits H.264 loses some; FFV1 gets the same samples.
-    write_segment(tmp_path / "part", [pixels], wanted if bits == 8 else dataclasses.replace(wanted, codec="ffv1"))
+    write_segment(tmp_path / "part", [pixels], target if bits == 8 else dataclasses.replace(target, codec="ffv1"))
     with av.open(str(tmp_path / "part")) as container:
         frame = next(container.decode(video=0))
     kind = np.uint8 if bits == 8 else np.uint16

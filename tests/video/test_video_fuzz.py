@@ -34,31 +34,33 @@ def make(folder):
 def mutated(content, generator):
     """Flip bits, cut off, zero a range, swap two blocks, or insert bytes."""
     data = bytearray(content)
-    place, length = generator.randrange(len(data)), generator.randrange(1, 64)
+    offset, length = generator.randrange(len(data)), generator.randrange(1, 64)
     match generator.choice(["flip", "cut", "zero", "swap", "insert"]):
         case "flip":
             for _ in range(generator.choice([1, 1, 2, 8])):
                 data[generator.randrange(len(data))] ^= 1 << generator.randrange(8)
         case "cut":
-            del data[place:]
+            del data[offset:]
         case "zero":
-            data[place : place + length] = bytes(len(data[place : place + length]))
+            data[offset : offset + length] = bytes(len(data[offset : offset + length]))
         case "swap":
-            data[place : place + 2 * length] = data[place + length : place + 2 * length] + data[place : place + length]
+            data[offset : offset + 2 * length] = (
+                data[offset + length : offset + 2 * length] + data[offset : offset + length]
+            )
         case "insert":
-            data[place:place] = generator.randbytes(length)
+            data[offset:offset] = generator.randbytes(length)
     return bytes(data)
 
 
 def verdict(path, original):
     try:
         result = list(video.frame_arrays(path))
-        about, counted = video.clip_info(path), video.count_frames(path)
+        info, counted = video.clip_info(path), video.count_frames(path)
     except (ValueError, FileNotFoundError) as error:
         return "refused" if str(path) in str(error) and "\n" not in str(error) else f"unclear: {error!r}"
     except Exception as error:
         return f"error: {error!r}"
-    if {frame.shape for frame in result} != {original[0].shape} or (about.height, about.width, 3) != original[0].shape:
+    if {frame.shape for frame in result} != {original[0].shape} or (info.height, info.width, 3) != original[0].shape:
         return "size"
     if counted != len(result) or len(result) > len(original):
         return "number"

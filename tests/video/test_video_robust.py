@@ -45,7 +45,7 @@ def test_frames_that_were_passed_are_not_kept(tmp_path, name):
 
 
 @pytest.mark.parametrize("suffix", [".mp4", ".mkv"])
-def test_a_changing_rate_is_said_and_frames_are_taken_by_number(tmp_path, suffix):
+def test_a_changing_rate_is_reported_and_frames_are_taken_by_number(tmp_path, suffix):
     path = encode(tmp_path / f"clip{suffix}", times=[0, 1, 5, 6])
     assert not video.clip_info(path).constant_rate
     assert [round(float(frame.mean()) / 40) for frame in video.frame_arrays(path)] == [0, 1, 2, 3]
@@ -93,7 +93,7 @@ def test_content_decides_not_the_name(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "ask", [video.clip_info, video.count_frames, video.read_clip, lambda path: next(video.frame_arrays(path))]
 )
-def test_what_cannot_be_read_is_said(tmp_path, monkeypatch, ask):
+def test_what_cannot_be_read_is_reported(tmp_path, monkeypatch, ask):
     (tmp_path / "nothing.mkv").write_bytes(b"")
     with pytest.raises(ValueError, match=r"nothing\.mkv: .*empty"):
         ask(tmp_path / "nothing.mkv")
@@ -105,19 +105,19 @@ def test_what_cannot_be_read_is_said(tmp_path, monkeypatch, ask):
     encode(tmp_path / "locked.mp4")
     (tmp_path / "closed").mkdir()
 
-    def refuse(*_args, **_named):
+    def deny(*_args, **_kwargs):
         raise PermissionError(13, "Permission denied")
 
     # For the superuser, who runs many tests, permissions do not count.
-    monkeypatch.setattr(Path, "open", refuse)
-    monkeypatch.setattr(os, "listdir", refuse)
+    monkeypatch.setattr(Path, "open", deny)
+    monkeypatch.setattr(os, "listdir", deny)
     with pytest.raises(ValueError, match=r"locked\.mp4: .*Permission denied"):
         ask(tmp_path / "locked.mp4")
     with pytest.raises(ValueError, match=r"closed: .*Permission denied"):
         ask(tmp_path / "closed")
 
 
-def test_a_folder_takes_any_pictures_of_one_kind(tmp_path):
+def test_a_folder_takes_any_images_of_one_kind(tmp_path):
     for name in ("Thumbs.db", ".DS_Store", "._0.png", "notes.txt"):
         (tmp_path / name).write_bytes(b"?")
     with pytest.raises(ValueError, match="no images"):
@@ -139,14 +139,14 @@ def test_a_folder_takes_any_pictures_of_one_kind(tmp_path):
 
 
 @pytest.mark.parametrize("suffix", ["avif", "bmp", "jp2", "jpg", "png", "ppm", "tif", "webp"])
-@pytest.mark.parametrize("kept", [0.3, 0.9, 0.999])
-def test_a_picture_that_is_cut_off_is_refused(tmp_path, suffix, kept):
+@pytest.mark.parametrize("share", [0.3, 0.9, 0.999])
+def test_an_image_that_is_truncated_is_refused(tmp_path, suffix, share):
     noise = np.random.default_rng(0).integers(0, 256, (64, 64, 3), dtype=np.uint8)
     for number in range(2):
         Image.fromarray(noise).save(tmp_path / f"{number}.{suffix}")
     assert video.count_frames(tmp_path) == 2
     content = (tmp_path / f"1.{suffix}").read_bytes()
-    (tmp_path / f"1.{suffix}").write_bytes(content[: int(kept * len(content))])
+    (tmp_path / f"1.{suffix}").write_bytes(content[: int(share * len(content))])
     with pytest.raises(ValueError, match=rf"1\.{suffix}: .*truncated"):
         video.count_frames(tmp_path)
 
@@ -166,12 +166,12 @@ def test_16_bits_are_rounded_to_8(tmp_path, kind, channels, name):
         samples[..., -1] = 65535
     png(tmp_path / "0.png", samples, bits=16, kind=kind)
     assert video.clip_info(tmp_path).colour == video.Colour(pixels=name, matrix=None, full_range=True)
-    wanted = np.rint(samples[..., : 3 if channels > 2 else 1] / 257)
-    assert np.array_equal(only(tmp_path), np.broadcast_to(wanted, (256, 256, 3)))
+    expected = np.rint(samples[..., : 3 if channels > 2 else 1] / 257)
+    assert np.array_equal(only(tmp_path), np.broadcast_to(expected, (256, 256, 3)))
 
 
 @pytest.mark.parametrize("kind", ["1", "L", "P", "RGB", "RGBA", "LA"])
-def test_pictures_of_8_bits_and_less_are_those_of_pillow(tmp_path, kind):
+def test_images_of_8_bits_and_less_are_those_of_pillow(tmp_path, kind):
     noise = np.random.default_rng(0).integers(0, 256, (17, 33, 3), dtype=np.uint8)
     Image.fromarray(noise).convert(kind).save(tmp_path / "0.png")
     with Image.open(tmp_path / "0.png") as image:
@@ -211,7 +211,7 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
 
 
 @pytest.mark.parametrize(
-    ("name", "more", "place", "said"),
+    ("name", "more", "offset", "message"),
     [
         # In the frames of a Matroska file, which has checksums whatever its codec.
         (
@@ -237,13 +237,13 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
         ),
     ],
 )
-def test_damage_that_ffmpeg_does_not_see_is_found(tmp_path, name, more, place, said):
+def test_damage_that_ffmpeg_does_not_see_is_found(tmp_path, name, more, offset, message):
     path = encode(tmp_path / name, **more)
     assert video.count_frames(path) == 4
     content = bytearray(path.read_bytes())
-    struct.pack_into(">I", content, place(content), 9999)
+    struct.pack_into(">I", content, offset(content), 9999)
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=rf"{name}: .*{said}"):
+    with pytest.raises(ValueError, match=rf"{name}: .*{message}"):
         video.count_frames(path)
 
 

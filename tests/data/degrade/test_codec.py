@@ -17,7 +17,7 @@ def distance(one, other):
     return float(np.abs(one - other).mean())
 
 
-def test_jpeg_keeps_colours_and_clamps_what_no_picture_holds():
+def test_jpeg_keeps_colours_and_clamps_what_no_image_holds():
     frame = np.full((16, 16, 3), (300, 40, -60), np.float32)
     for swapped in (False, True):
         result = stages.compress_as_jpeg(frame, 95, swapped=swapped)

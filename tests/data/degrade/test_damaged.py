@@ -77,7 +77,7 @@ def test_a_blended_frame_lies_between_its_neighbours():
 
 
 @pytest.mark.parametrize(
-    ("name", "field", "value", "said"),
+    ("name", "field", "value", "message"),
     [
         ("damaged", "blended", [0, 2, 0], "[1]' is 2"),
         ("damaged", "torn", [[0, 0], [0, 17], [0, 0]], "[1][1]' is 17"),
@@ -88,9 +88,9 @@ def test_a_blended_frame_lies_between_its_neighbours():
         ("standard", "noise_sigma", [0, 300, 0], "[1]' is 300"),
     ],
 )
-def test_a_recipe_that_cannot_have_been_drawn_is_refused(tmp_path, name, field, value, said):
+def test_a_recipe_that_cannot_have_been_drawn_is_refused(tmp_path, name, field, value, message):
     recipe = undamaged(name, 3)
     recipe["drawn"][field] = value
     (tmp_path / "recipe.json").write_text(json.dumps(recipe))
-    with pytest.raises(ValueError, match=re.escape(f"recipe.json: field 'drawn.{field}{said};")):
+    with pytest.raises(ValueError, match=re.escape(f"recipe.json: field 'drawn.{field}{message};")):
         recipes.load_recipe(tmp_path / "recipe.json")

@@ -103,9 +103,9 @@ def test_a_copy_follows_the_frame_rate_of_its_clip(tmp_path, capsys):
     video.write_clip(clip, video.read_clip(clip).frames, 30)
     assert run(clip, out) == 0
     assert video.clip_info(out).fps == 30 and "already" not in capsys.readouterr().out
-    earlier = json.loads(record.read_text())
-    del earlier["fps"]
-    record.write_text(json.dumps(earlier))
+    legacy = json.loads(record.read_text())
+    del legacy["fps"]
+    record.write_text(json.dumps(legacy))
     assert run(clip, out) == 0
     assert "already" in capsys.readouterr().out
 
@@ -115,20 +115,22 @@ def colours(image):
 
 
 @pytest.mark.parametrize("name", ["standard", "inconsistent", "bd"])
-def test_the_sheet_is_a_picture(tmp_path, capsys, name):
+def test_the_sheet_is_an_image(tmp_path, capsys, name):
     assert run(write(tmp_path / "a.mkv"), tmp_path / "lq.mkv", "--recipe", name, "--sheet", tmp_path / "s.png") == 0
     assert str(tmp_path / "s.png") in capsys.readouterr().out
     with Image.open(tmp_path / "s.png") as sheet:
-        shown = colours(np.asarray(sheet.convert("RGB")))
-    assert all(colours(frame[frame.shape[0] // 2]) <= shown for frame in video.frame_arrays(tmp_path / "lq.mkv"))
-    assert colours(pixels()[0, 8:15, 12:19]) <= shown  # the middle 0.3 of the first frame
+        sheet_colours = colours(np.asarray(sheet.convert("RGB")))
+    assert all(
+        colours(frame[frame.shape[0] // 2]) <= sheet_colours for frame in video.frame_arrays(tmp_path / "lq.mkv")
+    )
+    assert colours(pixels()[0, 8:15, 12:19]) <= sheet_colours  # the middle 0.3 of the first frame
 
 
 def test_what_does_not_fit_is_one_sentence_and_leaves_nothing(tmp_path, capsys):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
     (tmp_path / "file").write_text("")
-    cut = tmp_path / "cut.mkv"
-    cut.write_bytes(clip.read_bytes()[:-200])
+    truncated = tmp_path / "cut.mkv"
+    truncated.write_bytes(clip.read_bytes()[:-200])
     tiny = write(tmp_path / "tiny.mkv", height=3)
     longer = write(tmp_path / "longer.mkv", frames=4)
     (tmp_path / "two").mkdir()
@@ -140,7 +142,7 @@ def test_what_does_not_fit_is_one_sentence_and_leaves_nothing(tmp_path, capsys):
     (tmp_path / "bad.json").write_text(json.dumps(changed))
     before = stored(tmp_path)
 
-    assert "cut.mkv: " in refused(capsys, cut, out)
+    assert "cut.mkv: " in refused(capsys, truncated, out)
     assert_mentions(refused(capsys, tiny, out), "tiny.mkv 32x3 4x4")
     assert "none.mkv: no such file" in refused(capsys, tmp_path / "none.mkv", out)
     assert_mentions(refused(capsys, clip, out, "--recipe", "nice"), "--recipe 'nice' standard")

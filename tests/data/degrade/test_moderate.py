@@ -19,8 +19,8 @@ def drawn(seed, frames=8, inconsistent=True):
     return strengths.draw_strengths(np.random.default_rng(seed), frames, inconsistent=inconsistent)
 
 
-def applied(drawn, frames, seed):
-    return np.stack(list(strengths.degrade_frames(drawn, frames, seed)))
+def applied(sampled, frames, seed):
+    return np.stack(list(strengths.degrade_frames(sampled, frames, seed)))
 
 
 def clip(frames=3, height=24, width=32, seed=0):
@@ -78,9 +78,9 @@ def test_what_varies_reaches_the_pixels():
 
 def test_jpeg_is_off_in_three_of_ten_and_every_filter_occurs():
     generator = np.random.default_rng(0)
-    drawn = [degrade.draw_recipe(generator) for _ in range(1000)]
-    assert 250 < sum(recipe.jpeg_quality is None for recipe in drawn) < 350
-    assert {recipe.resize for recipe in drawn} == {"bicubic", "area", "bilinear"}
+    sampled = [degrade.draw_recipe(generator) for _ in range(1000)]
+    assert 250 < sum(recipe.jpeg_quality is None for recipe in sampled) < 350
+    assert {recipe.resize for recipe in sampled} == {"bicubic", "area", "bilinear"}
 
 
 def test_without_strength_a_recipe_of_scale_1_is_the_identity():

@@ -98,8 +98,8 @@ def test_bytes_depend_neither_on_the_process_nor_on_the_order_of_clips():
         (name, clip_name) for name in ("standard-inconsistent", "inconsistent", "dove") for clip_name in ("a", "bb")
     ]
     here = [degraded(job) for job in jobs]
-    there = dict(dist.run_jobs(degraded, jobs[::-1], workers=2))
-    assert [there[len(jobs) - 1 - number] for number in range(len(jobs))] == here
+    in_workers = dict(dist.run_jobs(degraded, jobs[::-1], workers=2))
+    assert [in_workers[len(jobs) - 1 - number] for number in range(len(jobs))] == here
     assert len({pixels for _, pixels in here}) == len(jobs)
     assert here[0][0] != here[1][0]  # a clip's name changes the draws
 
@@ -197,14 +197,14 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
         return
     file = tmp_path_factory.mktemp("recipe") / "r.json"
     file.write_text(json.dumps(recipe))
-    with pytest.raises(ValueError, match=r"r\.json: ") as refused:
+    with pytest.raises(ValueError, match=r"r\.json: ") as raised:
         recipes.load_recipe(file)
-    assert any(output in str(refused.value) for output in ("allowed: ", "required: ", "must give 8x6 pixels"))
-    assert "\n" not in str(refused.value)
+    assert any(output in str(raised.value) for output in ("allowed: ", "required: ", "must give 8x6 pixels"))
+    assert "\n" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
         ("", "JSON"),
         ("[" * 200_000, "JSON"),
@@ -213,11 +213,11 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
         ('{"recipe": null}', "field 'recipe' is None"),
     ],
 )
-def test_what_is_no_recipe_is_refused(tmp_path, text, said):
+def test_what_is_no_recipe_is_refused(tmp_path, text, message):
     (tmp_path / "r.json").write_text(text)
-    with pytest.raises(ValueError) as refused:
+    with pytest.raises(ValueError) as raised:
         recipes.load_recipe(tmp_path / "r.json")
-    assert str(refused.value).startswith(str(tmp_path / "r.json")) and said in str(refused.value)
+    assert str(raised.value).startswith(str(tmp_path / "r.json")) and message in str(raised.value)
 
 
 @pytest.mark.parametrize("name", DRAWN)

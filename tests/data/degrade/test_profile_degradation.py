@@ -13,19 +13,19 @@ from messages import assert_mentions
 
 from oasis import video
 
-DOOR = Path(__file__).parents[3] / "benchmarks/profile_degradation.py"
+SCRIPT = Path(__file__).parents[3] / "benchmarks/profile_degradation.py"
 
 
 def run(monkeypatch, folder):
     arguments = ["--clip", folder / "a.mkv", "--recipes", "standard", "bi", "--frames", 2, "--clips", 3, "--workers", 1]
-    monkeypatch.setattr(sys, "argv", [DOOR.name, *map(str, arguments), "--csv", str(folder / "rows.csv")])
+    monkeypatch.setattr(sys, "argv", [SCRIPT.name, *map(str, arguments), "--csv", str(folder / "rows.csv")])
     with pytest.raises(SystemExit) as ended:
-        runpy.run_path(str(DOOR), run_name="__main__")
+        runpy.run_path(str(SCRIPT), run_name="__main__")
     return ended.value.code
 
 
 def test_a_step_is_not_charged_for_the_steps_before_it():
-    steps = runpy.run_path(str(DOOR))["Stopwatch"]()
+    steps = runpy.run_path(str(SCRIPT))["Stopwatch"]()
 
     def busy(frames, seconds):
         for frame in frames:

@@ -50,12 +50,12 @@ def rounds(recipe):
 @given(seed=st.integers(0, 2**32))
 def test_walks_stay_in_their_ranges_and_take_small_steps(seed):
     recipe = drawn(seed, VARIANTS["realbasicvsr"], frames=60)
-    for stages, own, factor_step in zip(rounds(recipe), (FIRST, SECOND), (0.015, 0.03), strict=True):
+    for stages, ranges, factor_step in zip(rounds(recipe), (FIRST, SECOND), (0.015, 0.03), strict=True):
         for _, name, result in values({"stages": stages}):
             assert len(result) == 60
             if name in ("height", "width"):
                 continue
-            low, high = (own | ALWAYS)[name]
+            low, high = (ranges | ALWAYS)[name]
             assert low - 1e-9 <= min(result) <= max(result) <= high + 1e-9
             if name != "beta":  # is drawn again in every frame
                 assert np.abs(np.diff(result)).max() <= (STEPS | {"factor": factor_step})[name] + 1e-9
@@ -123,7 +123,7 @@ def test_a_thousand_draws_have_the_published_probabilities():
     share(0.8, [result[0] == "blur" for result in operations])
     share(0.5, [result[-1] == "video" for result in operations])
     last = [result.index("resize", result.index("jpeg")) + 1 for result in operations]
-    share(0.8, [result[place : place + 1] == ["blur"] for result, place in zip(operations, last, strict=True)])
+    share(0.8, [result[index : index + 1] == ["blur"] for result, index in zip(operations, last, strict=True)])
     second = [next(stage for stage in part[1] if "mode" in stage) for part in parts]
     for mode, probability in (("up", 0.3), ("down", 0.4), ("keep", 0.3)):
         share(probability, [stage["mode"] == mode for stage in second])

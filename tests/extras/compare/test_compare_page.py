@@ -17,17 +17,17 @@ from oasis.video.random_access import FRAMES, describe_video, frame_at, read_fra
 
 
 @pytest.fixture(scope="module")
-def film(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def input_video(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("films") / "a <b>film.mp4"
     video.write_clip(path, moving(40, 32, 48), 24)
     return path
 
 
-def test_frames_from_the_middle_are_those_of_their_numbers(film: Path, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "pictures", video.frame_tensors(film), 25)
+def test_frames_from_the_middle_are_those_of_their_numbers(input_video: Path, tmp_path: Path) -> None:
+    video.write_clip(tmp_path / "pictures", video.frame_tensors(input_video), 25)
     for name in ("recording.ts", "raw.h264"):  # without an index, and without times
-        assert ffmpeg.run_ffmpeg("-i", f"file:{film}", "-c", "copy", str(tmp_path / name))[0]
-    for path, first in ((film, 0), (film, 21), *((path, 21) for path in sorted(tmp_path.iterdir()))):
+        assert ffmpeg.run_ffmpeg("-i", f"file:{input_video}", "-c", "copy", str(tmp_path / name))[0]
+    for path, first in ((input_video, 0), (input_video, 21), *((path, 21) for path in sorted(tmp_path.iterdir()))):
         result = read_frames(describe_video(path), first)
         expected = list(video.frame_arrays(path))[first : first + FRAMES]
         assert len(result) == FRAMES and np.array_equal(result, expected)
@@ -43,7 +43,7 @@ def test_motion_and_detail_tell_and_a_cut_does_not() -> None:
     assert excerpt.busiest_region(list(flat), 10, 20) == (slice(10, 20), slice(30, 50))
 
 
-def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_page_shows_the_video_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video_file = tmp_path / "a <b>film.mp4"
     video.write_clip(
         video_file, moving(FRAMES + 1, 32, 48), 1
@@ -54,13 +54,15 @@ def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.C
     assert "<b>" not in page and f"oasis upscale '{video_file}' --model bicubic" in html.unescape(page)
     for address in re.findall(r'(?:src|href)="([^"]+)"', page):
         assert (tmp_path / "out" / address).is_file()
-    made = {path: path.stat().st_mtime_ns for path in (tmp_path / "out").rglob("*") if path.suffix in (".mkv", ".png")}
-    assert len(made) == 2 + 4  # input, output, three frames and a detail
+    modified = {
+        path: path.stat().st_mtime_ns for path in (tmp_path / "out").rglob("*") if path.suffix in (".mkv", ".png")
+    }
+    assert len(modified) == 2 + 4  # input, output, three frames and a detail
     capsys.readouterr()
     assert cli.main(arguments) == 0
-    assert made == {path: path.stat().st_mtime_ns for path in made}
+    assert modified == {path: path.stat().st_mtime_ns for path in modified}
     assert "about" not in capsys.readouterr().err  # how long it will take
-    damaged, removed, *_ = sorted(path for path in made if path.suffix == ".png")
+    damaged, removed, *_ = sorted(path for path in modified if path.suffix == ".png")
     images = {path: path.read_bytes() for path in (damaged, removed)}
     damaged.write_bytes(b"")  # as a power failure leaves it, and newer than its clip
     assert cli.main(arguments) == 0
@@ -70,42 +72,42 @@ def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.C
     assert removed.read_bytes() == images[removed]
 
 
-def test_what_does_not_fit_is_refused(film: Path) -> None:
+def test_what_does_not_fit_is_refused(input_video: Path) -> None:
     with pytest.raises(ValueError, match=r"film\.mp4: .* 1\.7 s.* 2 s"):
-        frame_at(describe_video(film), 2)
+        frame_at(describe_video(input_video), 2)
     with pytest.raises(ValueError, match=r"film\.mp4: .*48x32.* 4 times"):
-        excerpt.describe_ground_truth(describe_video(film), film)
+        excerpt.describe_ground_truth(describe_video(input_video), input_video)
     with pytest.raises(ValueError, match="'1m'"):
         options.parse_time("1m")
 
 
-def test_films_of_the_same_name_get_pages_of_their_own(film: Path, tmp_path: Path, monkeypatch) -> None:
+def test_videos_of_the_same_name_get_pages_of_their_own(input_video: Path, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(excerpt, "read_previews", lambda film: 1 / 0)  # all that is asked for is decided by then
+    monkeypatch.setattr(excerpt, "read_previews", lambda input_video: 1 / 0)  # all that is asked for is decided by then
     for folder in ("one", "other", "one"):
-        place = tmp_path / folder / film.name
-        place.parent.mkdir(exist_ok=True)
-        place.write_bytes(film.read_bytes())
-        assert cli.main(["compare", str(place), "--models", "bicubic"]) == cli.failures.INTERNAL_ERROR
-    names = [f"compare-{film.stem}", f"compare-{film.stem}-2"]
+        copy = tmp_path / folder / input_video.name
+        copy.parent.mkdir(exist_ok=True)
+        copy.write_bytes(input_video.read_bytes())
+        assert cli.main(["compare", str(copy), "--models", "bicubic"]) == cli.failures.INTERNAL_ERROR
+    names = [f"compare-{input_video.stem}", f"compare-{input_video.stem}-2"]
     assert sorted(path.name for path in Path("runs").iterdir()) == names
 
 
-def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
-    film: Path, tmp_path: Path, monkeypatch
+def test_the_comparison_of_another_video_is_never_replaced_without_a_word(
+    input_video: Path, tmp_path: Path, monkeypatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    namesake = Path(shutil.copy(film, tmp_path))
-    folder = Path("runs", f"compare-{film.stem}")  # as --out leaves it
+    namesake = Path(shutil.copy(input_video, tmp_path))
+    folder = Path("runs", f"compare-{input_video.stem}")  # as --out leaves it
     folder.mkdir(parents=True)
     output: list[str] = []
-    excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=output.append)
-    assert [compare._default_folder(item).name for item in (namesake, film)] == [f"{folder.name}-2", folder.name]
+    excerpt.write_excerpt(describe_video(input_video), folder, {}, 0, log=output.append)
+    assert [compare._default_folder(item).name for item in (namesake, input_video)] == [f"{folder.name}-2", folder.name]
     excerpt.write_excerpt(describe_video(namesake), folder, {}, 0, log=output.append)
-    assert len(output) == 1 and f"other frames from {film}" in output[0]
+    assert len(output) == 1 and f"other frames from {input_video}" in output[0]
 
 
-def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path: Path) -> None:
+def test_an_excerpt_is_cut_anew_when_an_image_of_its_video_has_changed(tmp_path: Path) -> None:
     video_file, folder = tmp_path / "film", tmp_path / "out"
     video.write_clip(video_file, moving(2, 16, 16), 25)
     folder.mkdir()
@@ -119,7 +121,7 @@ def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path:
     assert len(output) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
 
 
-def test_the_best_network_for_film_is_not_left_out_as_slow() -> None:
+def test_the_best_network_for_video_is_not_left_out_as_slow() -> None:
     times = {"bicubic": 1.0, "tiny-routed": 170.0, "imdn": 0.0}
     assert compare._slowest_models(times) == {}
     assert compare._slowest_models(times | {"realesr-general-x4v3": 200.0}) == {"tiny-routed": 170.0}

@@ -24,18 +24,18 @@ def resized(frames: np.ndarray, width: int, height: int) -> np.ndarray:
 
 
 @pytest.fixture(scope="module")
-def truth() -> np.ndarray:
+def gt_frames() -> np.ndarray:
     """A photograph under a camera that pans, so that another time looks like another place."""
     wide = builtin.render_clip("chelsea-zoom", frames=1, height=160, width=304).hr[0]
     return np.stack([wide[:, 4 * number :][:, :208] for number in range(22)])
 
 
 @pytest.fixture(scope="module")
-def film(truth: np.ndarray, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return write(tmp_path_factory.mktemp("film") / "film.mkv", resized(truth, 52, 40))
+def input_video(gt_frames: np.ndarray, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return write(tmp_path_factory.mktemp("film") / "film.mkv", resized(gt_frames, 52, 40))
 
 
-WAYS = {  # what a program makes of the truth, what is said of it, and by how many levels the excerpt may differ
+VARIANTS = {  # what a program makes of the truth, what is said of it, and by how many levels the excerpt may differ
     "as it is": (lambda gt: gt, "208x160", 0),
     "cropped around the middle": (lambda gt: gt[:, 16:-16, 8:-8], "columns 2 to 50 and rows 4 to 36", 0),
     "cropped at the end": (lambda gt: gt[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
@@ -47,26 +47,28 @@ WAYS = {  # what a program makes of the truth, what is said of it, and by how ma
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarray, tmp_path: Path, way: str) -> None:
-    change, message, levels = WAYS[way]
-    source = describe_video(film)
-    output = external_outputs.describe_output("theirs", write(tmp_path / "theirs.mkv", change(truth)), source)
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_an_output_is_cut_to_the_pixels_of_the_ground_truth(
+    input_video: Path, gt_frames: np.ndarray, tmp_path: Path, variant: str
+) -> None:
+    change, message, levels = VARIANTS[variant]
+    source = describe_video(input_video)
+    output = external_outputs.describe_output("theirs", write(tmp_path / "theirs.mkv", change(gt_frames)), source)
     first, [(_, placement)] = external_outputs.align_outputs(source, [output], {}, 1)
     clip = excerpt.write_excerpt(
         source, tmp_path, {}, first, within=external_outputs.common_region(source, [placement])
     )
-    made = external_outputs.crop_output(output, placement, clip)
+    cropped = external_outputs.crop_output(output, placement, clip)
     rows, columns = (slice(4 * side.start, 4 * side.stop) for side in clip.region())
-    wanted = truth[first : first + 16, rows, columns].astype(int)
-    assert np.abs(np.stack(list(video.frame_arrays(made.clip))) - wanted).mean() <= levels
-    assert message in made.origin and made.seconds is None
+    expected = gt_frames[first : first + 16, rows, columns].astype(int)
+    assert np.abs(np.stack(list(video.frame_arrays(cropped.clip))) - expected).mean() <= levels
+    assert message in cropped.origin and cropped.seconds is None
 
 
-def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: Path, capsys) -> None:
-    truth = truth[:17]  # so short that one moment of it is looked at
-    video_file = write(tmp_path / "film.mkv", resized(truth, 52, 40))
-    theirs, gt = write(tmp_path / "theirs.mp4", truth[:, 16:-16]), write(tmp_path / "gt.mkv", truth)
+def test_the_page_scores_it_and_says_what_it_cost(gt_frames: np.ndarray, tmp_path: Path, capsys) -> None:
+    gt_frames = gt_frames[:17]  # so short that one moment of it is looked at
+    video_file = write(tmp_path / "film.mkv", resized(gt_frames, 52, 40))
+    theirs, gt = write(tmp_path / "theirs.mp4", gt_frames[:, 16:-16]), write(tmp_path / "gt.mkv", gt_frames)
     Path(f"{theirs}.json").write_text(json.dumps({"seconds": 34}), encoding="utf-8")
     options = ["--models", "bicubic", "--gt", str(gt), "--out", str(tmp_path / "out")]
     assert cli.main(["compare", str(video_file), "--with", f"<b>big={theirs}", *options]) == 0
@@ -76,7 +78,7 @@ def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: P
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (["--with", "other.mkv"], "--with is 'other.mkv'"),
         (["--with", "a=none.mkv"], "none.mkv: no such file"),
@@ -85,8 +87,10 @@ def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: P
         (["--with", "a=other.mkv"], "other.mkv: does not match"),
     ],
 )
-def test_what_does_not_belong_is_refused(film: Path, truth, tmp_path: Path, monkeypatch, capsys, options, said) -> None:
+def test_what_does_not_belong_is_refused(
+    input_video: Path, gt_frames, tmp_path: Path, monkeypatch, capsys, options, message
+) -> None:
     monkeypatch.chdir(tmp_path)
-    write(tmp_path / "other.mkv", truth[:, ::-2, ::-2])
-    assert cli.main(["compare", str(film), "--models", "bicubic", *options]) == 2
-    assert said in capsys.readouterr().err
+    write(tmp_path / "other.mkv", gt_frames[:, ::-2, ::-2])
+    assert cli.main(["compare", str(input_video), "--models", "bicubic", *options]) == 2
+    assert message in capsys.readouterr().err

@@ -32,7 +32,7 @@ GRID = (12, 16, 8)
 
 def planted() -> dict[str, Tensor]:
     """Three heads: one needs the first frame, one its own tile, one looks everywhere equally."""
-    t, h, _ = (torch.from_numpy(places.ravel()) for places in np.indices(GRID))
+    t, h, _ = (torch.from_numpy(positions.ravel()) for positions in np.indices(GRID))
     tile = 2 * (t // 6) + h // 8
     query, key = torch.zeros(2, 3, len(t), 8)
     query[0, :, 0], key[0, :, 0] = 60, (t == 0).float()
@@ -107,10 +107,10 @@ def test_blocks_of_queries_and_keys_may_differ(sizes: tuple[int, int], text: int
         ranks = (-means[0] @ means[1].T).argsort(1).argsort(1)[of_query][:, of_key]
         weights = np.exp(0.5 * query[text:] @ key.T)
         video = weights[:, text:] / weights[:, text:].sum(1, keepdims=True)
-        kept = [(video * (ranks < count)).sum(1).mean() for count in range(len(means[1]) + 1)]
+        retained = [(video * (ranks < count)).sum(1).mean() for count in range(len(means[1]) + 1)]
         count = round(0.4 * len(means[1]))
-        assert row["kept"] == pytest.approx(kept[count], abs=1e-5)
-        assert row["needed_mean"] == pytest.approx(np.searchsorted(kept, 0.9) / len(means[1]))
+        assert row["kept"] == pytest.approx(retained[count], abs=1e-5)
+        assert row["needed_mean"] == pytest.approx(np.searchsorted(retained, 0.9) / len(means[1]))
         sparse = weights * np.pad(ranks < count, ((0, 0), (text, 0)), constant_values=True)
         dense, sparse = (item @ value / item.sum(1, keepdims=True) for item in (weights, sparse))
         assert row["error"] == pytest.approx(np.linalg.norm(sparse - dense) / np.linalg.norm(dense), abs=1e-5)
@@ -175,10 +175,10 @@ def test_numbers_are_those_of_a_masked_softmax() -> None:
     masks = parse_choice("mean:ratio=0.34")(call, blocks, range(3))
     mask = torch.cat([mask.expand(1, 2, len(blocks.tokens(block)), 150) for block, mask in enumerate(masks)], 2)
     attention = (0.5 * call.query @ call.key.mT).softmax(-1)
-    kept = attention * mask
-    sparse, dense = kept @ call.value / kept.sum(-1, keepdim=True), attention @ call.value
+    retained = attention * mask
+    sparse, dense = retained @ call.value / retained.sum(-1, keepdim=True), attention @ call.value
     for head, row in enumerate(rows_of(call, "mean:ratio=0.34", 64)):
-        assert row["kept"] == pytest.approx(float(kept[0, head].sum(-1).mean()), abs=1e-5)
+        assert row["kept"] == pytest.approx(float(retained[0, head].sum(-1).mean()), abs=1e-5)
         assert row["error"] == pytest.approx(float((sparse - dense)[0, head].norm() / dense[0, head].norm()), abs=1e-5)
         assert row["density"] == pytest.approx(1 / 3) and row["best"] >= row["kept"] - 1e-6
 
@@ -228,8 +228,8 @@ def test_masks_functions_and_patterns_say_the_same(tmp_path: Path, monkeypatch: 
     attention = call.scores().softmax(-1)[0, 0, 6:]
     assert results[0][0]["on_text"] == pytest.approx(float(attention[:, :6].sum(-1).mean()), abs=1e-6)
     frames = attention[:, 6:] / attention[:, 6:].sum(-1, keepdim=True)
-    own = sum(frames[48 * t : 48 * t + 48, 48 * t : 48 * t + 48].sum() for t in range(3)) / 144
-    assert results[0][0]["kept"] == pytest.approx(float(own), abs=1e-6)
+    within_frames = sum(frames[48 * t : 48 * t + 48, 48 * t : 48 * t + 48].sum() for t in range(3)) / 144
+    assert results[0][0]["kept"] == pytest.approx(float(within_frames), abs=1e-6)
 
 
 def test_long_sequences_are_sampled(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,7 +39,7 @@ def overflows(q, k, v):
 
 
 @pytest.fixture(autouse=True)
-def _no_pictures(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(charts, "write_figures", lambda folder, figures: [])
 
 

@@ -41,8 +41,8 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> None:
     if not any(folder.glob("*.whl")):
         versions = {reader.tried_with.lower().replace(" ", "==") for reader in budgets.READERS.values()}
         options = ["--no-deps", "--only-binary=:all:", "--python-version=3.11", "--platform=manylinux_2_34_x86_64"]
-        wanted = [version for version in versions if version.startswith(("sglang", "vllm"))]
-        command = [sys.executable, "-m", "pip", "download", "-q", *options, f"--dest={folder}", *wanted]
+        expected = [version for version in versions if version.startswith(("sglang", "vllm"))]
+        command = [sys.executable, "-m", "pip", "download", "-q", *options, f"--dest={folder}", *expected]
         if (done := subprocess.run(command, capture_output=True, text=True)).returncode:
             pytest.skip(f"the wheels cannot be downloaded: {done.stderr[-200:]}")
     WHEELS.update({wheel.name.partition("-")[0]: wheel for wheel in folder.glob("*.whl")})
@@ -62,10 +62,10 @@ def method(path: str, name: str, **others: Any) -> Any:
 
 def cut(path: str, *names: str, **others: Any) -> Any:
     """Return a module with the constants of a file of a wheel, and those of its definitions that are named."""
-    kept = [node for node in parsed(path).body if getattr(node, "name", "") in names or _is_constant(node)]
+    selected = [node for node in parsed(path).body if getattr(node, "name", "") in names or _is_constant(node)]
     module = sys.modules["cut_out"] = ModuleType("cut_out")
     vars(module).update(others)
-    exec(PRELUDE + ast.unparse(ast.Module(kept, [])), vars(module))
+    exec(PRELUDE + ast.unparse(ast.Module(selected, [])), vars(module))
     return module
 
 
@@ -85,9 +85,9 @@ def server(config: dict[str, Any]) -> Any:
 
 
 def test_the_versions_are_those_that_the_files_name() -> None:
-    named = {reader.tried_with.lower() for reader in budgets.READERS.values()}
+    listed = {reader.tried_with.lower() for reader in budgets.READERS.values()}
     for package in ("sglang", "vllm_omni"):
-        assert f"{package.replace('_', '-')} {WHEELS[package].name.split('-')[1]}" in named
+        assert f"{package.replace('_', '-')} {WHEELS[package].name.split('-')[1]}" in listed
 
 
 def test_vllm_omni(tmp_path: Path) -> None:
@@ -143,10 +143,10 @@ def test_sglang_sliding_tiles_with_the_options_that_engines_csv_names(tmp_path: 
     strategy = cut(f"{RUNTIME}layers/attention/mask_strategy.py", "dict_to_3d_list").dict_to_3d_list
     windows = [[[[1, 3, 3]] * 2] * 12] * 18
     assert strategy(written(tmp_path, "fastvideo.json", 6, 8, 8)) == windows
-    words = budgets.READERS["fastvideo.json"].use.replace("FILE", str(tmp_path / "fastvideo.json")).split()
-    variable, _, value = words[1].partition("=")
+    arguments = budgets.READERS["fastvideo.json"].use.replace("FILE", str(tmp_path / "fastvideo.json")).split()
+    variable, _, value = arguments[1].partition("=")
     parse = method(f"{RUNTIME}server_args/server_args.py", "_parse_attention_backend_config", os=os)
-    config = SimpleNamespace(skip_time_steps=None, **parse(None, words[-1]))
+    config = SimpleNamespace(skip_time_steps=None, **parse(None, arguments[-1]))
     configure = cut(f"{RUNTIME}layers/attention/STA_configuration.py", "configure_sta", dict_to_3d_list=strategy)
     prepare = method(
         f"{RUNTIME}pipelines_core/stages/denoising.py",

@@ -12,11 +12,11 @@ def draw_run(seed: int, drift: float = 1.0, prompt: int = 0) -> ndarray:
     rows, columns = np.arange(HEIGHT), np.arange(WIDTH)
     frames = np.full((FRAMES, HEIGHT, WIDTH, 3), 110.0, np.float32)
     for _ in range(14):
-        place, speed = scene.uniform(0, 1, 2) * (HEIGHT, WIDTH), scene.normal(0, 0.8, 2)
+        position, speed = scene.uniform(0, 1, 2) * (HEIGHT, WIDTH), scene.normal(0, 0.8, 2)
         size, colour = scene.uniform(2, 9), scene.normal(0, 35, 3)
         off = run.normal(0, drift, 2)
         for time in range(FRAMES):
-            row, column = (place + off + speed * time) % (HEIGHT, WIDTH)
+            row, column = (position + off + speed * time) % (HEIGHT, WIDTH)
             down = np.minimum(abs(rows - row), HEIGHT - abs(rows - row))
             across = np.minimum(abs(columns - column), WIDTH - abs(columns - column))
             blob = np.outer(np.exp(-(down**2) / (2 * size**2)), np.exp(-(across**2) / (2 * size**2)))

@@ -34,13 +34,13 @@ def cut_out(seed: int, radius: float = 15, colours: int | None = None) -> ndarra
     return np.concatenate([draw_run(seed if colours is None else colours), alpha], axis=3)
 
 
-def write_film(
-    path: Path, frames: ndarray, pixels: str = "yuv420p", rate: Fraction | int = 16, sound: bool = False
+def write_video(
+    path: Path, frames: ndarray, pixels: str = "yuv420p", rate: Fraction | int = 16, audio: bool = False
 ) -> Path:
     with av.open(path, "w") as video_file:
         stream = video_file.add_stream("ffv1", rate=rate)
         stream.width, stream.height, stream.pix_fmt = WIDTH, HEIGHT, pixels
-        if sound:
+        if audio:
             track = video_file.add_stream("pcm_s16le", rate=8000, layout="mono")
             samples = av.AudioFrame.from_ndarray(np.zeros((1, 800), np.int16), format="s16", layout="mono")
             samples.sample_rate = 8000
@@ -69,10 +69,10 @@ def test_opacity_is_the_same_in_every_kind_of_run(tmp_path: Path) -> None:
         Image.fromarray(frame).save(tmp_path / "pictures" / f"{number}.png")
     runs.write_sketch(tmp_path / f"a{runs.SKETCH}", runs.sketch_video(frames))
     expected = sketch_frames(frames[..., :3]).sha256, sketch_frames(frames[..., 3:]).sha256
-    for run in (tmp_path / "pictures", write_film(tmp_path / "a.mkv", frames, "bgra"), tmp_path / f"a{runs.SKETCH}"):
+    for run in (tmp_path / "pictures", write_video(tmp_path / "a.mkv", frames, "bgra"), tmp_path / f"a{runs.SKETCH}"):
         sketch = runs.sketch_video(run)
         assert sketch.opacity and (sketch.sha256, sketch.opacity.sha256) == expected
-    deep = runs.sketch_video(write_film(tmp_path / "b.mkv", frames, "yuva444p10le")).opacity
+    deep = runs.sketch_video(write_video(tmp_path / "b.mkv", frames, "yuva444p10le")).opacity
     assert deep and np.abs(deep.pictures.astype(int) - sketch_frames(frames[..., 3:]).pictures).max() <= 2
 
 
@@ -92,14 +92,14 @@ def test_a_change_of_opacity_is_drawn(tmp_path: Path, monkeypatch: pytest.Monkey
     [
         ({"rate": 24}, "frame rate: 24 a second (references: 16 a second)"),
         ({"pixels": "yuv420p10le"}, "bit depth: 10 (references: 8)"),
-        ({"sound": True}, "audio: 1 x 8000 Hz (references: none)"),
+        ({"audio": True}, "audio: 1 x 8000 Hz (references: none)"),
     ],
 )
-def test_another_form_of_a_film_is_a_change(options: dict[str, Any], why: str, tmp_path: Path) -> None:
-    reference = write_film(tmp_path / "a.mkv", draw_run(0))
+def test_another_form_of_a_video_is_a_change(options: dict[str, Any], why: str, tmp_path: Path) -> None:
+    reference = write_video(tmp_path / "a.mkv", draw_run(0))
     assert runs.sketch_video(reference).sha256 == sketch_frames(frame_arrays(reference)).sha256
-    assert finding_of([reference], write_film(tmp_path / "b.mkv", draw_run(0))).answer == "noise"
-    other = write_film(tmp_path / "c.mkv", draw_run(0), **options)
+    assert finding_of([reference], write_video(tmp_path / "b.mkv", draw_run(0))).answer == "noise"
+    other = write_video(tmp_path / "c.mkv", draw_run(0), **options)
     assert (finding_of([reference], other).answer, finding_of([reference], other).why) == ("changed", why)
     assert finding_of([reference, other], other).answer == "noise"
 

@@ -3,7 +3,7 @@
 import itertools
 from pathlib import Path
 
-import noise_of_runs as chapter
+import noise_of_runs as script
 import pandas as pd
 import pytest
 from noise_of_runs import CASES, FAULTS, FAULTY, Prompt
@@ -24,8 +24,8 @@ def prompts(rows: pd.DataFrame) -> list[Prompt]:
     return [Prompt(case, rows) for case in CASES]
 
 
-def test_the_chapter_begins_as_its_rows_say(rows: pd.DataFrame) -> None:
-    lines = list(itertools.takewhile(lambda line: "How often" not in line, chapter.page_lines(rows)))
+def test_the_report_begins_as_its_rows_say(rows: pd.DataFrame) -> None:
+    lines = list(itertools.takewhile(lambda line: "How often" not in line, script.page_lines(rows)))
     assert len(lines) > 20
     assert (REPORTS / "noise.md").read_text(encoding="utf-8").startswith("\n".join(lines))
 
@@ -33,7 +33,7 @@ def test_the_chapter_begins_as_its_rows_say(rows: pd.DataFrame) -> None:
 def test_at_most_one_in_twenty_good_runs_is_called_changed(
     prompts: list[Prompt], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chapter, "DRAWS", 60)
+    monkeypatch.setattr(script, "DRAWS", 60)
     for prompt, count in itertools.product(prompts, (3, 4)):
         for pipeline in prompt.runs:
             if answers := prompt.shares(pipeline, pipeline, count):
@@ -43,7 +43,7 @@ def test_at_most_one_in_twenty_good_runs_is_called_changed(
 def test_changes_and_faults_are_found_with_three_references(
     prompts: list[Prompt], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chapter, "DRAWS", 10)
+    monkeypatch.setattr(script, "DRAWS", 10)
     for prompt in prompts:
         for one, other in itertools.permutations(prompt.runs, 2):
             assert prompt.shares(one, other, 3) == {"noise": 0, "changed": 10, "too few references": 0}

@@ -101,14 +101,14 @@ def test_copies_of_a_reference_count_once() -> None:
 
 def test_a_doubtful_video_asks_for_as_many_references_as_tell() -> None:
     """The further a new video lies off, the fewer it takes, until it is changed."""
-    references, asked = [sketch(seed) for seed in range(4)], []
+    references, requested = [sketch(seed) for seed in range(4)], []
     for levels in np.arange(0, 6, 0.5):
         moved = np.clip(draw_run(50).astype(float) + levels + np.random.default_rng(0).random(3), 0, 255)
-        asked.append(finding_of(references, sketch_frames(moved.astype(np.uint8))))
-    answers = [item.answer for item in asked]
+        requested.append(finding_of(references, sketch_frames(moved.astype(np.uint8))))
+    answers = [item.answer for item in requested]
     assert answers[0] == "noise" and answers[-1] == "changed"
-    assert [item.more for item in asked if item.answer == "too few references"] == sorted(
-        (item.more for item in asked if item.answer == "too few references"), reverse=True
+    assert [item.more for item in requested if item.answer == "too few references"] == sorted(
+        (item.more for item in requested if item.answer == "too few references"), reverse=True
     )
 
 

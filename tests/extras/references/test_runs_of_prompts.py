@@ -140,7 +140,7 @@ def test_prompts_are_found_in_folders_of_folders_beside_stray_files(tmp_path: Pa
     }
 
 
-def test_pictures_of_many_prompts_are_no_frames(tmp_path: Path) -> None:
+def test_images_of_many_prompts_are_no_frames(tmp_path: Path) -> None:
     for prompt in ("cat", "dog"):
         write_pictures(tmp_path / "refs" / prompt, VIDEO[:3])
     new = write_pictures(tmp_path / "new", VIDEO[:2])

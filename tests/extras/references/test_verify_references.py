@@ -55,8 +55,8 @@ def spoil(path: Path) -> None:
 
 
 def verify(folders: Path, *options: str) -> int:
-    words = ["verify", "--references", str(folders / "refs"), str(folders / "new"), "--out", str(folders / "out")]
-    return cli.main([*words, *options])
+    arguments = ["verify", "--references", str(folders / "refs"), str(folders / "new"), "--out", str(folders / "out")]
+    return cli.main([*arguments, *options])
 
 
 def test_answers_and_statuses(folders: Path, capsys: pytest.CaptureFixture[str]) -> None:

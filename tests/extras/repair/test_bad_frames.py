@@ -12,11 +12,11 @@ from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED, S
 from oasis.extras.repair.run import plan_stretches
 from oasis.video import pixels
 
-Film = UInt8[ndarray, "t h w 3"]
+Frames = UInt8[ndarray, "t h w 3"]
 
 
 @pytest.fixture(scope="module")
-def film() -> Film:
+def clean_frames() -> Frames:
     """A photograph under a camera that moves two pixels with every frame."""
     wide = builtin.render_clip("chelsea-zoom", frames=1, height=128, width=240).hr[0]
     return np.stack([wide[:, 2 * number :][:, :160] for number in range(24)])
@@ -37,17 +37,19 @@ def ruined(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 
 @pytest.mark.parametrize(("damage", "what"), [(soft, SOFT), (noisy, NOISY), (ruined, RUINED), (np.zeros_like, None)])
 @pytest.mark.parametrize("bad", [{11}, {11, 12}])
-def test_damage_is_found(film: Film, damage: Callable[[ndarray], ndarray], what: str | None, bad: set[int]) -> None:
-    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+def test_damage_is_found(
+    clean_frames: Frames, damage: Callable[[ndarray], ndarray], what: str | None, bad: set[int]
+) -> None:
+    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(clean_frames))
     assert set(result.bad) == bad and result.cuts == []
     assert what is None or set(result.bad.values()) == {what}
 
 
-def test_noise_is_found_soon_after_the_first_frame(film: Film) -> None:
+def test_noise_is_found_soon_after_the_first_frame(clean_frames: Frames) -> None:
     bad = range(1, 9)
-    assert set(survey_frames(noisy(frame) if number in bad else frame for number, frame in enumerate(film)).bad) == {
-        *bad
-    }
+    assert set(
+        survey_frames(noisy(frame) if number in bad else frame for number, frame in enumerate(clean_frames)).bad
+    ) == {*bad}
 
 
 def test_grass_between_soft_frames_is_no_noise() -> None:
@@ -59,49 +61,63 @@ def test_grass_between_soft_frames_is_no_noise() -> None:
     }
 
 
-def test_a_repeated_frame_is_found_where_it_is_an_exception(film: Film) -> None:
-    assert survey_frames([*film[:11], film[10], *film[12:]]).bad == {11: REPEATED}
-    assert survey_frames(film.repeat(2, axis=0)).bad == {}  # as in animation
-    assert survey_frames([*film[:11], film[10], *film[11:23]]).bad == {}  # nothing is missing after it
+def test_a_repeated_frame_is_found_where_it_is_an_exception(clean_frames: Frames) -> None:
+    assert survey_frames([*clean_frames[:11], clean_frames[10], *clean_frames[12:]]).bad == {11: REPEATED}
+    assert survey_frames(clean_frames.repeat(2, axis=0)).bad == {}  # as in animation
+    assert (
+        survey_frames([*clean_frames[:11], clean_frames[10], *clean_frames[11:23]]).bad == {}
+    )  # nothing is missing after it
 
 
 @pytest.mark.parametrize("length", [2, 3])
-def test_a_film_that_freezes_and_jumps_is_found_but_not_one_that_pauses(film: Film, length: int) -> None:
-    frozen = [*film[:11], *[film[10]] * length]
-    assert survey_frames([*frozen, *film[11 + length :]]).bad == dict.fromkeys(range(11, 11 + length), REPEATED)
-    assert survey_frames([*frozen, *film[11:]]).bad == {}
-    assert survey_frames(film[:: length + 1].repeat(length + 1, axis=0)).bad == {}  # as in animation
+def test_a_video_that_freezes_and_jumps_is_found_but_not_one_that_pauses(clean_frames: Frames, length: int) -> None:
+    frozen = [*clean_frames[:11], *[clean_frames[10]] * length]
+    assert survey_frames([*frozen, *clean_frames[11 + length :]]).bad == dict.fromkeys(range(11, 11 + length), REPEATED)
+    assert survey_frames([*frozen, *clean_frames[11:]]).bad == {}
+    assert survey_frames(clean_frames[:: length + 1].repeat(length + 1, axis=0)).bad == {}  # as in animation
 
 
-def test_a_grey_frame_is_found_unless_the_film_turns_grey(film: Film) -> None:
-    grey = np.stack([pixels.rgb_to_grey(frame) for frame in film])[..., None].repeat(3, axis=3)
-    assert list(survey_frames([*film[:11], grey[11], *film[12:]]).bad) == [11]
-    pale = (0.6 * grey + 0.4 * film).astype(np.uint8)
+def test_a_grey_frame_is_found_unless_the_video_turns_grey(clean_frames: Frames) -> None:
+    grey = np.stack([pixels.rgb_to_grey(frame) for frame in clean_frames])[..., None].repeat(3, axis=3)
+    assert list(survey_frames([*clean_frames[:11], grey[11], *clean_frames[12:]]).bad) == [11]
+    pale = (0.6 * grey + 0.4 * clean_frames).astype(np.uint8)
     assert survey_frames([*pale[:11], grey[11], *pale[12:]]).bad == {11: COLOURLESS}
-    assert survey_frames([*film[:11], *grey[11:]]).bad == survey_frames(grey).bad == {}
+    assert survey_frames([*clean_frames[:11], *grey[11:]]).bad == survey_frames(grey).bad == {}
 
 
 @pytest.mark.parametrize("colour", [(180, 150, 230), (255, 255, 255), (0, 0, 0)])
-def test_a_lost_field_is_found_unless_all_frames_have_such_lines(film: Film, colour: tuple[int, int, int]) -> None:
-    lined = film.copy()
+def test_a_lost_field_is_found_unless_all_frames_have_such_lines(
+    clean_frames: Frames, colour: tuple[int, int, int]
+) -> None:
+    lined = clean_frames.copy()
     lined[:, ::2] = colour
-    assert list(survey_frames([*film[:11], lined[11], *film[12:]]).bad) == [11]
+    assert list(survey_frames([*clean_frames[:11], lined[11], *clean_frames[12:]]).bad) == [11]
     assert survey_frames(lined).bad == {}
 
 
-def test_an_impact_of_two_drawings_is_good(film: Film) -> None:
-    stark = np.where(film[12].mean(axis=-1, keepdims=True) > np.median(film[12]), 255, 0).astype(np.uint8)
-    assert survey_frames([*film[:11], ~film[11], stark.repeat(3, axis=2), *film[13:]]).bad == {}
+def test_an_impact_of_two_drawings_is_good(clean_frames: Frames) -> None:
+    stark = np.where(clean_frames[12].mean(axis=-1, keepdims=True) > np.median(clean_frames[12]), 255, 0).astype(
+        np.uint8
+    )
+    assert survey_frames([*clean_frames[:11], ~clean_frames[11], stark.repeat(3, axis=2), *clean_frames[13:]]).bad == {}
 
 
-def test_good_films_have_no_bad_frames(film: Film) -> None:
+def test_good_videos_have_no_bad_frames(clean_frames: Frames) -> None:
     light = np.concatenate([np.ones(8), np.linspace(1, 0, 8), np.linspace(0, 1, 8)])[:, None, None, None]
-    flash = film.copy()
-    flash[11] = np.minimum(film[11].astype(int) + 120, 255)
-    other = np.stack([film[0][::-1, ::-1]] * 12)
-    for good in (film, film[:1], film[:1].repeat(20, axis=0), (film * light).astype(np.uint8), flash):
+    flash = clean_frames.copy()
+    flash[11] = np.minimum(clean_frames[11].astype(int) + 120, 255)
+    other = np.stack([clean_frames[0][::-1, ::-1]] * 12)
+    for good in (
+        clean_frames,
+        clean_frames[:1],
+        clean_frames[:1].repeat(20, axis=0),
+        (clean_frames * light).astype(np.uint8),
+        flash,
+    ):
         assert survey_frames(good).bad == {}
-    assert survey_frames([*film[:12], *other]).bad == {} and survey_frames([*film[:12], *other]).cuts == [12]
+    assert survey_frames([*clean_frames[:12], *other]).bad == {} and survey_frames(
+        [*clean_frames[:12], *other]
+    ).cuts == [12]
 
 
 def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
@@ -111,9 +127,9 @@ def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 
 
 @pytest.mark.parametrize("damage", [lost_colours, np.zeros_like])
-def test_colours_and_long_damage_are_found(film: Film, damage: Callable[[ndarray], ndarray]) -> None:
+def test_colours_and_long_damage_are_found(clean_frames: Frames, damage: Callable[[ndarray], ndarray]) -> None:
     bad = {10, 11, 12, 13}
-    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(clean_frames))
     assert set(result.bad) == bad and result.cuts == []
 
 
@@ -124,13 +140,18 @@ def two_tone(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 
 
 @pytest.mark.parametrize("effect", [np.invert, two_tone, lambda frame: np.full_like(frame, 255)])
-@pytest.mark.parametrize("shown", [{11}, {11, 12}, {10, 11, 12, 13, 14}])
-def test_what_is_meant_to_be_is_good(film: Film, effect: Callable[[ndarray], ndarray], shown: set[int]) -> None:
-    assert survey_frames(effect(frame) if number in shown else frame for number, frame in enumerate(film)).bad == {}
+@pytest.mark.parametrize("affected", [{11}, {11, 12}, {10, 11, 12, 13, 14}])
+def test_what_is_meant_to_be_is_good(
+    clean_frames: Frames, effect: Callable[[ndarray], ndarray], affected: set[int]
+) -> None:
+    assert (
+        survey_frames(effect(frame) if number in affected else frame for number, frame in enumerate(clean_frames)).bad
+        == {}
+    )
 
 
-def test_the_last_frame_before_older_pictures_is_good(film: Film) -> None:
-    fast = film[:, :, :120]
+def test_the_last_frame_before_older_images_is_good(clean_frames: Frames) -> None:
+    fast = clean_frames[:, :, :120]
     fast = np.stack([np.roll(fast[0], -13 * number, axis=1) for number in range(24)])  # a fast pan
     holes = [fast[10], fast[11], fast[10], *fast[10:21]]  # a decoder fills the hole behind frame 11 with frame 10
     assert 11 not in survey_frames([*fast[:10], *holes]).bad

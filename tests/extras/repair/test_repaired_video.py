@@ -31,14 +31,14 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.fixture
-def film(tmp_path: Path) -> Path:
+def input_video(tmp_path: Path) -> Path:
     """A film with sound, in H.264 with 4:2:0, in which two frames lost their details."""
     frames = moving(24, 48, 64)
     frames[BAD] = torch.nn.functional.avg_pool2d(frames[BAD].float(), 15, 1, 7, count_include_pad=False).byte()
     video.write_clip(tmp_path / "silent.mp4", frames, 24)
-    sound = ["-f", "lavfi", "-i", "sine=duration=1"]
+    audio = ["-f", "lavfi", "-i", "sine=duration=1"]
     done, output = ffmpeg.run_ffmpeg(
-        "-i", str(tmp_path / "silent.mp4"), *sound, "-c:v", "copy", str(tmp_path / "film.mp4")
+        "-i", str(tmp_path / "silent.mp4"), *audio, "-c:v", "copy", str(tmp_path / "film.mp4")
     )
     assert done, output
     return tmp_path / "film.mp4"
@@ -51,31 +51,31 @@ def samples(path: Path) -> list[np.ndarray]:
 
 
 def test_all_but_bad_frames_keep_their_samples(
-    film: Path, model: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    input_video: Path, model: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decoded: list[Path] = []
     decode = decoding.decode_frames
     monkeypatch.setattr(
         decoding, "decode_frames", lambda path, *rest: (decoded.append(path) or item for item in decode(path, *rest))
     )
-    assert main(["repair", str(film), "--model", model, "--frames", "11-12"]) == 0
+    assert main(["repair", str(input_video), "--model", model, "--frames", "11-12"]) == 0
     monkeypatch.undo()
-    assert decoded.count(film) == 2 * 24  # once to find bad frames, and once to write
-    out = film.with_name("film-repaired.mkv")
+    assert decoded.count(input_video) == 2 * 24  # once to find bad frames, and once to write
+    out = input_video.with_name("film-repaired.mkv")
     assert "frames 11-12 at 0:00" in capsys.readouterr().out
-    before, after = samples(film), samples(out)
+    before, after = samples(input_video), samples(out)
     changed = [number for number, pair in enumerate(zip(before, after, strict=True)) if not np.array_equal(*pair)]
     assert changed == BAD
     assert [stream.type for stream in av.open(str(out)).streams] == ["video", "audio"]
-    assert video.clip_info(out).fps == 24 and video.clip_info(out).colour == video.clip_info(film).colour
+    assert video.clip_info(out).fps == 24 and video.clip_info(out).colour == video.clip_info(input_video).colour
     assert [number for number, _ in json.loads(Path(f"{out}.json").read_text())["bad"]] == BAD
     assert Path(f"{out}.html").read_text().count("data:image/jpeg") == 4
 
 
-def test_a_stopped_repair_goes_on_also_if_a_new_version_cuts_the_film_otherwise(
-    film: Path, model: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+def test_a_stopped_repair_resumes_also_if_a_new_version_cuts_the_video_otherwise(
+    input_video: Path, model: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    command = ["repair", str(film), "--model", model, "--frames", "8-12"]
+    command = ["repair", str(input_video), "--model", model, "--frames", "8-12"]
     calls = 0
 
     def stop_in_second_stretch(*args: object) -> list[np.ndarray]:
@@ -90,16 +90,16 @@ def test_a_stopped_repair_goes_on_also_if_a_new_version_cuts_the_film_otherwise(
     assert main(command) == 2 and "the power fails" in capsys.readouterr().err
     monkeypatch.undo()
     assert main(command) == 0
-    resumed = samples(film.with_name("film-repaired.mkv"))
-    assert main([*command[:2], str(film.with_name("whole.mkv")), *command[2:]]) == 0
-    assert all(map(np.array_equal, resumed, samples(film.with_name("whole.mkv"))))
+    resumed = samples(input_video.with_name("film-repaired.mkv"))
+    assert main([*command[:2], str(input_video.with_name("whole.mkv")), *command[2:]]) == 0
+    assert all(map(np.array_equal, resumed, samples(input_video.with_name("whole.mkv"))))
 
 
 def test_copies_in_place_of_dropped_frames_become_what_was_dropped(model: str) -> None:
     video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = [*video_file[:3], video_file[2], video_file[2], *video_file[5:]]
-    made = restore_frames(load_model(model).model, shown, {3: REPEATED, 4: "named by --frames"})
-    for new, gt, before, after in zip(made, video_file[3:5], video_file[[2, 2]], video_file[[5, 5]], strict=True):
+    damaged = [*video_file[:3], video_file[2], video_file[2], *video_file[5:]]
+    restored = restore_frames(load_model(model).model, damaged, {3: REPEATED, 4: "named by --frames"})
+    for new, gt, before, after in zip(restored, video_file[3:5], video_file[[2, 2]], video_file[[5, 5]], strict=True):
         errors = [np.abs(item - gt.astype(float)).mean() for item in (new, before, after, before / 2 + after / 2)]
         assert errors[0] < 0.5 * min(errors[1:])
 
@@ -107,57 +107,61 @@ def test_copies_in_place_of_dropped_frames_become_what_was_dropped(model: str) -
 def test_where_nothing_moves_the_network_is_not_asked() -> None:
     video_file = moving(1, 64, 96).permute(0, 2, 3, 1).numpy().repeat(5, axis=0)
     noise = np.random.default_rng(0).normal(0, 15, video_file[0].shape)
-    shown = [*video_file[:2], (video_file[2] + noise).clip(0, 255).astype(np.uint8), *video_file[3:]]
+    damaged = [*video_file[:2], (video_file[2] + noise).clip(0, 255).astype(np.uint8), *video_file[3:]]
     no_network = cast("Oasis", SimpleNamespace(device=torch.device("cpu")))
-    (restored,) = restore_frames(no_network, shown, {2: NOISY})
+    (restored,) = restore_frames(no_network, damaged, {2: NOISY})
     assert np.abs(restored.astype(int) - video_file[2]).max() <= 1
 
 
 def test_bad_frames_of_another_stretch_do_not_ask_the_network() -> None:
     video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = video_file.copy()
-    shown[[0, 2], 20:30] = 255
+    damaged = video_file.copy()
+    damaged[[0, 2], 20:30] = 255
     no_network = cast("Oasis", SimpleNamespace(device=torch.device("cpu")))
-    (restored,) = restore_frames(no_network, list(shown), {0: RUINED, 2: RUINED}, [2])
-    errors = [np.square(item - video_file[2].astype(float)).mean() for item in (restored, shown[2])]
+    (restored,) = restore_frames(no_network, list(damaged), {0: RUINED, 2: RUINED}, [2])
+    errors = [np.square(item - video_file[2].astype(float)).mean() for item in (restored, damaged[2])]
     assert errors[0] < 0.1 * errors[1]
 
 
 def test_a_frame_without_colours_keeps_its_light() -> None:
     video_file = moving(5, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = video_file.copy()
-    shown[2] = pixels.rgb_to_grey(video_file[2])[..., None]
-    (made,) = restore_frames(cast("Oasis", None), list(shown), {2: COLOURLESS})
-    assert np.abs(pixels.rgb_to_grey(made).astype(int) - shown[2, ..., 0]).mean() < 0.5
+    damaged = video_file.copy()
+    damaged[2] = pixels.rgb_to_grey(video_file[2])[..., None]
+    (restored,) = restore_frames(cast("Oasis", None), list(damaged), {2: COLOURLESS})
+    assert np.abs(pixels.rgb_to_grey(restored).astype(int) - damaged[2, ..., 0]).mean() < 0.5
     assert (
-        np.abs(made - video_file[2].astype(float)).mean() < 0.3 * np.abs(shown[2] - video_file[2].astype(float)).mean()
+        np.abs(restored - video_file[2].astype(float)).mean()
+        < 0.3 * np.abs(damaged[2] - video_file[2].astype(float)).mean()
     )
 
 
-def test_several_films_are_several_films(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
-    good = film.with_name("silent.mp4")
+def test_several_videos_are_several_videos(input_video: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
+    good = input_video.with_name("silent.mp4")
     video.write_clip(good, moving(20, 48, 64), 24)
-    assert main(["repair", str(film), str(good), "--model", model]) == 0
-    assert film.with_name("film-repaired.mkv").exists() and not film.with_name("silent-repaired.mkv").exists()
+    assert main(["repair", str(input_video), str(good), "--model", model]) == 0
+    assert (
+        input_video.with_name("film-repaired.mkv").exists()
+        and not input_video.with_name("silent-repaired.mkv").exists()
+    )
     assert "silent.mp4: no degraded frames" in capsys.readouterr().out
-    assert main(["repair", str(film), str(good), "--model", model, "--frames", "3"]) == 2
+    assert main(["repair", str(input_video), str(good), "--model", model, "--frames", "3"]) == 2
     assert "2 videos" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("place", [0, 8])
-def test_a_flat_frame_at_an_end_continues_the_motion(model: str, place: int) -> None:
+@pytest.mark.parametrize("index", [0, 8])
+def test_a_flat_frame_at_an_end_continues_the_motion(model: str, index: int) -> None:
     video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = video_file.copy()
-    shown[place] = (0, 135, 0)
-    (made,) = restore_frames(load_model(model).model, list(shown), {place: "named by --frames"})
+    damaged = video_file.copy()
+    damaged[index] = (0, 135, 0)
+    (restored,) = restore_frames(load_model(model).model, list(damaged), {index: "named by --frames"})
     errors = [
-        np.abs(item - video_file[place].astype(float)).mean()
-        for item in (made, video_file[abs(place - 1)], shown[place])
+        np.abs(item - video_file[index].astype(float)).mean()
+        for item in (restored, video_file[abs(index - 1)], damaged[index])
     ]
     assert errors[0] < 0.7 * errors[1] < errors[2]
 
 
-def test_missing_pictures_are_made_and_all_keep_their_names(
+def test_missing_images_are_made_and_all_keep_their_names(
     tmp_path: Path, model: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     frames = moving(12, 48, 64).permute(0, 2, 3, 1).numpy()
@@ -167,11 +171,11 @@ def test_missing_pictures_are_made_and_all_keep_their_names(
             Image.fromarray(frame).save(tmp_path / "reel" / f"a2_{86400 + number:08d}.png")
     assert main(["repair", str(tmp_path / "reel"), "--model", model]) == 0
     assert "frame 5 (a2_00086405) at 0:00: there is no such picture" in capsys.readouterr().out
-    made = sorted((tmp_path / "reel-repaired").glob("*.png"))
-    assert [path.name for path in made] == [f"a2_{86400 + number:08d}.png" for number in range(12)]
+    restored = sorted((tmp_path / "reel-repaired").glob("*.png"))
+    assert [path.name for path in restored] == [f"a2_{86400 + number:08d}.png" for number in range(12)]
     errors = [
         np.abs(np.asarray(Image.open(path)).astype(int) - frame).mean()
-        for path, frame in zip(made, frames, strict=True)
+        for path, frame in zip(restored, frames, strict=True)
     ]
     assert max(errors[:5] + errors[6:]) == 0 and errors[5] < 3
 
@@ -199,7 +203,7 @@ def test_what_the_decoder_reports_is_named_and_good_frames_stay(
     assert changed <= set(range(10, 15))
 
 
-def test_a_good_film_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_good_video_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video.write_clip(tmp_path / "good.mp4", moving(20, 48, 64), 24)
     assert main(["repair", str(tmp_path / "good.mp4")]) == 0
     assert "nothing" in capsys.readouterr().out
@@ -208,34 +212,34 @@ def test_a_good_film_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture
     assert np.array_equal(samples(tmp_path / "good-repaired.mkv"), samples(tmp_path / "good.mp4"))
 
 
-def test_frames_that_are_to_be_kept_stay(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["repair", str(film), "--model", model, "--keep", "11"]) == 0
-    pairs = zip(samples(film), samples(film.with_name("film-repaired.mkv")), strict=True)
+def test_frames_that_are_to_be_kept_stay(input_video: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["repair", str(input_video), "--model", model, "--keep", "11"]) == 0
+    pairs = zip(samples(input_video), samples(input_video.with_name("film-repaired.mkv")), strict=True)
     assert [number for number, pair in enumerate(pairs) if not np.array_equal(*pair)] == [12]
-    assert main(["repair", str(film), "--model", model, "--keep", "24"]) == 2
+    assert main(["repair", str(input_video), "--model", model, "--keep", "24"]) == 2
     assert "--keep includes frame 24" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (["--frames", "24"], r"--frames .* 24.* 0 to 23"),
         (["--frames", "9-5"], "'9-5'"),
         (["--frames", "5"], r"film-repaired\.mkv.* already"),
     ],
 )
-def test_refusals(film: Path, capsys: pytest.CaptureFixture[str], options: list[str], said: str) -> None:
-    film.with_name("film-repaired.mkv").write_bytes(b"mine")
+def test_refusals(input_video: Path, capsys: pytest.CaptureFixture[str], options: list[str], message: str) -> None:
+    input_video.with_name("film-repaired.mkv").write_bytes(b"mine")
     out = ["--overwrite"] * (options[1] != "5")
-    assert main(["repair", str(film), *options, *out]) == 2
-    assert re.search(said, capsys.readouterr().err)
-    assert film.with_name("film-repaired.mkv").read_bytes() == b"mine"
+    assert main(["repair", str(input_video), *options, *out]) == 2
+    assert re.search(message, capsys.readouterr().err)
+    assert input_video.with_name("film-repaired.mkv").read_bytes() == b"mine"
 
 
-def test_upscaling_tells_of_bad_frames(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["upscale", str(film), "--model", "bicubic"]) == 0
+def test_upscaling_tells_of_bad_frames(input_video: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["upscale", str(input_video), "--model", "bicubic"]) == 0
     output = capsys.readouterr().out
-    assert f"oasis repair {film}" in output
+    assert f"oasis repair {input_video}" in output
     assert "frames 11-12 at 0:00: details are lost" in output
-    assert main(["upscale", str(film), str(film.with_name("ours.mkv")), "--model", model]) == 0
+    assert main(["upscale", str(input_video), str(input_video.with_name("ours.mkv")), "--model", model]) == 0
     assert "little restored" in capsys.readouterr().out
