@@ -45,9 +45,9 @@ METRIC_COLUMNS = {
     "brisque@pyiqa": ("brisque", ""),
     "musiq@pyiqa": ("musiq", ""),
 }
-"""Our measures, the column that holds each, and what that is where the definition is not quite ours."""
+"""The column for each of our metrics, and a note if its definition differs from ours."""
 OTHER_COLUMNS = ("pieapp", "dover_technical", "dover", "fastervqa", "clipiqa+", "vmaf", "qalign")
-"""Columns that are printed, too, though none of our measures is known to be the same."""
+"""Further columns to print, which are not known to equal any of our metrics."""
 TITLES = {
     "source": "the original",
     "seedvr2": "SeedVR2",
@@ -114,7 +114,7 @@ def agreement(pairs: Sequence[Pair], column: str) -> dict[str, float]:
 
 
 def compare_with_viewers(file: Path | None, write: bool) -> None:
-    """Print how often measures agree with people, and people's scores of upscalers; `write` keeps both in `OUT`."""
+    """Print how often metrics agree with viewers, and the viewers' scores; `write` stores both in `OUT`."""
     ratings = json.loads((file or weights.find_weights("ratings")).read_text(encoding="utf-8"))
     video_pairs = pairs_from_one_input(ratings)
     apart = sum(pair.apart for pair in video_pairs)

@@ -38,14 +38,14 @@ TITLES = {
     "venhancer": "VEnhancer",
     "videogigagan": "VideoGigaGAN",
 }
-"""Of the methods whose outputs were published."""
+"""Titles of the methods whose outputs were published."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Part:
-    """A piece of a set: its name in rows, and words for its title.
+    """A part of a dataset: its name in score files, and a subtitle for its table.
 
-    `files`: where the bench finds its clips, and where they lie. `outputs`: published ones of its only clip, by method.
+    `files` maps paths in the dataset to source files. `outputs` holds published outputs of its only clip, by method.
     """
 
     dataset: str
@@ -144,7 +144,7 @@ PARTS = {
 
 
 def benchmark_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
-    """Bench the pieces, and write their rows; `oasis report` then draws the leaderboard."""
+    """Benchmark the parts, and write their rows; `oasis report` then draws the leaderboard."""
     if unknown := [name for name in parts or () if name not in PARTS]:
         raise ValueError(f"unknown part {unknown[0]!r}; choose from {', '.join(PARTS)}")
     results = ResultsFolder(out, print)
@@ -180,10 +180,10 @@ def _card(method: str) -> MethodCard:
 
 
 def _conditions(part: Part, measured: Conditions) -> Conditions:
-    """Return the bench's conditions with the words of a piece; its times are not those of one machine at rest."""
+    """Return the measured conditions with a part's subtitle and caveats, without its incomparable times."""
     caveats = [
         caveat for caveat in measured.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
-    ]  # the piece says it of all
+    ]  # the part has one caveat for all
     description = ", ".join(filter(None, (part.subtitle, measured.part)))
     return replace(measured, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
 

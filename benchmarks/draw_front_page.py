@@ -6,7 +6,7 @@ One group of frames in the clip is heavily degraded, and one of these frames is 
 `realesr-general-x4v3` on a frame degraded by blur, noise and JPEG.
 
 Arguments:
-    film FILE          a video of 640x360 pixels or more
+    source FILE        a video of 640x360 pixels or more
     --harms FOLDER=reports/heads/harm  results of `oasis harm` for the tiny model
     --out FOLDER=reports  folder for both figures
     --first INT=24     index of the first of 17 frames
@@ -68,7 +68,7 @@ def degrade(clip: np.ndarray, recipe: str) -> np.ndarray:
 
 
 def routings(harms: Path) -> list[RoutingTable]:
-    """Return routings that cut half of the attention: the measured one, then those drawn by chance."""
+    """Return routings that cut half of the attention: the measured one, then the random baselines."""
     heads = Choices.of(read_heads(harms / "heads.csv"), "kl_mean", "")
     measured = decide.with_measured_loss(heads, harms / "changes.csv", "write_change")
     random_baseline = [Rule(name="random-within", parameters={"seed": seed, "ratio": RATIO}) for seed in range(DRAWS)]
@@ -96,7 +96,7 @@ def psnr(one: np.ndarray, other: np.ndarray) -> float:
 
 
 def draw_halves(lq: np.ndarray, gt: np.ndarray, outputs: Sequence[np.ndarray]) -> Figure:
-    """Draw input and truth, the outputs, and below them how they differ from the first."""
+    """Draw input and ground truth, the outputs, and below them how they differ from the first."""
     figure, axes = plt.subplots(2, 4, figsize=(13, 4.4), layout="constrained")
     titles = (
         "Degraded input frame",
@@ -130,12 +130,12 @@ def draw_pair(lq: np.ndarray, output: np.ndarray) -> Figure:
 
 
 def pixels(lq: np.ndarray) -> np.ndarray:
-    """Return a small picture with each pixel 4 times as large."""
+    """Return a small image with each pixel 4 times as large."""
     return np.kron(lq, np.ones((4, 4, 1), np.uint8))
 
 
 def save(figure: Figure, path: Path) -> None:
-    """Write a figure of pictures, without their axes."""
+    """Write a figure of images, without their axes."""
     for axis in figure.axes:
         axis.set_xticks([])
         axis.set_yticks([])

@@ -44,7 +44,7 @@ FRAMES, SIZE, FIRST_BAD = 13, (96, 160), 6
 
 
 def h264(clip: Clip, quality: int, *, shorten: int | None = None, **options: str) -> Clip:
-    """Return a film that x264 encoded; of packet `shorten` two thirds are cut off, and players do what they can."""
+    """Return a clip after x264; packet `shorten` loses two thirds, and the decoder conceals the damage."""
     encoder, decoder = av.CodecContext.create("libx264", "w"), av.CodecContext.create("h264", "r")
     encoder.height, encoder.width, encoder.pix_fmt = *SIZE, "yuv420p"
     encoder.time_base, encoder.framerate, encoder.thread_count = Fraction(1, 25), Fraction(25), 1
@@ -96,7 +96,7 @@ DAMAGE: dict[str, Callable[[Clip], Damaged]] = {
 
 
 def untrained_repairs(clip: Clip, bad: dict[int, str], index: int) -> dict[str, ndarray]:
-    """Return a bad frame by all ways that need no training."""
+    """Return a bad frame as repaired by each training-free baseline."""
     good = [number for number in range(len(clip)) if number not in bad]
     sides = max(number for number in good if number < index), min(number for number in good if number > index)
     share = (index - sides[0]) / (sides[1] - sides[0])
@@ -133,7 +133,7 @@ def psnr(frame: ndarray, gt: ndarray) -> float:
 
 
 def score_methods(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> "pd.Series[float]":
-    """Return the mean PSNR of the bad frames of a film by every way to make them anew."""
+    """Return the mean PSNR of the bad frames of a clip after each repair method."""
     ((span, numbers),) = plan_stretches(bad, [], FRAMES)
     defects = {number - span.start: bad[number] for number in numbers}
     repaired_frames = restore_frames(model, list(damaged[span.start : span.stop]), defects)
@@ -155,7 +155,7 @@ def evaluate_repairs(clips: Path, model: str, csv: Path | None) -> None:
         clip = clip[:, top : top + SIZE[0], left : left + SIZE[1]]
         for kind, damage in DAMAGE.items():
             damaged, bad = damage(clip)
-            if bad:  # a film that stands still loses nothing with a packet
+            if bad:  # a static video loses nothing with a packet
                 rows.append({"clip": name, "damage": kind, **score_methods(network, clip, damaged, bad)})
                 print(pd.DataFrame(rows[-1:]).to_string(index=False, header=len(rows) == 1, float_format="%9.2f"))
     table = pd.DataFrame(rows)

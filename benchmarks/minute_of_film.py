@@ -36,7 +36,7 @@ COLUMNS = ("model", "width", "height", "seconds", "mib")
 
 
 def main(models: tuple[str, ...] | None, device: str | None, csv: Path | None) -> None:
-    """Try every network on both films, and print a table."""
+    """Estimate every network at both sizes, and print a table."""
     rows = []
     with tempfile.TemporaryDirectory() as folder:
         for height, width in SIZES:
@@ -62,7 +62,7 @@ def write_video(path: Path, height: int, width: int) -> None:
 
 
 def estimate_network(name: str, video_path: Path, device: str | None) -> dict[str, float]:
-    """Return the seconds that a minute of film takes, and the memory."""
+    """Return the seconds that a minute of video takes, and the memory."""
     model = load_network(name, choose_device(device)).model
     options = UpscaleOptions(cheapest_tiles=name == defaults.BUILT_IN)
     job = plan_job(model, video_path, video_path.with_name("out.mp4"), options, print)

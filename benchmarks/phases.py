@@ -54,7 +54,7 @@ def cpu_section_clock(*, names: Collection[str] | None = None, now: Callable[[],
 
 
 def device_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> Clock:
-    """Return the clock of a device: the processor's, or that of events on the current CUDA stream, gaps included."""
+    """Return the clock of a device: the CPU's, or that of events on the current CUDA stream, gaps included."""
     if torch.device(device).type != "cuda":
         return cpu_section_clock(names=names)
 

@@ -37,7 +37,7 @@ Mode = Literal["diffusers", "streamed", "whole", "tiles", "compiled", "graphed"]
 
 @dataclass(frozen=True, kw_only=True)
 class DecoderCandidate:
-    """A way to decode: `whole` joins the frames; `streamed`, `compiled` and `graphed` drop them as they come.
+    """A decoding mode: `whole` joins the frames; `streamed`, `compiled` and `graphed` drop them as they come.
 
     `vae` is the file of a VAE's weights; None is random ones, the same for every candidate.
     """

@@ -135,7 +135,7 @@ def upscaling_call(model: nn.Module, clip: Clip, setting: TimingSetting, dense: 
 
 
 def fastest_dense_backend(model: nn.Module, clip: Clip, setting: TimingSetting) -> str:
-    """Return the dense attention backend by which a network is the fastest; on the processor there is one."""
+    """Return the dense attention backend by which a network is the fastest; the CPU has only one."""
     if setting.device == "cpu":
         return sdpa.PLAIN
     calls = {name: upscaling_call(model, clip, setting, name) for name in sdpa.FUSED}

@@ -147,10 +147,10 @@ def build_routed(config: OasisConfig) -> Oasis:
 
 
 def time_peers(timings: Profile, chosen: Mapping[str, Callable[[], nn.Module]], clip: Clip) -> Profile:
-    """Time the networks in turns on one LQ clip, by step; the first one that has room is the baseline.
+    """Time the networks in turns on one LQ clip, by step; the first one that fits in memory is the baseline.
 
     All weights are on the device at once. `about` has the FLOPs by step, 2 per multiply-add as torch's FlopCounterMode
-    counts them, the parameters, and why a network was not timed. ValueError if none has room.
+    counts them, the parameters, and why a network was not timed. ValueError if none fits.
     """
     setting = timings.setting
     calls = _calls_that_fit(chosen, clip, setting, timings.about)
@@ -181,7 +181,7 @@ def peer_call(build: Callable[[], nn.Module], clip: Clip, setting: TimingSetting
 
 def flops_by_step(call: Callable[[], Any]) -> dict[str, int]:
     """Return the FLOPs of a call by step, counted while it runs."""
-    # torch 2.11 leaves out the processor's attention.
+    # torch 2.11 leaves out the CPU's attention.
     attention = {
         torch.ops.aten._scaled_dot_product_flash_attention_for_cpu: lambda q, k, v, *_, **__: sdpa_flop_count(q, k, v)
     }
@@ -191,7 +191,7 @@ def flops_by_step(call: Callable[[], Any]) -> dict[str, int]:
 
 
 class GeneratorStub:
-    """Takes the place of torch's generator of random numbers, which the meta device lacks and DOVE asks for."""
+    """Replaces torch's random number generator, which the meta device lacks and DOVE asks for."""
 
     def __init__(self, device: torch.device) -> None: ...
 
@@ -217,7 +217,7 @@ def cost_line(name: str, parameters: int, by_step: Mapping[str, int]) -> str:
 def _calls_that_fit(
     chosen: Mapping[str, Callable[[], nn.Module]], clip: Clip, setting: TimingSetting, record: dict[str, Any]
 ) -> dict[str, Callable[[], Tensor]]:
-    """Return the calls of the networks that find room beside the others; `record` gets what is known of each."""
+    """Return the calls of the networks that fit in memory beside the others; `record` gets what is known of each."""
     with torch.device("meta"):
         states = {name: build().state_dict() for name, build in chosen.items()}
     parameters = {name: sum(tensor.numel() for tensor in state.values()) for name, state in states.items()}
@@ -228,7 +228,7 @@ def _calls_that_fit(
         if counted:
             flops[name] = counted
         else:
-            calls[name] = None  # makes room for the others
+            calls[name] = None  # frees memory for the others
     why = f"out of memory beside the weights of {', '.join(flops) or 'no other'}"
     record |= {"flops": flops, "parameters": parameters, "not timed": dict.fromkeys(chosen.keys() - flops.keys(), why)}
     return {name: call for name, call in calls.items() if call}
@@ -246,7 +246,7 @@ def _none_if_out_of_memory(function: Callable[[], _T]) -> _T | None:
     except (
         RuntimeError,
         MemoryError,
-    ) as error:  # torch's processor allocator has no error of its own, nor have its libraries
+    ) as error:  # torch's CPU allocator has no error of its own, nor have its libraries
         if not isinstance(error, MemoryError | torch.OutOfMemoryError) and not _NO_MEMORY.search(str(error)):
             raise
     gc.collect()

@@ -109,7 +109,7 @@ def _score_case(folder: Path) -> Iterator[tuple[str, ...]]:
 
 
 def _score_without_and_with_policy(output: Path) -> tuple[list[tables.Score], list[tables.Score]]:
-    """Return the rows of CASE/METHOD.mp4 twice, as the one clip of a data set."""
+    """Return the rows of CASE/METHOD.mp4 twice, as the one clip of a dataset."""
     case = output.parent.name
     reference, has_gt, size, policies = CASES[case]
     with tempfile.TemporaryDirectory() as name:

@@ -93,7 +93,7 @@ class FrameAttention(nn.Module):
         self.qkv, self.out = nn.Linear(channels, 3 * channels), nn.Linear(channels, channels)
 
     def forward(self, clip: Float[Tensor, "b c t h w"]) -> Float[Tensor, "b c t h w"]:
-        """Let the places of every frame look at each other."""
+        """Apply self-attention within every frame."""
         b, _, _, h, _ = clip.shape
         tokens = rearrange(self.norm(clip), "b c t h w -> (b t) 1 (h w) c")
         attended = self.out(F.scaled_dot_product_attention(*self.qkv(tokens).chunk(3, dim=-1)))

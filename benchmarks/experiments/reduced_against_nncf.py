@@ -4,7 +4,7 @@
     python benchmarks/experiments/reduced_against_nncf.py --gt Vid4/GT --runs runs/atlas/rlfn runs/atlas/span-48
 
 Each run is a folder that `oasis redundancy` wrote for a published network. NNCF gets the same calibration clips, the
-same criterion and 7-bit weights. Both models are then judged on whole frames and on the smooth test clips. NNCF's
+same criterion and 7-bit weights. Both models are then scored on whole frames and on the smooth test clips. NNCF's
 counts even if it fails there. An interrupted run resumes. NNCF is not a dependency of OASIS.
 """
 

@@ -1,6 +1,6 @@
 """Measure the time that routing saves in two trained models, and what their outputs lose.
 
-Heads are profiled on one video and the routing is judged on another:
+Heads are profiled on one video and the routing is evaluated on another:
 
     python benchmarks/experiments/routed_speed.py --profile foliage.mkv --test calendar.mkv
 
