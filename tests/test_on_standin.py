@@ -149,8 +149,8 @@ def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
             "--csv @attention.csv",
             f"profiler profile_model {common} --model random-tiny --layers 1 --clip 5x16x24 --fp8 --graph "
             "--csv @model.csv",
-            f"profiler profile_decoder {common} --latents 2x3x5 --width 2 --tile 3x3 --overlap 1 --graph",
-            f"profiler profile_peers {common} --small --size 5x8x8",
+            f"profiler profile_decoder {common} --latents 2x3x4 --width 2 --tile 3x3 --overlap 1 --graph",
+            f"profiler profile_peers {common} --small --size 1x8x8",
             f"profiler profile_pipeline {common} --clip @clip.mkv --model random-tiny --layers 1 --tile 5x16x24",
             "profiler profile_fp8 --device cuda --model @model --frames 1",
         ],

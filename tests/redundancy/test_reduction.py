@@ -32,7 +32,7 @@ from oasis.redundancy import execution, fresh_process
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.timing import Timer
 
-pytestmark = pytest.mark.usefixtures("counted_time", "undrawn")
+pytestmark = pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
 SMALL |= {"value_range": "0..1", "stateful": False}
 LQ = planted.clips(3, frames=4, side=24)

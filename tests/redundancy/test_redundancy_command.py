@@ -95,11 +95,11 @@ def test_a_damaged_recipe_is_rejected(finished, tmp_path, damage):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("undrawn", "quick")
+@pytest.mark.usefixtures("undrawn", "quick", "warm_processes")
 @pytest.mark.parametrize("crop", ["16x16", "12x16"])
 def test_oasis_models_keep_their_sections_even_on_clips_too_small_for_the_axes(crop, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    small = f"--data builtin-train --clips 2 --crop {crop} --seeds 1 --workers 1 --budget 1"
+    small = f"--data builtin-train --clips 2 --crop {crop} --seeds 1 --workers 1 --budget 1 --runtime torch"
     assert main(["redundancy", "out", "--model", str(checkpoint(tmp_path / "model")), *small.split()]) == 0
     assert Path("out/similarity/similarity.csv").is_file() and Path("out/layers/skips.csv").is_file()
     assert Path("out/redundancy.csv").is_file() == (crop == "16x16")
@@ -143,7 +143,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["local", "ray"])
-def test_two_workers_give_the_same_quality(engine, finished, monkeypatch, request):
+def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatch, request):
     if engine == "ray":
         pytest.importorskip("ray")
     else:
@@ -156,8 +156,9 @@ def test_two_workers_give_the_same_quality(engine, finished, monkeypatch, reques
 
 
 @pytest.mark.slow
-def test_int8_runs_on_a_published_network(published, monkeypatch):
+def test_int8_runs_on_a_published_network(published, warm_processes, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("basicvsr-reds4")))
+    monkeypatch.setattr("oasis.redundancy.verification.FRAMES", 2)
     small = {"max_clips": 1, "frames": 2, "crop": (16, 16), "modules": "spynet.*.5,forward_trunk.main.2.[0-3],upconv*"}
     report = oasis.analyze("basicvsr-reds4", axes="precision", device="cpu", budget=1, **small)
     rows = report.variants.query("variant == 'int8' and selection == 'importance'")
@@ -182,11 +183,11 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
 
 
 @pytest.mark.slow
-def test_a_published_network_on_the_built_in_clips(published, tmp_path, monkeypatch):
+def test_a_published_network_on_the_built_in_clips(published, undrawn, warm_processes, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("animesr-v2")))
     monkeypatch.chdir(tmp_path)
     small = "--clips 2 --frames 2 --crop 24x24 --seeds 1 --workers 1 --budget 1 --axes channels,blocks,heads,frames"
-    assert main(["redundancy", "--model", "animesr-v2", *small.split()]) == 0
+    assert main(["redundancy", "--model", "animesr-v2", "--runtime", "torch", *small.split()]) == 0
     units = pd.read_csv("runs/redundancy-animesr-v2/importance.csv")
     assert (units["axis"] == "blocks").sum() == 10 and (units["axis"] == "channels").sum() > 640
     rows = pd.read_csv("runs/redundancy-animesr-v2/redundancy.csv").query("axis == 'channels'")

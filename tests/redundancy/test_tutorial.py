@@ -9,7 +9,7 @@ NOTEBOOK = Path(__file__).parents[2] / "docs" / "tutorial.ipynb"
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("counted_time")
+@pytest.mark.usefixtures("counted_time", "warm_processes")
 def test_the_tutorial_ends_with_a_figure_a_smaller_model_and_a_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     names = {"__name__": "tutorial"}

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from concurrent.futures.process import BrokenProcessPool
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -229,23 +230,21 @@ def address_of_cluster_with_token() -> Iterator[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("variables", "answer"),
-    [
-        ({"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "a" * 40}, "joined"),
-        ({"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "b" * 40}, WANTS_TOKEN),
-        ({"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": "/dev/null"}, WANTS_TOKEN),
-        ({"RAY_AUTH_MODE": "disabled"}, WANTS_TOKEN),
-    ],
-)
-def test_a_real_cluster_takes_its_token_and_asks_for_it(
-    variables: dict[str, str], answer: str, address_of_cluster_with_token: str
-) -> None:
-    environment = os.environ | {"RAY_ADDRESS": address_of_cluster_with_token} | variables
-    member = subprocess.run(
-        [sys.executable, "-c", MEMBER], env=environment, stdout=subprocess.PIPE, text=True, check=True
-    )
-    assert answer in member.stdout
+def test_a_real_cluster_takes_its_token_and_asks_for_it(address_of_cluster_with_token: str) -> None:
+    def join(variables: dict[str, str]) -> str:
+        environment = os.environ | {"RAY_ADDRESS": address_of_cluster_with_token} | variables
+        return subprocess.check_output([sys.executable, "-c", MEMBER], env=environment, text=True)
+
+    credentials = [
+        {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "a" * 40},
+        {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "b" * 40},
+        {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": "/dev/null"},
+        {"RAY_AUTH_MODE": "disabled"},
+    ]
+    with ThreadPoolExecutor(len(credentials)) as pool:  # Ray retries for 20 s before it gives up
+        accepted, *refused = pool.map(join, credentials)
+    assert "joined" in accepted
+    assert [WANTS_TOKEN in output for output in refused] == [True] * 3, refused
 
 
 def test_a_cluster_that_is_asked_for_as_local_is_started_for_this_machine_alone(

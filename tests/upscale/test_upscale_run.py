@@ -315,9 +315,9 @@ def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(
     wan.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)
     if graph:
         graphed.capture_graphs(wan.model)
-    frames = moving(23, 8, 20)
+    frames = moving(11, 8, 20)  # two segments
     source = clip(tmp_path / "in.mkv", frames)
-    stopped(wan, job(source, tmp_path / "out.mkv"), after=15)
+    stopped(wan, job(source, tmp_path / "out.mkv"), after=9)
     chosen = FinishedSegments.beside(tmp_path / "out.mkv").kernels()
     done = upscale_clip(wan, job(source, tmp_path / "out.mkv"))
     assert done is not None and done.record["kernels"] == {"global": chosen[GLOBAL]} and chosen[GLOBAL] != "sdpa"
