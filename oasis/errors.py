@@ -1,4 +1,4 @@
-"""The exception for errors that the user can fix."""
+"""The exception for errors that the user can fix, and the text of others."""
 
 
 class UserError(ValueError):
@@ -6,3 +6,8 @@ class UserError(ValueError):
 
     The command line prints it as one line and exits with status 2. Other exceptions are reported as unexpected.
     """
+
+
+def one_line(error: BaseException, max_length: int | None = None) -> str:
+    """Return the message of an error without line breaks, truncated to `max_length` characters."""
+    return " ".join(str(error).split())[:max_length]

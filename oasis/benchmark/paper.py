@@ -128,6 +128,5 @@ def _title(method: Method, methods: Sequence[Method]) -> str:
 
 def _write(path: Path, content: bytes) -> Path:
     path.parent.mkdir(parents=True, exist_ok=True)
-    with files.replacing_file(path) as temporary:
-        temporary.write_bytes(content)
+    files.write_bytes(path, content)
     return path

@@ -30,7 +30,7 @@ from oasis.benchmark.scores import Scored, metrics_for, plans_on_common_region, 
 from oasis.benchmark.stopwatch import Elapsed
 from oasis.benchmark.work_folder import check_folders, using_folders
 from oasis.data.clips import summarise_names
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.files import tables
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
@@ -251,7 +251,7 @@ class Bench:
             except ValueError as error:
                 if method not in self.working_methods and method.gets_input:
                     raise
-                outputs.append(Output(None, error=" ".join(str(error).split())))
+                outputs.append(Output(None, error=one_line(error)))
         method.release()
         folder = prepared.clips[0].output_path(method.name).parent
         runs.log_cached(folder, sum(output.cached for output in outputs), len(outputs))

@@ -283,6 +283,5 @@ def _draw_contact_sheet(path: Path, result: "PreparedClip") -> None:
     recipe = result.record["recipe"]
     rows = np.stack([frame[frame.shape[0] // 2] for frame in video.frame_arrays(result.job.out)])
     title = f"{result.record['clip']}: {recipe['name']}, seed {result.record['seed']}, frame 0"
-    with files.replacing_file(path) as temporary:
-        temporary.write_bytes(render_figure(contact_sheet(title, first_frame_after_each_stage(result), rows), "png"))
+    files.write_bytes(path, render_figure(contact_sheet(title, first_frame_after_each_stage(result), rows), "png"))
     print(path)

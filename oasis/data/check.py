@@ -15,7 +15,7 @@ from oasis.data import layout
 from oasis.data.cards import DatasetCard, FrameSize
 from oasis.data.clips import hash_pixels
 from oasis.data.layout import DatasetClips, Role
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.video import folders
 
 Kind = Literal["missing", "extra", "frames", "size", "damaged", "pixels"]
@@ -177,7 +177,7 @@ def _inspect_frame_folder(path: Path) -> ClipFiles:
         try:
             sizes[file] = _png_size(file)
         except _PNG_ERRORS as error:
-            reason = " ".join(str(error).split())
+            reason = one_line(error)
             flaws.append(("damaged", f"{file}: damaged, truncated or not an 8-bit PNG ({reason})"))
     common_sizes = tuple(size for size, _ in Counter(sizes.values()).most_common())
     flaws += [

@@ -109,6 +109,12 @@ def set_aside(folder: Path, paths: Iterable[Path], backup: Path | None = None) -
     return backup
 
 
+def write_bytes(path: Path, content: bytes) -> None:
+    """Write `content` to `path` atomically."""
+    with replacing_file(path) as temporary:
+        temporary.write_bytes(content)
+
+
 def write_text(path: Path, text: str) -> None:
     """Write `text` to `path` as UTF-8, atomically."""
     with replacing_file(path) as temporary:

@@ -9,7 +9,7 @@ from jaxtyping import Float
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.files.pth import read_pth
 
 SUFFIXES = (".pth", ".pt", ".ckpt", ".safetensors")
@@ -48,7 +48,7 @@ class SpandrelNetwork(nn.Module):
         except (OSError, ImportError, MemoryError):  # not the fault of the file's contents
             raise
         except Exception as error:  # zip, torch and every architecture have errors of their own
-            reason = " ".join(str(error).split())[:200] or "the file is empty or truncated"
+            reason = one_line(error, 200) or "the file is empty or truncated"
             raise UserError(
                 f"{path}: cannot be loaded as the weights of an upscaler ({reason}); check that the file is complete"
             ) from error

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.files.pth import read_archive, read_pth
 from oasis.model import tensors
 
@@ -114,7 +114,7 @@ def read_checkpoint(path: Path) -> Any:
     try:
         return _read_pickled(path)
     except Exception as error:  # pickle, zip and torch each have their own
-        reason = " ".join(str(error).split())[:160] or type(error).__name__
+        reason = one_line(error, 160) or type(error).__name__
         raise UserError(f"{path}: cannot read the checkpoint ({reason}); save the model's state_dict()") from error
 
 

@@ -13,7 +13,7 @@ from torch import Tensor, nn
 
 from oasis import files, runs
 from oasis.deploy import runtime
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.networks import detection
 from oasis.networks.base import OVERLAP
 from oasis.networks.custom import CustomNetwork
@@ -173,7 +173,7 @@ def _read(path: Path) -> tuple[bytes, Convention]:
     except (PermissionError, MemoryError):
         raise
     except Exception as error:  # protobuf and onnx have errors of their own
-        reason = " ".join(str(error).split())[:200]
+        reason = one_line(error, 200)
         raise UserError(
             f"{path} cannot be read as an ONNX model ({reason}); check that the file is complete, and that any file "
             "of external weights lies beside it"

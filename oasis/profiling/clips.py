@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 import torch
 from torch import Tensor
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.profiling.flops import FlopCount
@@ -82,7 +82,7 @@ def count_clip(model: Any, size: Size) -> ClipCount:
         except UserError:
             raise
         except Exception as error:  # NumPy code, custom kernels and data-dependent shapes each fail in their own way
-            return _count_values(model, size, " ".join(str(error).split())[:120])
+            return _count_values(model, size, one_line(error, 120))
     note = "The model reads tensor values; its branches were followed as on a small random clip."
     return replace(counted, notes=(*counted.notes, note))
 

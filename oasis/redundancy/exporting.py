@@ -16,7 +16,7 @@ from torch import Tensor, nn
 from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
 from oasis.deploy.parts import Part, export_parts, find_parts
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
@@ -76,7 +76,7 @@ def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> Expo
         check_graph(export_frame(model), [_frame_call(network, model, size) for size in PROBES])
         return ExportPlan(whole=True, modules=[""], share=1.0)
     except (RuntimeError, ValueError) as error:
-        reason = " ".join(str(error).split())[:160]
+        reason = one_line(error, 160)
     if not with_parts or not network.count.total:
         return ExportPlan(reason=reason)
     try:

@@ -17,6 +17,7 @@ import torch
 import oasis
 from oasis import runs
 from oasis.data import clips
+from oasis.errors import one_line
 from oasis.heads import adapters
 from oasis.heads.description import Changes
 from oasis.heads.probe import measure_heads
@@ -92,7 +93,7 @@ class HeadAblation:
         try:
             return with_importance(heads, self.subject, named_clips, patterns)
         except (NoGradient, RuntimeError, *OUT_OF_MEMORY) as error:  # such as an operator without a derivative
-            reason = " ".join(str(error).split())[:200]
+            reason = one_line(error, 200)
             warnings.warn(f"head importance from a backward pass was skipped: {reason}", stacklevel=2)
             return heads
 

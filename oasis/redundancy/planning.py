@@ -10,6 +10,7 @@ from jaxtyping import Float
 from torch import Tensor
 from tqdm import tqdm
 
+from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.networks.state import seeded
@@ -102,7 +103,7 @@ def _describe_failure(error: BaseException) -> str:
         return str(error)
     if isinstance(error, OUT_OF_MEMORY):
         return "the backward pass does not fit into memory; use a smaller --crop or fewer --frames"
-    reason = " ".join(str(error).split())[:200]  # such as an operator without a derivative
+    reason = one_line(error, 200)  # such as an operator without a derivative
     return f"the model cannot be differentiated or traced ({reason})"
 
 

@@ -233,8 +233,7 @@ class RedundancyReport:
                 "or pass clip_size=(frames, height, width) for a file of that one size"
             )
         path.parent.mkdir(parents=True, exist_ok=True)
-        with files.replacing_file(path) as temporary:
-            temporary.write_bytes(content)
+        files.write_bytes(path, content)
         return path
 
     def _export_clip(self, best: Candidate | None, size: tuple[int, int, int], *, quantized: bool) -> bytes:
@@ -343,8 +342,7 @@ def _write_figure(figure: "Figure", *paths: Path) -> None:
     from oasis.redundancy.figure import render
 
     for path in paths:
-        with files.replacing_file(path) as temporary:
-            temporary.write_bytes(render(figure, path.suffix.lower().removeprefix(".")))
+        files.write_bytes(path, render(figure, path.suffix.lower().removeprefix(".")))
 
 
 def _json_value(value: Any) -> Any:

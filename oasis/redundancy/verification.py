@@ -12,7 +12,7 @@ from safetensors.torch import load_file, save_file
 from tqdm import tqdm
 
 from oasis import runs
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.redundancy import fresh_process, generated_clips, quality, samples
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.gradients import OUT_OF_MEMORY
@@ -120,7 +120,7 @@ class Verifier:
             pairs = zip(clips, outputs, strict=True)
             rows = [{"group": group, **self._compare(clip, output)} for (group, clip), output in pairs]
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
-            return {"error": " ".join(str(error).split())[:300] or type(error).__name__}
+            return {"error": one_line(error, 300) or type(error).__name__}
         return {"clips": rows}
 
     def _original(self, clip: Sample) -> dict[str, Any]:

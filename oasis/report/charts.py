@@ -89,8 +89,7 @@ def write_figures(folder: Path, figures: Mapping[str, Drawing]) -> list[Path]:
             contents = {folder / f"{name}.{kind}": render_figure(plot, kind) for kind in ("png", "svg")}
             folder.mkdir(parents=True, exist_ok=True)
             for path, content in contents.items():
-                with files.replacing_file(path) as temporary:
-                    temporary.write_bytes(content)
+                files.write_bytes(path, content)
             written += contents
     return written
 

@@ -38,8 +38,7 @@ def write_figures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path
             figures = {"table": draw_table(scores, colors), "teaser": draw_teaser(scores, runtimes, colors)}
             for name, figure in figures.items():
                 written.append(folder / f"{name}-{theme}.svg")
-                with files.replacing_file(written[-1]) as temporary:
-                    temporary.write_bytes(render_figure(figure, "svg"))
+                files.write_bytes(written[-1], render_figure(figure, "svg"))
     return written
 
 

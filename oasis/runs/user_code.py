@@ -20,7 +20,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, ClassVar
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_registry
 from oasis.runs.registries import RegistryConflicts
 
@@ -322,7 +322,7 @@ def describe_error(error: BaseException) -> str:
         for frame in traceback.extract_tb(error.__traceback__)
         if not frame.filename.startswith("<") and not is_library_file(frame.filename)
     ]
-    message = " ".join(str(error).split())
+    message = one_line(error)
     if isinstance(error, UserError):
         return message
     return f"{type(error).__name__}: {message[:300]}{locations[-1] if locations else ''}"

@@ -19,7 +19,7 @@ from oasis import files
 from oasis.deploy import runtime
 from oasis.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
 from oasis.deploy.parts import Part
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.model.oasis import Oasis
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.reduced import dynamic_int8
@@ -108,7 +108,7 @@ def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
         model.to(device).eval().requires_grad_(False)
         _deployment(folder, recipe, model, device).install(model)
     except _MISFITS as error:
-        reason = " ".join(str(error).split())[:200]
+        reason = one_line(error, 200)
         raise UserError(
             f"{folder} does not fit {recipe['original']['source']} ({reason}); restore that code, or run "
             "`oasis redundancy` again"

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from tqdm import tqdm
 
 from oasis.data import opencv
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.runs import dist
 from oasis.runs.user_code import describe_bug
 from oasis.score import clip
@@ -71,7 +71,7 @@ def try_clip(job: ClipJob) -> TriedClip:
     except Exception as error:  # libraries raise exceptions of any type, and other clips may be fine
         if bug := describe_bug(error):
             return TriedClip(clip=job.clip, problem=f"unexpected {bug}; this may be a bug in OASIS")
-        return TriedClip(clip=job.clip, problem=" ".join(str(error).split()) or type(error).__name__)
+        return TriedClip(clip=job.clip, problem=one_line(error) or type(error).__name__)
     return TriedClip(clip=job.clip, scores=scores, frames=len(scores["psnr@rgb"]))
 
 
