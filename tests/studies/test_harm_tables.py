@@ -101,7 +101,7 @@ def test_additivity_keeps_its_columns_and_numbers():
             **{"slope": 1.1286157, "slope_low": 0.4528701, "slope_high": 2.8600288},
             **{"r2": -2.0774559, "r2_low": -302.8168544, "r2_high": 1.0},
             **{"ratio": 1.2010921, "ratio_low": 0.2143148, "ratio_high": 7.0781426},
-            **{"spearman": 0.8, "spearman_low": -2.5748531, "spearman_high": 1.0},
+            **{"spearman": 0.8, "spearman_low": -1.0, "spearman_high": 1.0},
         }
     )
 

@@ -230,23 +230,24 @@ def additivity_table(sums: pd.DataFrame) -> pd.DataFrame:
         clips, points = by_clip[0].shape
         drawn_clips, drawn_points = (resampling.bootstrap_indices(generator, length) for length in (clips, points))
         draws = [np.take_along_axis(harm[drawn_clips].mean(axis=1), drawn_points, axis=1) for harm in by_clip]
-        factors, shares = _measure_additivity(*draws)
-        columns = resampling.interval_columns(factors, clips) | resampling.interval_columns(shares, clips, maximum=1.0)
+        columns = _measure_additivity(draws[0], draws[1], clips)
         rows.append({"group": group, "points": points, "clips": clips, **columns})
     numbers = [name + suffix for name in ADDITIVITY_METRICS for suffix in resampling.SUFFIXES]
     return pd.DataFrame(rows, columns=["group", "points", "clips", *numbers])
 
 
 def _measure_additivity(
-    summed: Float[np.ndarray, "draws points"], joint: Float[np.ndarray, "draws points"]
-) -> tuple[dict[str, Float[np.ndarray, "draws"]], dict[str, Float[np.ndarray, "draws"]]]:
-    """Return the `ADDITIVITY_METRICS` of every draw by name: those without a limit, and those of at most 1."""
+    summed: Float[np.ndarray, "draws points"], joint: Float[np.ndarray, "draws points"], clips: int
+) -> dict[str, float]:
+    """Return the `ADDITIVITY_METRICS` with their confidence intervals, each within its possible range."""
     variance = np.square(joint - joint.mean(axis=1, keepdims=True)).sum(axis=1)
     slope = _divide_or_zero((summed * joint).sum(axis=1), np.square(summed).sum(axis=1))
     explained = 1 - _divide_or_zero(np.square(joint - summed).sum(axis=1), variance)
+    ratio = np.median(_divide_or_zero(joint, summed), axis=1)
     return (
-        {"slope": slope, "ratio": np.median(_divide_or_zero(joint, summed), axis=1)},
-        {"r2": explained, "spearman": intervals.spearman(summed, joint)},
+        resampling.interval_columns({"slope": slope, "ratio": ratio}, clips)
+        | resampling.interval_columns({"r2": explained}, clips, maximum=1.0)
+        | resampling.interval_columns({"spearman": intervals.spearman(summed, joint)}, clips, minimum=-1.0, maximum=1.0)
     )
 
 
