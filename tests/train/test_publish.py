@@ -63,15 +63,13 @@ def test_gain_is_positive_where_the_method_is_better(scores: pd.DataFrame) -> No
     assert rows.loc["gmsd", "gain"] == pytest.approx(0) and rows.loc["gmsd", "won"] == 1
 
 
-@pytest.mark.parametrize("trained_routed", [False, True])
-def test_every_field_of_the_card_is_filled(scores: pd.DataFrame, tmp_path: Path, trained_routed: bool) -> None:
+@pytest.mark.parametrize(("trained_routed", "rule"), [(False, {"attention_flops_ratio": 0.75}), (True, {})])
+def test_every_field_of_the_card_is_filled(scores, tmp_path: Path, trained_routed: bool, rule) -> None:
     log = tmp_path / "log.csv"
     log.write_text("stage,step,seconds\nlatent,0,1\nlatent,10,7200\npixel,0,1800\n")
     routed = scores[scores["method"] == "dense"].assign(method="routed")
     limit = scores[scores["method"] == "dense"].assign(method="in-band", value=lambda rows: rows["value"] + 1)
-    table = RoutingTable(
-        model="m", weights_sha256="f" * 64, patterns={"G": GLOBAL}, layers=("GG",), rule={"attention_flops_ratio": 1.0}
-    )
+    table = RoutingTable(model="m", weights_sha256="f" * 64, patterns={"G": GLOBAL}, layers=("GG",), rule=rule)
     text = render_card(
         scores=pd.concat([scores, routed, limit]),
         share=0.25,
@@ -109,6 +107,7 @@ def test_every_field_of_the_card_is_filled(scores: pd.DataFrame, tmp_path: Path,
         "f" * 64,
     ):
         assert stated in " ".join(text.split())
+    assert ("0.75 of the dense" in text) == bool(rule)
     assert "| in-band vs. bicubic | real | psnr_y | 25.0000 | 27.5000 | +2.5000 | +" in text
     assert re.search(r"\+1\.5000 \| [+-]\d\.\d{4} \.\. \+\d\.\d{4} \| 3 of 3", text) and "25 % of the heads" in text
     assert "{" not in text and "}" not in text
