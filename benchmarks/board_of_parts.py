@@ -17,8 +17,8 @@ from pathlib import Path
 
 from scripts import run_script
 
+from oasis.benchmark.output_folder import ResultsFolder
 from oasis.benchmark.request import BenchRequest
-from oasis.benchmark.results_folder import ResultsFolder
 from oasis.benchmark.runner import Bench
 from oasis.benchmark.scores import Scored
 from oasis.data.cards.methods import MethodCard

@@ -23,7 +23,7 @@ from profiler import Profile, run_profiler
 from torch import Tensor
 
 from oasis.cli.options import parse_sizes
-from oasis.model import graphed, tensors
+from oasis.model import cuda_graphs, tensors
 from oasis.model.checkpoint import load_decoder
 from oasis.model.configs import SPATIAL_STRIDE, WAN_1_3B, VAEConfig
 from oasis.model.feather import tile_spans
@@ -93,7 +93,7 @@ def decoding_call(candidate: DecoderCandidate, size: Size) -> Callable[[], Any]:
     if candidate.mode == "compiled":
         setattr(network, "step", torch.compile(network.step, dynamic=False))  # noqa: B010 (a method, to mypy)
     if candidate.mode == "graphed":
-        graphed.capture_decoder_steps(network)
+        cuda_graphs.capture_decoder_steps(network)
 
     @torch.no_grad()
     def decode_once() -> None:

@@ -26,7 +26,7 @@ from profiler import Profile, run_profiler
 from torch import Tensor, nn
 
 from oasis.cli.options import NETWORK_BACKENDS, parse_sizes
-from oasis.model import fp8, graphed
+from oasis.model import cuda_graphs, fp8
 from oasis.model.attention import sdpa
 from oasis.model.loading import find_config, load_model, route
 from oasis.model.oasis import Oasis
@@ -90,7 +90,7 @@ def build_network(network: TimedNetwork) -> Oasis:
         fp8.use_fp8(model)
     for block in model.dit.blocks if "compiled" in network.forms else ():
         block.compile()  # one graph serves all blocks
-    return graphed.capture_graphs(model) if "graph" in network.forms else model
+    return cuda_graphs.capture_graphs(model) if "graph" in network.forms else model
 
 
 def build_with_random_weights(build: Callable[[], _Module], setting: TimingSetting) -> _Module:

@@ -23,8 +23,8 @@ from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axis import Removal, merge_units
 from oasis.redundancy.execution import Evaluator, build
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
 from oasis.redundancy.samples import Cropping, Sample, load_samples
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oasis import runs, video
-from oasis.data import builtin, cards, clips, copies, layout, pairs
-from oasis.data.copies import DatasetCopy
+from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
+from oasis.data.dataset_discovery import DatasetCopy
 from oasis.data.degrade.recipes import SCALE
 from oasis.data.pairs import Version
 from oasis.errors import UserError
@@ -205,7 +205,7 @@ def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
 
 def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
     try:
-        published = copies.find_copies(data, ignored)
+        published = dataset_discovery.find_copies(data, ignored)
     except FileNotFoundError:
         custom = list(_custom_datasets(data, inputs, ignored))
         if any(dataset.inputs or dataset.folder == data for dataset in custom):
@@ -285,8 +285,8 @@ def _renamed(dataset: Dataset, name: str, reason: str) -> Dataset:
 def _custom_datasets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[Dataset]:
     """Yield a dataset for each folder that holds a GT/LQ pair, or nothing but a GT or LQ folder."""
     taken: list[Path] = []
-    for folder, versions in copies.searched_folders(data, ignored) if data.is_dir() else ():
-        if copies.is_inside(folder, taken):
+    for folder, versions in dataset_discovery.searched_folders(data, ignored) if data.is_dir() else ():
+        if dataset_discovery.is_inside(folder, taken):
             continue
         if roles := _roles_in(folder, versions, inputs, is_top=folder == data):
             taken.append(folder)
@@ -345,7 +345,7 @@ def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inpu
 
 def _clips_in(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:
     """Return the clips below a folder, under names that are valid file names."""
-    paths = clips.find_clips(folder, is_oasis_output=lambda path: copies.is_inside(path, ignored))
+    paths = clips.find_clips(folder, is_oasis_output=lambda path: dataset_discovery.is_inside(path, ignored))
     flat = {name.replace("/", "-"): path for name, path in paths.items()}
     if len(flat) < len(paths):
         raise UserError(f"{folder}: the names of two clips differ only in '/' and '-'. Rename one of them.")

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from oasis import networks
-from oasis.benchmark import builtin_methods
+from oasis.benchmark import network_choices
 from oasis.benchmark.command_method import INPUT, OUTPUT, ScriptMethod
 from oasis.benchmark.method_types import Method, NetworkMethod, OutputsMethod
 from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
@@ -25,7 +25,7 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
 
     Args:
         request: The methods and their options.
-        heads: See `builtin_methods.choose_builtin_methods`.
+        heads: See `network_choices.choose_builtin_methods`.
 
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
@@ -33,7 +33,7 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     names = () if request.methods is None and request.named else request.methods  # None selects the defaults
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
-    builtins = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
+    builtins = network_choices.choose_builtin_methods(builtin_names, request.model, heads)
     methods: list[Method] = [NetworkMethod(method, request.device) for method in builtins]
     for title, source in (*(("", name) for name in code), *request.named):
         methods += _resolve(title, source, request, heads)
@@ -85,7 +85,7 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
         title = title or Path(text).resolve().name
         return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
     if _is_network(source):
-        builtins = builtin_methods.choose_builtin_methods([text], request.model, heads)
+        builtins = network_choices.choose_builtin_methods([text], request.model, heads)
         return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtins, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
@@ -95,7 +95,7 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
         return [OutputsMethod(file_name(title), title, Path(text))]
     if split_reference(text):
         return _resolve_spec(title, ModelSpec(text), request, heads)
-    known_names = ", ".join(("oasis", *builtin_methods.OASIS_MODELS, *networks.NAMES))
+    known_names = ", ".join(("oasis", *network_choices.OASIS_MODELS, *networks.NAMES))
     raise UserError(
         f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "
         f"the folder or file of a model, or one of {known_names}"
@@ -114,10 +114,10 @@ def _is_network(source: str | Path) -> bool:
     """Return whether `source` names a network. A `Path` to a folder that merely has a network's name does not."""
     text = os.path.expanduser(source)
     is_namesake = isinstance(source, Path) and text.isidentifier() and os.path.isdir(text)
-    return builtin_methods.is_known(text) and not is_namesake
+    return network_choices.is_known(text) and not is_namesake
 
 
-def _renamed(builtins: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
+def _renamed(builtins: list[network_choices.BuiltinMethod], title: str) -> list[network_choices.BuiltinMethod]:
     if not title:
         return builtins
     titles = [title] if len(builtins) == 1 else [f"{title}-dense", f"{title}-routed"]

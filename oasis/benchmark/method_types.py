@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis import files, runs, video
-from oasis.benchmark.builtin_methods import BuiltinMethod
 from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
+from oasis.benchmark.network_choices import BuiltinMethod
 from oasis.benchmark.request import Log
 from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data import clips, layout

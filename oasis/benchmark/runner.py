@@ -16,19 +16,19 @@ from tqdm import tqdm
 
 from oasis import files, runs
 from oasis.benchmark import previews, required_weights, timing
-from oasis.benchmark.builtin_methods import RECOMMENDED
 from oasis.benchmark.datasets import find_datasets, unused_folders
+from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.forecast import Forecast, Step
 from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.method_types import Method, NetworkMethod, Output
-from oasis.benchmark.paper import Paper
+from oasis.benchmark.network_choices import RECOMMENDED
+from oasis.benchmark.output_folder import ResultsFolder
+from oasis.benchmark.paper_outputs import Paper
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
-from oasis.benchmark.results_folder import ResultsFolder
 from oasis.benchmark.scores import Scored, metrics_for, plans_on_common_region, score_outputs, score_plan, with_reasons
 from oasis.benchmark.stopwatch import Elapsed
-from oasis.benchmark.work_folder import check_folders, using_folders
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError, one_line
 from oasis.files import tables
@@ -301,9 +301,9 @@ class Bench:
             previews.write_previews(output.path, folder, step.method.name, checked)
 
     def _count_flops(self) -> None:
-        from oasis.benchmark import costs
+        from oasis.benchmark import method_profiling
 
-        costs.profile_methods(self.methods, self.request, self.results, self.work)
+        method_profiling.profile_methods(self.methods, self.request, self.results, self.work)
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark import routing_fidelity

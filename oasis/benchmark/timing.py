@@ -18,8 +18,8 @@ import torch
 
 import oasis
 from oasis import runs, upscale
-from oasis.benchmark.builtin_methods import BuiltinMethod
 from oasis.benchmark.method_types import NetworkMethod
+from oasis.benchmark.network_choices import BuiltinMethod
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend

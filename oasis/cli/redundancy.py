@@ -118,7 +118,7 @@ def _analyze(args: argparse.Namespace) -> None:
     from oasis.networks import loader
     from oasis.redundancy.analysis import Data, run_analysis
     from oasis.redundancy.options import AXES, Options, Tolerance, Workload
-    from oasis.redundancy.report import RedundancyReport
+    from oasis.redundancy.result import RedundancyReport
 
     tolerance = dataclass_from_arguments(Tolerance, args)
     workload = Workload(size=parse_sizes("--size", args.size, 2) if args.size else None, budget=args.budget)

@@ -111,11 +111,11 @@ def _score(args: argparse.Namespace) -> int:
 
 
 def _print_preview(requests: "Sequence[ScoreRequest]", out: Path | None) -> int:
-    from oasis.score import run, scoring
+    from oasis.score import execution, scoring
 
     planned = scoring.plan_with_folders(requests, out, claim=False)
     _print_notes([plan for plan, _ in planned])
-    print("\n".join(line for plan, folder in planned for line in run.preview(plan, folder)))
+    print("\n".join(line for plan, folder in planned for line in execution.preview(plan, folder)))
     return 0
 
 

@@ -224,7 +224,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     """Load the network `name` and configure it from the options."""
     import torch
 
-    from oasis.model import fp8, graphed
+    from oasis.model import cuda_graphs, fp8
     from oasis.model.oasis import Oasis
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.loader import kind_of
@@ -255,7 +255,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     if args.fp8:
         fp8.use_fp8(loaded.model)
     if args.graph:
-        graphed.capture_graphs(loaded.model)
+        cuda_graphs.capture_graphs(loaded.model)
     return loaded
 
 

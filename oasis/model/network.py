@@ -41,7 +41,7 @@ class Network(nn.Module):
         self.vae = build_decoder(config)
         self._folded: Conditioning | None = None
         self.graphed: Callable[[Tensor], Tensor] | None = None
-        """Replaces `latents` in `forward`: the same step in CUDA graphs (`oasis.model.graphed`)."""
+        """Replaces `latents` in `forward`: the same step in CUDA graphs (`oasis.model.cuda_graphs`)."""
         self.decoder_tiles: Tiles | None = None
 
     @property

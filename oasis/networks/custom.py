@@ -15,7 +15,7 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks import cells, cuda_calls, recomputation, sampling
+from oasis.networks import align_corners, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
@@ -95,11 +95,11 @@ class CustomNetwork(PublishedNetwork):
             if not torch.compiler.is_compiling():
                 stack.enter_context(self.scope.entered())
                 if not self.training:
-                    stack.enter_context(recomputation.disabled())
+                    stack.enter_context(gradient_checkpointing.disabled())
             if self.convention.redirect_cuda and self.device.type != "cuda":
                 stack.enter_context(cuda_calls.redirected(self.device))
             if self.convention.align_corners:
-                stack.enter_context(sampling.AlignedCorners())
+                stack.enter_context(align_corners.AlignedCorners())
             yield
 
     def upscale_frames(self, frames: Float[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "_ 3 y x"]]:

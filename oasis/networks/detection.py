@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.networks import sampling
+from oasis.networks import align_corners
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import eager_mode
@@ -52,7 +52,7 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
     trial = _Detection(model)
     with warnings.catch_warnings(record=True) as caught, torch.no_grad(), exact_float32(), eager_mode():
         warnings.simplefilter("ignore")  # the model sees many inputs that it was not made for
-        warnings.filterwarnings("always", sampling.DEFAULT_WARNING)
+        warnings.filterwarnings("always", align_corners.DEFAULT_WARNING)
         fit = trial.with_state(trial.first_fit())
         fit = trial.with_lengths(fit)
         fit, problems = trial.with_ranges(fit) if trained else (fit, [])
@@ -62,7 +62,7 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         detected, value_range=detected.value_range or "0..1", channels=detected.channels or "rgb"
     )
     model.scale = detected.scale or 1
-    leaves_corners_open = any(str(warning.message).startswith(sampling.DEFAULT_WARNING) for warning in caught)
+    leaves_corners_open = any(str(warning.message).startswith(align_corners.DEFAULT_WARNING) for warning in caught)
     if trained and leaves_corners_open and detected.align_corners is None:
         problems.append(
             f"{model.name} calls grid_sample without align_corners; if it was trained with PyTorch before 1.3, pass "

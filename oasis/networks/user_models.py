@@ -14,7 +14,7 @@ from oasis import files, networks, runs
 from oasis.errors import UserError
 from oasis.model import tensors
 from oasis.model.oasis import Oasis
-from oasis.networks import detection, recomputation
+from oasis.networks import detection, gradient_checkpointing
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.building import UserCode, module_of
 from oasis.networks.checkpoints import load_weights
@@ -94,7 +94,7 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
         if isinstance(network, FunctionModule):
             raise UserError(f"--weights needs a torch module, but {model.name} is a function; name the module's class")
         lines.append(f"{model.name}: {load_checkpoint(network, Path(spec.weights), spec.weights_key)}")
-    recomputation.remove_wrappers(network)
+    gradient_checkpointing.remove_wrappers(network)
     with model.scope.entered():
         network.eval()  # in a statement of its own: some modules override train() and return None
     model.training = False

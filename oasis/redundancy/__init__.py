@@ -1,13 +1,13 @@
 """Redundancy analysis of any super-resolution network. `api.analyze` is the entry point.
 
-1. Inputs: `options` has the settings, `samples` and `generated_clips` the clips, and `network` the original model.
+1. Inputs: `options` has the settings, `samples` and `generated_clips` the clips, and `original_model` the network.
 2. `analysis` finds what can go. `planning` has every axis in `axes` rank its units by `gradients`, and `execution`
    builds variants and scores their `quality` on crops, in `workers`. The axes use `coupling`, `channel_order` and
-   `refit` for channels, `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for
-   heads. `temporal` measures which frames matter, and `breakdown` where the cost lies.
+   `refit` for channels, `dataflow` and `removable_modules` for blocks, `static_int8` for precision, and
+   `head_importance` for heads. `temporal` measures which frames matter, and `breakdown` where the cost lies.
 3. `reduction` makes the reduced model. `search` proposes combinations, `distillation` may train them, `exporting` turns
    them into ONNX, `timing` times them, and `verification` tests the saved folder in a `fresh_process`.
-4. `report` is the result: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.
+4. `result` is what users get: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.
 
 `head_ablation` and `head_effect` serve `oasis harm` and `oasis frontier`. `oasis.networks.reduced` loads a saved model.
 

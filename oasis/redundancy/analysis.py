@@ -25,8 +25,8 @@ from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import NO_MEMORY, Batch, Evaluator, Result, run_batch
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, use_default_dtype
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
+from oasis.redundancy.original_model import Network, use_default_dtype
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples

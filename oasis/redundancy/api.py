@@ -16,7 +16,7 @@ from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
 from oasis.redundancy.options import AXES, Options, Tolerance, Workload, check_finetune
-from oasis.redundancy.report import RedundancyReport, check_folder
+from oasis.redundancy.result import RedundancyReport, check_folder
 from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
 from oasis.score.devices import choose_device

@@ -13,7 +13,7 @@ from torch import nn
 
 from oasis.networks.reduced.steps import Step, is_static_int8
 from oasis.redundancy.gradients import Effects
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 Execution = Literal["real", "untimed", "hooked", "simulated", "upper bound"]
 """How a variant runs.

@@ -17,7 +17,7 @@ from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.axis_findings import strongest_within_tolerance
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3

@@ -9,7 +9,7 @@ from tqdm import tqdm
 from oasis.networks.inference import forward_clip
 from oasis.networks.state import seeded
 from oasis.redundancy.gradients import NoGradient
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 LEARNING_RATE = 2e-3
 """As a share of each tensor's root mean square, because published networks scale their layers very differently."""

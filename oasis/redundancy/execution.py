@@ -17,7 +17,7 @@ from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
 from oasis.runs.timing.rounds import TOTAL, wall_clock

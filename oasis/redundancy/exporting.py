@@ -24,7 +24,7 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
 """Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.

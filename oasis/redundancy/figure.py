@@ -17,8 +17,8 @@ from oasis.redundancy import panels
 from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.panels import COLOURS
 from oasis.redundancy.temporal import Profile
 from oasis.report import charts

@@ -25,7 +25,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.temporal import Profile
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256

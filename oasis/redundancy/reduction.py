@@ -32,13 +32,13 @@ from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
-from oasis.redundancy.branches import flops_in_graph
 from oasis.redundancy.distillation import distil
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.quality import is_within
+from oasis.redundancy.removable_modules import flops_in_graph
 from oasis.redundancy.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
 from oasis.redundancy.timing import Runnable, Timer, Timing
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier

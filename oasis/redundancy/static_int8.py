@@ -13,7 +13,7 @@ from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy import generated_clips, quality
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.samples import Cropping, Sample
 
 TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5

@@ -29,7 +29,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.network import untimed_deployment
+from oasis.redundancy.original_model import untimed_deployment
 from oasis.redundancy.samples import Clips, Cropping, Sample, read_samples
 from oasis.runs.precision import exact_float32
 

@@ -27,8 +27,8 @@ from oasis.redundancy import execution, exporting
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, has_convolutions, is_lossless
 from oasis.redundancy.options import Workload
+from oasis.redundancy.original_model import Network, has_convolutions, is_lossless
 from oasis.runs.timing.rounds import measure
 from oasis.runs.user_code import describe_error
 

@@ -16,8 +16,8 @@ from oasis.errors import UserError, one_line
 from oasis.redundancy import fresh_process, generated_clips, quality, samples
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import MAX_SIDE, Tolerance
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
 from oasis.runs.user_code import describe_error

@@ -12,8 +12,8 @@ from oasis.deploy.dispatch import remove_graphs
 from oasis.networks import loader
 from oasis.networks.reduced.folding import apply_folds
 from oasis.redundancy.execution import Batch, Result, run_batch
-from oasis.redundancy.network import Network, use_default_dtype
 from oasis.redundancy.options import Options
+from oasis.redundancy.original_model import Network, use_default_dtype
 from oasis.redundancy.samples import Sample
 from oasis.runs import dist
 from oasis.runs.limits import release_memory

@@ -22,7 +22,7 @@ from tqdm import tqdm
 from oasis import compat, files
 from oasis.errors import UserError
 from oasis.runs import dist
-from oasis.runs.sources import hash_sources
+from oasis.runs.code_hashes import hash_sources
 
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"

@@ -12,8 +12,8 @@ from oasis.data import cards
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.score import registry
+from oasis.score.execution import ScoreOutcome
 from oasis.score.request import Plan
-from oasis.score.run import ScoreOutcome
 from oasis.score.summary import MetricMean
 
 MODEL_INDEX = "model-index.yaml"

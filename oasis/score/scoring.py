@@ -18,7 +18,7 @@ from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.runs import dist
 from oasis.runs.default_folders import default_folder
-from oasis.score import fetch, hub_export, run
+from oasis.score import execution, fetch, hub_export
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method
 
@@ -32,7 +32,7 @@ class ScoredMethod:
 
     plan: Plan
     folder: Path
-    outcome: run.ScoreOutcome
+    outcome: execution.ScoreOutcome
     shared: tuple[Path, ...]
 
 
@@ -43,14 +43,14 @@ def score_method(
     workers: int = 1,
     engine: dist.Engine = "local",
     per_frame: bool = False,
-) -> run.ScoreOutcome:
+) -> execution.ScoreOutcome:
     """Score one method into a folder, reusing the values cached there, and return its rows.
 
     The folder's tables are replaced silently. Raises the errors of `score_outputs`, and UserError for the outputs of
     several methods.
     """
     plan = request if isinstance(request, Plan) else plan_one_method(request)
-    return run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
+    return execution.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
 
 
 def score_outputs(
@@ -87,7 +87,7 @@ def score_outputs(
     table = table_path(out)
     for plan, folder in planned:
         files.check_file_or_folder(folder, folder=True)
-        run.check_overwrite(plan, folder, table)
+        execution.check_overwrite(plan, folder, table)
     if fetch_weights:
         for line in fetch.download(planned[0][0].measures):
             tqdm.write(line, file=sys.stderr)
@@ -173,9 +173,11 @@ def backing_up_scores(folder: Path, table: Path | None = None, *, per_frame: boo
     A run that only adds values needs no backup. `table` is a copy of scores.csv elsewhere. Without `per_frame`, an
     existing frames.csv is kept only if the scores are unchanged.
     """
-    scores, means, _, frames = (folder / name for name in run.FILES)
+    scores, means, _, frames = (folder / name for name in execution.FILES)
     copies = [table] if table else []
-    before = {path: path.read_bytes() for path in (*copies, *(folder / name for name in run.FILES)) if path.is_file()}
+    before = {
+        path: path.read_bytes() for path in (*copies, *(folder / name for name in execution.FILES)) if path.is_file()
+    }
     values_before = {path: _values(path) for path in (scores, *copies)}
     try:
         yield

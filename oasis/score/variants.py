@@ -7,7 +7,7 @@ from pathlib import Path
 
 from oasis.data import clips
 from oasis.errors import UserError
-from oasis.score import listing, pairing, registry, run
+from oasis.score import execution, listing, pairing, registry
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.request import Plan, ScoreRequest, plan, side_by_side
 from oasis.score.scoring import backing_up_scores, score_method
@@ -58,7 +58,7 @@ def score_variants(
         plans[name] = replace(method_plan, jobs=tuple(job for job in method_plan.jobs if job.output))
     _check_same_clips(plans, outputs)
     for name, method_plan in plans.items():
-        run.check_overwrite(method_plan, out / name, any_scores=True)
+        execution.check_overwrite(method_plan, out / name, any_scores=True)
     for name, method_plan in zip(plans, side_by_side(list(plans.values())), strict=True):
         with backing_up_scores(out / name):
             score_method(method_plan, out / name, workers=workers)

@@ -19,7 +19,7 @@ from torch import Tensor
 
 from oasis import video
 from oasis.errors import UserError
-from oasis.model import graphed
+from oasis.model import cuda_graphs
 from oasis.model.feather import linear_ramp, run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
@@ -180,7 +180,7 @@ def retry_in_smaller_tiles(
         try:
             return attempt(tiling), tiling
         except (MemoryError, RuntimeError) as error:
-            if not graphed.is_out_of_memory(error):
+            if not cuda_graphs.is_out_of_memory(error):
                 raise
         # Outside the except block, where the error no longer keeps tensors alive.
         failure = f"{failed_at} with tiles of {tiling}"
@@ -192,7 +192,7 @@ def retry_in_smaller_tiles(
             )
         log(f"{failure}; retrying with tiles of {smaller_tiling}")
         tiling = smaller_tiling
-        graphed.release_graphs(model)
+        cuda_graphs.release_graphs(model)
         if torch.cuda.is_available():
             torch.cuda.empty_cache()
 

@@ -21,7 +21,7 @@ import skimage.data
 from PIL import Image
 
 from oasis import files, video
-from oasis.benchmark.work_folder import WORK_ENTRIES
+from oasis.benchmark.folder_checks import WORK_ENTRIES
 from oasis.data.weights import WEIGHTS
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import costs, inputs, stopwatch, timing
+from oasis.benchmark import inputs, method_profiling, stopwatch, timing
 from oasis.cli import main
 from oasis.data.degrade import recipes
 
@@ -326,9 +326,9 @@ def test_calls_are_timed_in_interleaved_rounds_after_one_warm_up() -> None:
 def test_timings_cached_in_the_format_of_pytest_benchmark_are_read() -> None:
     fields = {"subject": "a", "what": "model", "case": [32, 180, 320], "dtype": "float32"}
     legacy = {"extra_info": fields | {"turn": 1, "count": 8.0, "busy": True}, "stats": {"median": 0.4}}
-    cached = costs._Costs.from_record({"flops": 7, "timings": [legacy]})
+    cached = method_profiling._Costs.from_record({"flops": 7, "timings": [legacy]})
     assert cached.timings == [replace(CALL, turn=1, count=8.0, busy=True, seconds=0.4)] and cached.flops == 7
-    assert costs._Costs.from_record(asdict(cached)) == cached
+    assert method_profiling._Costs.from_record(asdict(cached)) == cached
 
 
 def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:

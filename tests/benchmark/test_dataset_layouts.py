@@ -65,7 +65,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.runner.Bench._count_flops", lambda self: None)  # seconds each, like figures
-    monkeypatch.setattr("oasis.benchmark.paper.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
 
 
 @dataclass(frozen=True)
@@ -148,7 +148,7 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
 )
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
-        monkeypatch.setattr("oasis.benchmark.results_folder.write_leaderboard", lambda *_: [])
+        monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
     for download in downloads:
         download.unpack(Path("data"))
     monkeypatch.setattr("oasis.benchmark.runner.Bench._fill_table", publishing_only_at_the_end)

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis import bench, video
-from oasis.benchmark import builtin_methods, isolation
+from oasis.benchmark import isolation, network_choices
 from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_selection import choose_methods
@@ -147,7 +147,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 def test_a_file_name_credits_no_paper(clips: list[Clip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
-    card = builtin_methods.choose_builtin_methods([name], "tiny", Path("heads"))[0].card(None)
+    card = network_choices.choose_builtin_methods([name], "tiny", Path("heads"))[0].card(None)
     assert (card.venue, card.link, card.kind) == ("", "", "own") and card.name != "rlfn"
 
 

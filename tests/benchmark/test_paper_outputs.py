@@ -15,7 +15,7 @@ from torch import nn
 from oasis import bench
 from oasis.benchmark import timing
 from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.figures import Comparison, Region, complete_region
+from oasis.benchmark.qualitative_regions import Comparison, Region, complete_region
 from oasis.errors import UserError
 from oasis.report import paper_table
 from oasis.report.board import figures
@@ -116,8 +116,8 @@ def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_pa
     assert complete_region([comparison], Region.parse("a:1")).frame == 1
     assert comparison.as_pdf(region) == comparison.as_pdf(region)
     panels = {}
-    monkeypatch.setattr("oasis.benchmark.figures.draw_comparison", lambda *args: panels.update(args[2]))
-    monkeypatch.setattr("oasis.benchmark.figures.as_pdf", lambda _: b"")
+    monkeypatch.setattr("oasis.benchmark.qualitative_regions.draw_comparison", lambda *args: panels.update(args[2]))
+    monkeypatch.setattr("oasis.benchmark.qualitative_regions.as_pdf", lambda _: b"")
     comparison.as_pdf(region)
     assert list(panels) == ["LQ input", "same", "other", "Ground truth"]
     assert np.array_equal(panels["other"].crop, other[2, 40:72, 80:112])

@@ -83,7 +83,7 @@ def test_a_network_s_phases_are_rows_and_give_amdahl_s_ceiling(tmp_path: Path) -
 def test_a_network_as_graphs_is_timed_beside_the_others_as_a_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.model.graphed.capture_graphs", without_sections)
+    monkeypatch.setattr("oasis.model.cuda_graphs.capture_graphs", without_sections)
     folder = str(checkpoint(tmp_path / "model"))
     networks = model.networks_to_time(folder, ONCE, routings=["frame"], forms=["graph"])
     result = model.time_networks(Profile(setting=ONCE), networks, [(5, 16, 24)])

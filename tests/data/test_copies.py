@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from oasis.data import copies
+from oasis.data import dataset_discovery
 from oasis.data.degrade import recipes
 
 FRAMES = [frame.permute(1, 2, 0).numpy() for frame in mini_models.moving(2, 64, 96)]
@@ -41,7 +41,7 @@ def test_sets_are_found_as_their_makers_pack_them(
             write(tmp_path / gt.format(name))
         kind = {"bi": "bi", "bd": "bd-mmagic", "pfnl": "bd-pfnl", "": "bi"}[recipe]
         write(tmp_path / inputs.format(name), recipe=kind)
-    (copy,) = copies.find_copies(tmp_path)
+    (copy,) = dataset_discovery.find_copies(tmp_path)
     assert (copy.card.name, list(copy.inputs)) == (card, [recipe])
     assert copy.inputs[recipe][clip] == tmp_path / inputs.format(clip)
     assert gt is None or copy.gt[clip] == tmp_path / gt.format(clip)
@@ -50,7 +50,7 @@ def test_sets_are_found_as_their_makers_pack_them(
 def test_numbers_alone_are_no_set(tmp_path: Path) -> None:
     write(tmp_path / "mine" / "GT" / "000")
     with pytest.raises(FileNotFoundError, match=r"REDS4.*VideoLQ") as caught:
-        copies.find_copies(tmp_path)
+        dataset_discovery.find_copies(tmp_path)
     assert "\n" not in str(caught.value)
 
 
@@ -60,5 +60,5 @@ def test_an_input_that_no_recipe_gives_is_one_of_its_own(tmp_path: Path) -> None
         write(tmp_path / "Vid4" / "LQ" / name, recipe="bi")
     for path in (tmp_path / "Vid4" / "LQ").rglob("*.png"):
         Image.fromarray(255 - np.asarray(Image.open(path))).save(path)
-    (copy,) = copies.find_copies(tmp_path)
+    (copy,) = dataset_discovery.find_copies(tmp_path)
     assert set(copy.inputs) <= {""}  # whichever layout has such a folder

@@ -5,8 +5,8 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.samples import Cropping, read_samples
 
 WIDTH = 8

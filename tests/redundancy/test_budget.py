@@ -14,8 +14,8 @@ from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.networks import loader
 from oasis.redundancy import execution, fresh_process, timing, verification
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options, Workload
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.samples import Cropping, Sample
 from oasis.redundancy.timing import Runnable, Timer
 

@@ -9,8 +9,8 @@ from torch import nn
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.redundancy import exporting
-from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.samples import Sample
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}

@@ -9,7 +9,7 @@ from oasis.networks.reduced.steps import Step
 from oasis.redundancy import breakdown
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import merge_units
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.planning import plan_axes
 
 

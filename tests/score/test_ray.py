@@ -7,8 +7,8 @@ import psutil
 import pytest
 
 from oasis.runs import dist
+from oasis.score.execution import run
 from oasis.score.request import ScoreRequest, plan
-from oasis.score.run import run
 
 
 def kill_one_worker(victims: list[int], over: threading.Event) -> None:

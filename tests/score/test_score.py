@@ -20,8 +20,8 @@ from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.score import provenance, registry
 from oasis.score.clip import ClipScores
+from oasis.score.execution import ScoreOutcome, preview, run
 from oasis.score.request import ScoreRequest, plan
-from oasis.score.run import ScoreOutcome, preview, run
 from oasis.video import frames_to_tensor
 
 METRICS = "psnr@rgb,psnr@y-crop4,ssim@y"

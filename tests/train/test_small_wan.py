@@ -24,7 +24,7 @@ from oasis.train import dataset, sanity_checks
 from oasis.train.convert import ConversionRequest, convert
 from oasis.train.encoder import read_encoder
 from oasis.train.loop import TrainingRun
-from oasis.train.pretrain import autoencoder, descent, layouts
+from oasis.train.pretrain import autoencoder, layouts, muon
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS
 
@@ -169,13 +169,13 @@ def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, m
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()
     video.write_clip(Path("videos/moving.mkv"), moving(17, 160, 160), 25)
-    monkeypatch.setattr(descent, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(muon, "SAVE_SECONDS", 0.0)
     monkeypatch.setattr(autoencoder, "IMAGES", replace(autoencoder.IMAGES, batch=8))
     command = "pretrain --videos videos --vae-steps 1 --steps 3 --pieces 1 --out"
     oasis(f"{command} whole")
-    muon_step, steps = descent._muon_step, iter(range(3))
+    muon_step, steps = muon._muon_step, iter(range(3))
     with monkeypatch.context() as patch:
-        patch.setattr(descent, "_muon_step", lambda *args: (next(steps), muon_step(*args)))
+        patch.setattr(muon, "_muon_step", lambda *args: (next(steps), muon_step(*args)))
         assert main(f"{command} stopped".split()) == 70  # the StopIteration is an unexpected error
     oasis(f"{command} stopped")
     for part in ("diffusers/transformer", "diffusers/vae", "official/Wan2.1_VAE.pth"):

@@ -27,10 +27,10 @@ from mini_models import WAN, called_again, checkpoint, moving
 from oasis import networks, video
 from oasis.cli import main
 from oasis.errors import UserError
-from oasis.model import graphed
+from oasis.model import cuda_graphs
 from oasis.model.attention import folded, sdpa
 from oasis.model.checkpoint import Loaded
-from oasis.model.graphed import is_out_of_memory
+from oasis.model.cuda_graphs import is_out_of_memory
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.routing import FRAME, GLOBAL
@@ -314,7 +314,7 @@ def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(
     wan = load_model(str(checkpoint(tmp_path / "wan", vae=WAN, layers=1)))
     wan.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)
     if graph:
-        graphed.capture_graphs(wan.model)
+        cuda_graphs.capture_graphs(wan.model)
     frames = moving(11, 8, 20)  # two segments
     source = clip(tmp_path / "in.mkv", frames)
     stopped(wan, job(source, tmp_path / "out.mkv"), after=9)
@@ -392,8 +392,8 @@ def test_every_way_in_which_memory_runs_out_is_known(error: BaseException, memor
 
 
 def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(graphed, "record_graph", called_again)
-    monkeypatch.setattr(graphed, "_check_cuda", lambda weight: None)
+    monkeypatch.setattr(cuda_graphs, "record_graph", called_again)
+    monkeypatch.setattr(cuda_graphs, "_check_cuda", lambda weight: None)
     plain, wan = (load_model(str(checkpoint(tmp_path / name, vae=WAN, layers=1))) for name in ("plain", "wan"))
     source = clip(tmp_path / "in.mkv", moving(11, 20, 36))
     large, small = (Tiling(frames=5, height=16, width=width, overlap_frames=2, overlap=4) for width in (32, 16))
@@ -406,7 +406,7 @@ def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkey
             raise torch.OutOfMemoryError
         return decode(latents, **options)
 
-    graphed.capture_graphs(wan.model)
+    cuda_graphs.capture_graphs(wan.model)
     monkeypatch.setattr(wan.model.vae, "decode", limited)
     done = upscale_clip(wan, job(source, tmp_path / "out.mkv", tiling=large))
     assert done is not None and done.record["graph"] and done.record["tiles"] == ["5x16x16"]

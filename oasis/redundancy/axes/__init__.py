@@ -17,7 +17,7 @@ from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axes.precision import Precision
 from oasis.redundancy.axes.regions import Regions
 from oasis.redundancy.axis import Axis
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 _IN_BUILD_ORDER: tuple[type[Axis], ...] = (Channels, Blocks, Heads, Precision, Frames, Regions)
 AXES = {axis.name: axis for axis in _IN_BUILD_ORDER}

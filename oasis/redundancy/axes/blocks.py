@@ -20,10 +20,10 @@ from oasis.redundancy.axis import (
     describe_unreached,
     ranked_batches,
 )
-from oasis.redundancy.branches import find_removable, fit_stand_ins, refit_readers
 from oasis.redundancy.dataflow import returned_values
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
+from oasis.redundancy.removable_modules import find_removable, fit_stand_ins, refit_readers
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
 BRANCH = "branch "
@@ -36,7 +36,7 @@ _REPLACEMENTS = {"zeros": "zeros", "mean": "its mean", "gain": "a constant gain"
 
 
 class Blocks(Axis):
-    """Ranks the modules that `oasis.redundancy.branches` finds by the effect of their stand-ins."""
+    """Ranks the modules that `oasis.redundancy.removable_modules` finds by the effect of their stand-ins."""
 
     name, verb = "blocks", "removed"
     needs_gradients = True

@@ -26,11 +26,11 @@ from oasis.redundancy.axis import (
     merge_units,
     ranked_batches,
 )
-from oasis.redundancy.branches import passing
 from oasis.redundancy.channel_order import elimination_order
 from oasis.redundancy.coupling import Group, Member, trace_coupling
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
+from oasis.redundancy.removable_modules import passing
 from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}

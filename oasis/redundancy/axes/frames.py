@@ -6,7 +6,7 @@ from torch import Tensor, nn
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axis import Axis, NotApplicable, Plan, Variant
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 
 class Chunked(nn.Module):

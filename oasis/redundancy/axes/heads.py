@@ -24,7 +24,7 @@ from oasis.redundancy.axis import (
     ranked_batches,
 )
 from oasis.redundancy.head_importance import PASSES, HeadProbe, Site, flops_saved_per_head
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 

@@ -14,7 +14,7 @@ from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_stati
 from oasis.redundancy import static_int8
 from oasis.redundancy.axis import IMPORTANCE, Axis, Plan, Removal, Variant, ranked_batches
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
 STATIC_INT8 = {"dtype": "int8", "static": True}

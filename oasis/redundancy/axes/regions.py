@@ -7,7 +7,7 @@ from torch import Tensor, nn
 
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axis import IMPORTANCE, RANDOM, Axis, Plan, Variant
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 
 TILE = 8
 """Side of a tile in LQ pixels."""

@@ -15,7 +15,7 @@ import numpy as np
 from jaxtyping import Float64, Int64
 from numpy import ndarray
 
-from oasis.score.explain.borders import BORDERS, TriedClip
+from oasis.score.explain.all_protocols import BORDERS, TriedClip
 from oasis.score.explain.reported import ReportedValue
 from oasis.score.metrics.psnr import pool_psnr
 from oasis.score.registry import split_frames, split_name

@@ -11,7 +11,7 @@ from oasis import video
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.score import clip, registry
-from oasis.score.explain import borders, by_ffmpeg, matching
+from oasis.score.explain import all_protocols, by_ffmpeg, matching
 from oasis.score.explain.by_ffmpeg import FilterValue
 from oasis.score.explain.matching import Candidate, Finding, Reading
 from oasis.score.explain.reported import ReportedValue
@@ -130,7 +130,7 @@ def _needed_clips(plan: Plan, reported: Sequence[ReportedValue], *, needs_gt: bo
 
 def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
     """Lazily yield the scores for each way in which the clips may have been decoded and aligned."""
-    first = borders.try_clips(plan, workers)
+    first = all_protocols.try_clips(plan, workers)
     yield Reading(first)
     paths = (path for job in plan.jobs for path in (job.output, job.reference) if path)
     opencv = not plan.jobs[0].opencv and any(map(has_coarse_chroma, paths))
@@ -138,17 +138,17 @@ def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
     if rejected and plan.jobs[0].policy == "none":
         yield from _read_aligned_clips(plan, workers, opencv=opencv)
     if opencv and not rejected:
-        yield Reading(borders.try_clips(plan, workers, opencv=True), ("--opencv",), 0)
+        yield Reading(all_protocols.try_clips(plan, workers, opencv=True), ("--opencv",), 0)
 
 
 def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[Reading]:
     """Yield the scores under each of `POLICIES` and, with `opencv`, also with OpenCV's decoder if the policy fits."""
     for policy in POLICIES:
-        aligned = borders.try_clips(plan, workers, policy=policy)
+        aligned = all_protocols.try_clips(plan, workers, policy=policy)
         cost = 0 if policy == "common" else 1
         yield Reading(aligned, ("--align", policy), cost)
         if opencv and not any(tried.problem for tried in aligned):
-            both = borders.try_clips(plan, workers, policy=policy, opencv=True)
+            both = all_protocols.try_clips(plan, workers, policy=policy, opencv=True)
             yield Reading(both, ("--align", policy, "--opencv"), cost)
 
 

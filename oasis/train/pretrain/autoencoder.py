@@ -12,8 +12,8 @@ from torch import Tensor
 from oasis.model.configs import VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
 from oasis.train.dataset import ClipCrops
-from oasis.train.pretrain.descent import descend
 from oasis.train.pretrain.linear import train_kernels
+from oasis.train.pretrain.muon import descend
 from oasis.train.stages import CropSize
 
 SIZES = (

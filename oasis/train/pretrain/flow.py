@@ -14,7 +14,7 @@ from tqdm import trange
 from oasis.model.configs import TIMESTEPS, DiTConfig
 from oasis.train.dataset import ClipCrops
 from oasis.train.pretrain.autoencoder import draw_clips
-from oasis.train.pretrain.descent import descend
+from oasis.train.pretrain.muon import descend
 from oasis.train.stages import CropSize
 
 PIECE = CropSize(batch=1, frames=17, height=160, width=160)

@@ -120,7 +120,7 @@ def few_budgets(frontier: Any) -> None:
     change(frontier.FrontierRequest, __post_init__=check_and_shrink)
 
 
-@shrinks("oasis.runs.sources")
+@shrinks("oasis.runs.code_hashes")
 def sources_parsed_once(sources: Any) -> None:
     """Share the hashes of source files between commands; each would take a second to compute them."""
     parse = sources._parse

@@ -17,7 +17,7 @@ from oasis.data import builtin, opencv
 from oasis.files import records
 from oasis.runs import dist
 from oasis.score.clip import ClipScores
-from oasis.score.explain.borders import try_clips
+from oasis.score.explain.all_protocols import try_clips
 from oasis.score.explain.matching import Finding, Reading, search, value_of
 from oasis.score.explain.protocol_search import describe_input, find_protocol
 from oasis.score.explain.reported import parse_value

@@ -29,7 +29,7 @@ from oasis.networks.reduced.stand_ins import (
 )
 from oasis.profiling.flops import count_flops
 from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
-from oasis.redundancy.network import Network
+from oasis.redundancy.original_model import Network
 from oasis.redundancy.refit import InputStatistics
 from oasis.runs.precision import exact_float32
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from oasis import files, runs
-from oasis.benchmark.figures import Comparison, Region, complete_region
 from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_types import Method
+from oasis.benchmark.qualitative_regions import Comparison, Region, complete_region
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
 from oasis.errors import UserError

@@ -16,8 +16,8 @@ from oasis import runs
 from oasis.benchmark import isolation, timing
 from oasis.benchmark.fvcore_count import count_with_fvcore
 from oasis.benchmark.method_types import Method, NetworkMethod
+from oasis.benchmark.output_folder import ResultsFolder
 from oasis.benchmark.request import BenchRequest
-from oasis.benchmark.results_folder import ResultsFolder
 from oasis.benchmark.stopwatch import machine_is_idle
 from oasis.files import tables
 from oasis.model import cost

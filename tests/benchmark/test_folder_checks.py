@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from oasis import runs
-from oasis.benchmark import work_folder
+from oasis.benchmark import folder_checks
 from oasis.errors import UserError
 from oasis.files.ownership import holds_results
 
@@ -21,38 +21,38 @@ def create(folder: Path, *names: str, text: str = "mine\n") -> Path:
 def test_a_work_folder_with_a_name_that_the_benchmark_writes_is_rejected(tmp_path: Path, name: str) -> None:
     scratch = create(tmp_path / "scratch", name, "notes.txt", ".lock")
     with pytest.raises(UserError, match=rf"scratch/{Path(name).parts[0]}.*--work"):
-        work_folder.check_folders(tmp_path / "out", scratch)
+        folder_checks.check_folders(tmp_path / "out", scratch)
 
 
 @pytest.mark.parametrize("name", ["methods/net.py", "work/notes.txt", "leaderboard.csv", "results/measured/a.csv"])
 def test_a_project_is_not_taken_for_an_output_folder(tmp_path: Path, name: str) -> None:
     paper = create(tmp_path / "paper", name, "table.tex", "index.html")
     with pytest.raises(UserError, match="--out"):
-        work_folder.check_folders(paper, paper / "work")
+        folder_checks.check_folders(paper, paper / "work")
 
 
 def test_the_table_of_a_paper_beside_a_report_is_protected(tmp_path: Path) -> None:
     create(tmp_path, "leaderboard.csv", text="kind,dataset,measure,protocol\n")
-    work_folder.check_folders(tmp_path, tmp_path / "work")
+    folder_checks.check_folders(tmp_path, tmp_path / "work")
     with pytest.raises(UserError, match=r"table\.tex"):
-        work_folder.check_folders(create(tmp_path, "table.tex"), tmp_path / "work")
+        folder_checks.check_folders(create(tmp_path, "table.tex"), tmp_path / "work")
 
 
 def test_an_interrupted_run_resumes_on_a_scratch_disk_that_is_in_use(tmp_path: Path) -> None:
     out, scratch = tmp_path / "out", create(tmp_path / "scratch", "features/vgg.npy", "index.html")
-    work_folder.check_folders(out, scratch)
-    with work_folder.using_folders(out, scratch):
+    folder_checks.check_folders(out, scratch)
+    with folder_checks.using_folders(out, scratch):
         create(scratch, "sets/reds4/a.png")
         create(out, "frames/a.png")
-    work_folder.check_folders(out, scratch)
+    folder_checks.check_folders(out, scratch)
     with pytest.raises(UserError, match="--out"):
-        work_folder.check_folders(scratch, tmp_path / "elsewhere")
+        folder_checks.check_folders(scratch, tmp_path / "elsewhere")
 
 
 def test_a_work_folder_without_hidden_files_is_recognised_by_its_records(tmp_path: Path) -> None:
     scratch = create(tmp_path / "scratch", "outputs/reds4/mine/000.mkv")
     runs.Store(scratch / "pictures").put("frame", {"sha256": "0"})
-    work_folder.check_folders(tmp_path / "out", scratch)
+    folder_checks.check_folders(tmp_path / "out", scratch)
 
 
 @pytest.mark.parametrize(

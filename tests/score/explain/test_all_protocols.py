@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from oasis.data import opencv
-from oasis.score.explain import borders
+from oasis.score.explain import all_protocols
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
 from oasis.score.registry import metrics_of_family
@@ -28,15 +28,15 @@ def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, m
 
     if not by_opencv:
         monkeypatch.setattr(opencv, "load_opencv", raise_missing)
-    borders._filter.cache_clear()
+    all_protocols._filter.cache_clear()
     output, reference = pair(noise)
-    result = borders.score_frame(output, reference)
-    borders._filter.cache_clear()
+    result = all_protocols.score_frame(output, reference)
+    all_protocols._filter.cache_clear()
     assert set(result) | {"psnr@tecogan", "ssim@tecogan"} == {
         metric.name for family in ("psnr", "ssim") for metric in metrics_of_family(family)
     }
     for name, scores in result.items():
-        for border, score in zip(borders.BORDERS, scores, strict=True):
+        for border, score in zip(all_protocols.BORDERS, scores, strict=True):
             if "beyond" in pixel.PROTOCOLS[name].options and border:
                 assert np.isnan(score)
                 continue
@@ -47,9 +47,9 @@ def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, m
 
 def test_a_border_that_leaves_nothing_has_no_score() -> None:
     output, reference = pair(5, height=30, width=40)
-    result = borders.score_frame(output, reference)
-    assert np.isfinite(result["psnr@rgb"]).tolist() == [2 * border < 30 for border in borders.BORDERS]
-    assert np.isfinite(result["ssim@rgb"]).tolist() == [2 * border < 20 for border in borders.BORDERS]
+    result = all_protocols.score_frame(output, reference)
+    assert np.isfinite(result["psnr@rgb"]).tolist() == [2 * border < 30 for border in all_protocols.BORDERS]
+    assert np.isfinite(result["ssim@rgb"]).tolist() == [2 * border < 20 for border in all_protocols.BORDERS]
 
 
 def test_new_protocols_are_what_the_scripts_compute() -> None:
@@ -67,7 +67,7 @@ def test_new_protocols_are_what_the_scripts_compute() -> None:
         "ssim@skimage": structural_similarity(x, y, channel_axis=2),
         "ssim@skimage-grey": structural_similarity(*grey),
     }
-    result = borders.score_frame(output, reference)
+    result = all_protocols.score_frame(output, reference)
     for name, value in expected.items():
         assert result[name][0] == pytest.approx(value, abs=2e-6), name
 
@@ -90,7 +90,9 @@ def test_ssim_over_the_border_is_that_of_torch_packages() -> None:
         variances = filtered(x * x, mode) - one**2 + filtered(y * y, mode) - two**2
         covariance = filtered(x * y, mode) - one * two
         score = (2 * one * two + 1e-4) * (2 * covariance + 9e-4) / ((one**2 + two**2 + 1e-4) * (variances + 9e-4))
-        assert borders.score_frame(output, reference)[name][0] == pytest.approx(float(score.mean()), abs=2e-6), name
+        assert all_protocols.score_frame(output, reference)[name][0] == pytest.approx(float(score.mean()), abs=2e-6), (
+            name
+        )
 
 
 def test_doves_luma_is_scored_as_by_pyiqa() -> None:
@@ -101,7 +103,7 @@ def test_doves_luma_is_scored_as_by_pyiqa() -> None:
     tensors = [torch.from_numpy(frame.rgb).movedim(-1, 0)[None].float() / 255 for frame in (output, reference)]
     lumas = [0.257 * t[:, :1] + 0.504 * t[:, 1:2] + 0.098 * t[:, 2:] + 0.0625 for t in tensors]
     theirs = float(pyiqa.create_metric("ssim", device="cpu")(*lumas))
-    assert borders.score_frame(output, reference)["ssim@dove-y"][0] == pytest.approx(theirs, abs=2e-5)
+    assert all_protocols.score_frame(output, reference)["ssim@dove-y"][0] == pytest.approx(theirs, abs=2e-5)
 
 
 def test_vsrevals_way_through_video_is_that_of_ffmpeg(tmp_path: Path) -> None:
@@ -119,7 +121,7 @@ def test_vsrevals_way_through_video_is_that_of_ffmpeg(tmp_path: Path) -> None:
     theirs = [video_file.read()[1][..., ::-1] for _ in frames]
     for frame, stored in zip(frames, theirs, strict=True):
         assert np.array_equal(frame.stored.rgb, stored) and not np.array_equal(frame.rgb, stored)
-    result = borders.score_frame(*frames)
-    direct = borders.score_frame(*(Frame(np.ascontiguousarray(stored)) for stored in theirs))
+    result = all_protocols.score_frame(*frames)
+    direct = all_protocols.score_frame(*(Frame(np.ascontiguousarray(stored)) for stored in theirs))
     for family in ("psnr", "ssim"):
         assert result[f"{family}@vsreval"] == pytest.approx(direct[f"{family}@pyiqa"], abs=1e-9, nan_ok=True)

@@ -9,10 +9,10 @@ from mini_models import called_again, network, routed_network
 from small_models import randomised, small_oasis
 from torch import Tensor
 
-from oasis.model import graphed
+from oasis.model import cuda_graphs
 from oasis.model.cache import cached, hold_cached_results
 from oasis.model.configs import VAEConfig
-from oasis.model.graphed import Graphs, update_state_in_place
+from oasis.model.cuda_graphs import Graphs, update_state_in_place
 from oasis.model.layers import rotary_table
 from oasis.model.loading import build, load_model
 from oasis.model.unshuffle import pad_clip
@@ -32,8 +32,8 @@ def recorded(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         pools.append(pool)
         return called_again(function, device, pool)
 
-    monkeypatch.setattr(graphed, "record_graph", record)
-    monkeypatch.setattr(graphed, "_check_cuda", lambda weight: None)
+    monkeypatch.setattr(cuda_graphs, "record_graph", record)
+    monkeypatch.setattr(cuda_graphs, "_check_cuda", lambda weight: None)
     return pools
 
 
@@ -63,7 +63,7 @@ def test_a_decoder_whose_state_is_written_over_decodes_alike(recorded: list[Any]
     step = update_state_in_place(decoder.step)
     _, state = decoder.decode_first(clips[0][:, :, 0])
     assert step(clips[0][:, :, 1], state)[1] is state
-    graphed.capture_decoder_steps(decoder)
+    cuda_graphs.capture_decoder_steps(decoder)
     for z, frames in zip(clips, expected, strict=True):
         assert torch.equal(decoder.decode(z), frames)
     assert len(recorded) == 2
@@ -77,11 +77,11 @@ def test_a_network_replays_its_steps_until_they_are_released(recorded: list[Any]
     model = build(small_oasis(patch=(1, 1, 1), skip=False, vae=WAN)).requires_grad_(False)
     clips = [clip(5, 6, 8), clip(5, 6, 8, seed=1), clip(1, 5, 7)]
     expected = [model(lq) for lq in clips]
-    graphed.capture_graphs(model)
+    cuda_graphs.capture_graphs(model)
     for lq, frames in zip(clips, expected, strict=True):
         assert torch.equal(model(lq), frames)
     assert len(recorded) == 2 + 1  # the clip of one frame has a shape of its own and no later step
-    graphed.release_graphs(model)
+    cuda_graphs.release_graphs(model)
     assert (
         isinstance(model.graphed, Graphs)
         and not model.graphed.graph_of_shape
@@ -94,9 +94,9 @@ def test_a_network_replays_its_steps_until_they_are_released(recorded: list[Any]
 
 def test_no_graphs_without_cuda() -> None:
     with pytest.raises(ValueError, match=r"CUDA device.* cpu"):
-        graphed.capture_graphs(network())
+        cuda_graphs.capture_graphs(network())
     with pytest.raises(ValueError, match="need a CUDA device"):
-        graphed.capture_decoder_steps(WanDecoder(WAN))
+        cuda_graphs.capture_decoder_steps(WanDecoder(WAN))
 
 
 def test_tables_are_held_for_as_long_as_a_graph_reads_them() -> None:
@@ -134,7 +134,7 @@ def test_replays_are_the_step_itself(backend: str, dtype: torch.dtype) -> None:
     clips = [clip(*size, seed=seed).to("cuda", dtype) for seed, size in enumerate(sizes)]
     with torch.no_grad():
         expected = [model(lq) for lq in clips]
-        graphed.capture_graphs(model)
+        cuda_graphs.capture_graphs(model)
         result = [model(lq) for lq in clips]
     for one, other in zip(result, expected, strict=True):  # another stream may get other kernels of a library: rounding
         torch.testing.assert_close(one, other, rtol=0, atol=16 * torch.finfo(dtype).eps)
@@ -151,8 +151,8 @@ def test_the_tiny_model_and_the_wan_decoder_replay_themselves() -> None:
     lq, z = clip(5, 24, 40).to("cuda", torch.bfloat16), torch.randn(1, 16, 4, 6, 8, device="cuda")
     with torch.no_grad():
         expected = model(lq), decoder.decode(z)
-        graphed.capture_graphs(model)
-        graphed.capture_decoder_steps(decoder)
+        cuda_graphs.capture_graphs(model)
+        cuda_graphs.capture_decoder_steps(decoder)
         for _ in range(2):
             torch.testing.assert_close(model(lq), expected[0], rtol=0, atol=16 * torch.finfo(torch.bfloat16).eps)
             torch.testing.assert_close(decoder.decode(z), expected[1], rtol=0, atol=1e-5)
