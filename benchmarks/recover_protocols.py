@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from reproduce import PRINTED, ReportedRow
+from reproduce import REPORTED, ReportedRow
 from scripts import run_script
 
 from oasis import files
@@ -45,7 +45,7 @@ class Recovered(NamedTuple):
 def recover(gt: Path | None, work: Path, out: Path, workers: int) -> int:
     """Write the table; return 1 if a protocol was not found, or none of the outputs is there."""
     files.check_overwrite([out], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES))
-    recovered = [_recover_row(row, clips, workers) for row in PRINTED if (clips := _find_outputs(row, work, gt))]
+    recovered = [_recover_row(row, clips, workers) for row in REPORTED if (clips := _find_outputs(row, work, gt))]
     if not recovered:
         raise ValueError(f"{work} contains no outputs of a method with reported values. Run `reproduce.py` first.")
     files.write_text(out, "\n".join(_table_lines(recovered)) + "\n")
@@ -67,7 +67,7 @@ def _find_outputs(row: ReportedRow, work: Path, gt: Path | None) -> Plan | None:
 def _recover_row(row: ReportedRow, clips: Plan, workers: int) -> Recovered:
     outcome = protocol_search.find_protocol(clips, _without_protocols(row), workers)
     assert outcome.finding
-    wrong = [_without_protocols(other) for other in PRINTED if other.method != row.method]
+    wrong = [_without_protocols(other) for other in REPORTED if other.method != row.method]
     explained = [matching.search([Reading(outcome.readings[0].clips)], values).explained for values in wrong]
     return Recovered(row, outcome.finding, sum(explained), len(explained))
 

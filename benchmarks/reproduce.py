@@ -58,7 +58,7 @@ class ReportedRow(NamedTuple):
     note: str = ""
 
 
-PRINTED = (
+REPORTED = (
     ReportedRow(
         "bicubic",
         "vid4-bi",
@@ -102,7 +102,7 @@ def reproduce(
     out = out or work
     if time:
         return _time_methods(work, out)
-    pairs = [(row.method, row.dataset) for row in PRINTED if method in (None, row.method)]
+    pairs = [(row.method, row.dataset) for row in REPORTED if method in (None, row.method)]
     if method and dataset:
         pairs = [(method, dataset)]
     if not pairs:
@@ -126,7 +126,7 @@ def reproduce(
 def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, work: Path, results: Path) -> None:
     """Fetch, prepare, upscale and score, and copy the scores into `results`."""
     inputs, outputs, scores = (work / dataset / name for name in ("lq", f"outputs/{method}", f"scores/{method}"))
-    reported = [name for row in PRINTED if (row.method, row.dataset) == (method, dataset) for name in row.values]
+    reported = [name for row in REPORTED if (row.method, row.dataset) == (method, dataset) for name in row.values]
     metrics, gt_args = ",".join([*reported, more_metrics]), ["--gt", gt] if gt else []
     policy = ["--align", ALIGN[dataset]] if dataset in ALIGN else []
     score = [
@@ -201,7 +201,7 @@ def table_lines(folder: Path) -> Iterator[str]:
 
 
 def _table_rows(folder: Path) -> Iterator[list[str]]:
-    for row in PRINTED:
+    for row in REPORTED:
         scores = [
             score
             for path in folder.glob(f"*/{row.method}-{row.dataset}.csv")
@@ -210,12 +210,12 @@ def _table_rows(folder: Path) -> Iterator[list[str]]:
         means = {mean.measure: mean.mean for mean in summary.metric_means(scores)}
         for name, reported in row.values.items():
             mean = means.get(name)
-            comparison = "not run" if mean is None else compare_with_printed(reported, mean, row.note)
+            comparison = "not run" if mean is None else compare_with_reported(reported, mean, row.note)
             measured = "" if mean is None else f"{mean:.4f}"
             yield [row.method, row.dataset, f"`{name}`", reported, measured, comparison, row.source]
 
 
-def compare_with_printed(reported: str, mean: float, note: str) -> str:
+def compare_with_reported(reported: str, mean: float, note: str) -> str:
     """Say whether the mean rounds to a reported value, or else by how many units of the last digit it differs."""
     number = Decimal(reported)
     unit = Decimal(1).scaleb(int(number.as_tuple().exponent))

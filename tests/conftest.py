@@ -241,7 +241,7 @@ def quick() -> Iterator[None]:
             functools.cache(functools.partial(builtin.render_clip, frames=9, height=96, width=144)),
         )
         for module in (harm, frontier):
-            patch.setattr(module, "UNTIL", StoppingRule(spread=10.0, seconds=0.01, min_rounds=2))
+            patch.setattr(module, "STOPPING_RULE", StoppingRule(spread=10.0, seconds=0.01, min_rounds=2))
         patch.setattr(resampling, "RESAMPLES", 100)
         patch.setattr(alike, "RESAMPLES", 5)
         patch.setattr(alike, "PERMUTATIONS", 20)

@@ -20,7 +20,7 @@ from oasis.heads import probe
 from oasis.heads.dit import OasisAdapter, network_input, token_grid
 from oasis.model import loading
 from oasis.model.attention.masked import pattern_mask
-from oasis.model.checkpoint import Loaded, save
+from oasis.model.checkpoint import LoadedWeights, save
 from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
@@ -36,7 +36,7 @@ BOTH = pytest.mark.parametrize("name", TRAINED)
 
 
 @pytest.fixture(scope="module")
-def tiny() -> Loaded:
+def tiny() -> LoadedWeights:
     return load_model("tiny")
 
 
@@ -51,7 +51,7 @@ def test_assets_are_small() -> None:
     assert sum(path.stat().st_size for path in ASSETS.rglob("*") if path.is_file()) <= 24e6
 
 
-def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: Loaded) -> None:
+def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeights) -> None:
     for name in LEGACY_MODELS:
         digits = load_model(name).weights_sha256
         assert digits.startswith(name.partition("@")[2]) and digits != tiny.weights_sha256
@@ -80,7 +80,7 @@ def test_earlier_weights_are_found_where_the_package_came_from_or_where_the_user
     assert load_model(name).weights_sha256.startswith("0a5279bf")
 
 
-def test_statistics_and_routing_belong_to_these_weights(tiny: Loaded) -> None:
+def test_statistics_and_routing_belong_to_these_weights(tiny: LoadedWeights) -> None:
     heads, table = read_heads(ASSETS / "tiny" / "heads.csv"), RoutingTable.load(ASSETS / "tiny" / "routing.json")
     assert set(heads["weights_sha256"]) == {tiny.weights_sha256} == {table.weights_sha256}
     sha256 = files.sha256(ASSETS / "tiny" / "heads.csv")
@@ -138,7 +138,7 @@ def test_a_held_out_clip_scores_as_in_the_file(name: str, own: str) -> None:
         assert value == pytest.approx(scores[pair.name, method, "psnr_y"], abs=0.02)
 
 
-def test_float32_statistics_of_trained_layers_equal_float64_matrices(tiny: Loaded) -> None:
+def test_float32_statistics_of_trained_layers_equal_float64_matrices(tiny: LoadedWeights) -> None:
     """The probe's float32 path on real activations, against explicit matrices of the same queries in float64."""
     frames = frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=9).lq)[:, :, :24, :40]
     patterns = (FRAME, window(8, 8))

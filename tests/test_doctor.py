@@ -6,7 +6,7 @@ import pytest
 
 from oasis.cli import doctor
 from oasis.model.attention import BACKENDS
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 
 
 @pytest.fixture(autouse=True)
@@ -89,7 +89,7 @@ def test_a_backend_that_computes_something_else_fails(monkeypatch):
 
 
 def test_random_weights_in_place_of_the_model_are_told(monkeypatch):
-    monkeypatch.setattr(doctor, "load_model", lambda name: Loaded(None, "ab" * 32, trained=False))
+    monkeypatch.setattr(doctor, "load_model", lambda name: LoadedWeights(None, "ab" * 32, trained=False))
     assert line(list(doctor.check_machine()), "model", "tiny").endswith("loads, UNTRAINED WEIGHTS, sha256 abababababab")
 
 

@@ -31,7 +31,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.studies.harm import measure as harm
 
-harm.UNTIL = harm.StoppingRule(spread=10.0, seconds=0.01, min_rounds=2)
+harm.STOPPING_RULE = harm.StoppingRule(spread=10.0, seconds=0.01, min_rounds=2)
 render_clip, clips = builtin.render_clip, ("coffee-turn", "chelsea-zoom")  # one to profile and one held out, both small
 builtin.CLIPS = {name: builtin.CLIPS[name] for name in clips}
 builtin.render_clip = lambda name, **given: render_clip(name, **{"frames": 9, "height": 176, "width": 176, **given})

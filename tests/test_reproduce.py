@@ -35,4 +35,4 @@ def test_the_committed_table_follows_from_the_committed_rows() -> None:
     ],
 )
 def test_verdicts(printed: str, mean: float, said: str) -> None:
-    assert reproduce.compare_with_printed(printed, mean, "why") == said
+    assert reproduce.compare_with_reported(printed, mean, "why") == said

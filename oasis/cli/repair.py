@@ -18,7 +18,7 @@ from oasis.runs.formatting import runs_of
 
 if TYPE_CHECKING:
     from oasis.extras.repair.run import RepairJob
-    from oasis.model.checkpoint import Loaded
+    from oasis.model.checkpoint import LoadedWeights
     from oasis.video.source import Source
 
 
@@ -81,7 +81,7 @@ def _repair(args: argparse.Namespace) -> int:
         )
 
     @functools.cache
-    def load() -> "Loaded":
+    def load() -> "LoadedWeights":
         loaded = load_model(args.model)
         loaded.model.to(choose_device(args.device))
         return loaded
@@ -99,7 +99,7 @@ def _repair(args: argparse.Namespace) -> int:
 
 
 def _repair_video(
-    path: Path, out: Path, selection: FrameSelection, load: "Callable[[], Loaded]", *, may_replace: bool
+    path: Path, out: Path, selection: FrameSelection, load: "Callable[[], LoadedWeights]", *, may_replace: bool
 ) -> None:
     """Repair one video, and say what was found and done."""
     from oasis.extras.repair.detection import LONGEST_DEFECT, survey_clip
@@ -159,7 +159,7 @@ def _choose_frames(
     return bad, dict.fromkeys(too_long - chosen - selection.excluded, DAMAGED)
 
 
-def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
+def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
     """Write the repaired video and its HTML page unless they exist, and print a summary."""
     from tqdm import tqdm
 

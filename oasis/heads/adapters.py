@@ -17,7 +17,7 @@ from oasis.heads import pipelines, upscalers
 from oasis.heads.calls import Observer
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes
 from oasis.heads.dit import OasisAdapter
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import find_config
 from oasis.networks import loader
 from oasis.networks.pipelines.layers import WatchedLayer
@@ -132,7 +132,7 @@ def load(
         return upscalers.load(spec, device)
     network, weights_sha256, trained = loader.load(spec, device=device)
     network.dit.backend = backend
-    return OasisAdapter(Loaded(network, weights_sha256, trained))
+    return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
 
 
 def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from oasis.heads.calls import AttentionCall, Observer
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter, patterns_by_layer
 from oasis.heads.tokens import Tokens
 from oasis.model.attention import attend
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.configs import TEMPORAL_STRIDE
 from oasis.model.dit import Probe
 from oasis.model.layers import rotary_table
@@ -33,7 +33,7 @@ from oasis.routing.grid import Grid
 class OasisAdapter(VideoAdapter):
     """Model adapter for OASIS. Running or changing a routed model raises UserError."""
 
-    loaded: Loaded[Oasis]
+    loaded: LoadedWeights[Oasis]
 
     @property
     def description(self) -> AdapterDescription:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-__all__ = ["MODELS", "TRAINED", "Loaded", "Oasis", "build", "load_model", "route"]
+__all__ = ["MODELS", "TRAINED", "LoadedWeights", "Oasis", "build", "load_model", "route"]
 
 
 def __getattr__(name: str) -> Any:

@@ -37,7 +37,7 @@ VAE_HALVES = {
 """Prefixes of the tensors of each half of Wan2.1's VAE in its file, by naming."""
 
 
-class Loaded(NamedTuple, Generic[_Model]):
+class LoadedWeights(NamedTuple, Generic[_Model]):
     """A network, the SHA-256 of its weights ("" if it has none), and whether they come from training."""
 
     model: _Model
@@ -76,7 +76,7 @@ def save(
     return digest
 
 
-def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded[Oasis]:
+def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> LoadedWeights[Oasis]:
     """Load a checkpoint that `save` wrote, converted to `dtype`; UserError on any mismatch."""
     stored, config = read_config(Path(folder) / CONFIG)
     path = tensors.main_file(Path(folder))
@@ -92,7 +92,7 @@ def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded[Oasis]:
     state = {name: tensor.to(dtype) for name, tensor in state.items()}
     tensors.check_finite(state, str(path))
     model.load_state_dict(state, assign=True)
-    return Loaded(model, sha256, stored.trained)
+    return LoadedWeights(model, sha256, stored.trained)
 
 
 def read_published(path: Path, names: Naming | None, use: Callable[[dict[str, Tensor], Naming], Any]) -> Any:

@@ -12,7 +12,7 @@ import torch
 from oasis.errors import UserError
 from oasis.files import weights_folder
 from oasis.model import tensors
-from oasis.model.checkpoint import CONFIG, Loaded, load, read_config
+from oasis.model.checkpoint import CONFIG, LoadedWeights, load, read_config
 from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
@@ -55,7 +55,7 @@ def route(model: Oasis, table: RoutingTable, weights_sha256: str | None) -> None
     model.dit.route(table)
 
 
-def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded[Oasis]:
+def load_model(source: str | Path, table: RoutingTable | None = None) -> LoadedWeights[Oasis]:
     """Load an OASIS model for inference: in eval mode, without gradients, and with constants folded.
 
     Args:
@@ -89,7 +89,7 @@ def find_config(source: str | Path) -> OasisConfig | None:
     return read_config(path)[1] if path.is_file() else None
 
 
-def _load_unrouted(source: str | Path) -> Loaded[Oasis]:
+def _load_unrouted(source: str | Path) -> LoadedWeights[Oasis]:
     if source in (*TRAINED, *LEGACY_MODELS):
         folder = _packaged_folder(str(source))
         loaded = load(folder)
@@ -103,7 +103,7 @@ def _load_unrouted(source: str | Path) -> Loaded[Oasis]:
         with torch.random.fork_rng(devices=[]):
             torch.default_generator.manual_seed(_SEED)  # torch.manual_seed would seed other devices too
             model = build(_random_config(str(source)))
-        return Loaded(model, tensors.sha256_of_state(model.state_dict()), trained=False)
+        return LoadedWeights(model, tensors.sha256_of_state(model.state_dict()), trained=False)
     if not Path(source).is_dir():
         raise UserError(
             f"unknown model {str(source)!r}; choose from {', '.join(MODELS)}, or pass the folder of a checkpoint"

@@ -12,7 +12,7 @@ from oasis import files
 from oasis.data import weights
 from oasis.files.pth import read_pth
 from oasis.model import spandrel
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.networks import checkpoints, ncnn
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
 
@@ -34,7 +34,7 @@ def is_onnx(source: str | Path) -> bool:
     return Path(source).suffix.lower() == ONNX_SUFFIX
 
 
-def load(source: str) -> Loaded[PublishedNetwork]:
+def load(source: str) -> LoadedWeights[PublishedNetwork]:
     """Load a network in `NAMES` with its published weights, or a weights file that spandrel supports.
 
     Raises:
@@ -42,7 +42,7 @@ def load(source: str) -> Loaded[PublishedNetwork]:
         UserError: If the file has the wrong hash or does not fit the network exactly.
     """
     if source == BICUBIC:
-        return Loaded(build(source), "")
+        return LoadedWeights(build(source), "")
     is_published = source in NAMES
     path = weights.find_weights(source) if is_published else Path(source)
     module = weights.WEIGHTS[source].network if is_published else "spandrel"
@@ -60,4 +60,4 @@ def load(source: str) -> Loaded[PublishedNetwork]:
         else:
             state = read_pth(path)
         published.network.load_state_dict(state.get("params", state))  # BasicSR nests them under "params"
-    return Loaded(published.eval().requires_grad_(False), files.sha256(path))
+    return LoadedWeights(published.eval().requires_grad_(False), files.sha256(path))

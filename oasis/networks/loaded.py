@@ -1,6 +1,6 @@
 """The result of `oasis.load_model`.
 
-`oasis.model.checkpoint.Loaded` is a step below: a reader of weights returns it, and it says only which weights a
+`oasis.model.checkpoint.LoadedWeights` is a step below: a reader of weights returns it, and it says only which weights a
 network has. `LoadedModel` adds what only the loader knows: how to load the model again, which code it runs, and what
 was assumed about it.
 """
@@ -42,5 +42,5 @@ class LoadedModel:
     scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
 
     def __iter__(self) -> Iterator[Any]:
-        """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.Loaded`."""
+        """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.LoadedWeights`."""
         return iter((self.model, self.weights_sha256, self.trained))

@@ -32,7 +32,7 @@ class Site(NamedTuple):
     pattern: Pattern
 
 
-class HeadProbe:
+class ImportanceProbe:
     """An observer that records how the model's output responds to restricting each head to each pattern.
 
     Attributes:
@@ -114,7 +114,7 @@ def head_importance(
     if passes < 1:
         raise UserError(f"passes is {passes}; use an integer of at least 1")
 
-    def observed(probe: HeadProbe) -> Tensor:
+    def observed(probe: ImportanceProbe) -> Tensor:
         with watch(model, probe, tokens=tokens):
             return run()
 
@@ -132,7 +132,7 @@ def with_importance(
 ) -> pd.DataFrame:
     """Return the rows of heads.csv with the column `importance`, the estimated mean squared error of the latents."""
 
-    def run(frames: Tensor, probe: HeadProbe) -> Tensor:
+    def run(frames: Tensor, probe: ImportanceProbe) -> Tensor:
         with memory_limit():
             return adapter.run(frames, probe)
 
@@ -145,10 +145,12 @@ def with_importance(
     return heads.merge(importance, on=keys, how="left").fillna({"importance": 0.0})
 
 
-def _estimate(run: Callable[[HeadProbe], Any], patterns: Sequence[Pattern], seed: int, passes: int) -> pd.DataFrame:
+def _estimate(
+    run: Callable[[ImportanceProbe], Any], patterns: Sequence[Pattern], seed: int, passes: int
+) -> pd.DataFrame:
     effects = Effects()
     with torch.inference_mode(False), torch.enable_grad():
-        backpropagate_noise(run(HeadProbe(patterns, effects)), [effects], seed, passes)
+        backpropagate_noise(run(ImportanceProbe(patterns, effects)), [effects], seed, passes)
     rows = [
         (site.layer, site.module, head, site.pattern.name, error)
         for site, errors in effects.means().items()

@@ -4,7 +4,7 @@ from typing import TypeAlias
 
 import torch
 
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.base import PublishedNetwork
@@ -13,7 +13,7 @@ from oasis.routing import RoutingTable
 
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
-LoadedNetwork: TypeAlias = LoadedModel | Loaded
+LoadedNetwork: TypeAlias = LoadedModel | LoadedWeights
 """Either result that has `model` and `weights_sha256`: that of `oasis.load_model`, or that of a reader of weights."""
 
 

@@ -9,7 +9,7 @@ from reference_statistics import check_statistics
 
 from oasis.heads import probe, watch
 from oasis.heads.dit import OasisAdapter, network_input
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.configs import TINY
 from oasis.model.cost import uniform_kl
 from oasis.model.loading import build, load_model
@@ -27,28 +27,28 @@ SMALL = dataclasses.replace(
 
 
 @pytest.fixture
-def loaded() -> Loaded:
+def loaded() -> LoadedWeights:
     torch.manual_seed(0)
-    return Loaded(build(SMALL).double().requires_grad_(False), "0" * 64, trained=False)
+    return LoadedWeights(build(SMALL).double().requires_grad_(False), "0" * 64, trained=False)
 
 
 def clip(t: int = 9, h: int = 9, w: int = 13) -> torch.Tensor:
     return torch.randint(0, 256, (t, 3, h, w), generator=torch.Generator().manual_seed(t), dtype=torch.uint8)
 
 
-def projections(loaded: Loaded) -> dict[int, tuple[torch.Tensor, ...]]:
+def projections(loaded: LoadedWeights) -> dict[int, tuple[torch.Tensor, ...]]:
     """Return queries, keys and values of the clip, by layer."""
     layers: dict[int, tuple[torch.Tensor, ...]] = {}
     loaded.model.latents(network_input(loaded.model, clip()), probe=lambda layer, *qkv: layers.__setitem__(layer, qkv))
     return layers
 
 
-def test_every_statistic_equals_the_explicit_matrix_in_float64(loaded: Loaded) -> None:
+def test_every_statistic_equals_the_explicit_matrix_in_float64(loaded: LoadedWeights) -> None:
     result = probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
     check_statistics(result, projections(loaded), Grid(3, 5, 7), PATTERNS)
 
 
-def test_rows_are_complete_and_relative_to_a_uniform_head(loaded: Loaded) -> None:
+def test_rows_are_complete_and_relative_to_a_uniform_head(loaded: LoadedWeights) -> None:
     result = probe.measure_heads(OasisAdapter(loaded), [("a", clip()), ("b", clip())], PATTERNS)
     check_heads(result.heads)
     assert len(result.heads) == 2 * 2 * 4 * len(PATTERNS)
@@ -61,7 +61,7 @@ def test_rows_are_complete_and_relative_to_a_uniform_head(loaded: Loaded) -> Non
     assert result.profiles["mass"].between(0, 1).all()
 
 
-def test_uniform_attention_scores_one_relative_to_itself(loaded: Loaded) -> None:
+def test_uniform_attention_scores_one_relative_to_itself(loaded: LoadedWeights) -> None:
     for block in loaded.model.dit.blocks:
         block.self_attention.query.weight.zero_()
         block.self_attention.query.bias.zero_()
@@ -78,20 +78,20 @@ def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None
     assert {row["layer"] for row in recorder.head_rows} == set(range(8))
 
 
-def test_nan_is_refused_with_the_layer(loaded: Loaded) -> None:
+def test_nan_is_refused_with_the_layer(loaded: LoadedWeights) -> None:
     loaded.model.dit.blocks[1].self_attention.value.bias[3] = torch.nan
     with pytest.raises(ValueError, match="value of layer 1 contains NaN"):
         probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
 
 
-def test_a_routed_model_is_refused(loaded: Loaded) -> None:
+def test_a_routed_model_is_refused(loaded: LoadedWeights) -> None:
     table = RoutingTable(model="small", weights_sha256="0" * 64, patterns={"F": FRAME}, layers=("FFFF", "FFFF"))
     loaded.model.dit.route(table)
     with pytest.raises(ValueError, match=r"routed.* dense"):
         probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
 
 
-def test_attention_rows_are_the_rows_of_the_matrix(loaded: Loaded) -> None:
+def test_attention_rows_are_the_rows_of_the_matrix(loaded: LoadedWeights) -> None:
     layers = projections(loaded)
     rows = probe.attention_maps(OasisAdapter(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
     for row, (layer, head) in zip(rows, [(1, 2), (0, 3)], strict=True):

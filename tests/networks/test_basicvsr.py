@@ -10,7 +10,7 @@ from PIL import Image
 from torch import Tensor, nn
 
 from oasis import networks, video
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.basicvsr import BasicVSR
 from oasis.upscale.job import Job
@@ -41,13 +41,13 @@ def weighted(network: nn.Module) -> nn.Module:
 
 
 @pytest.fixture(scope="module", params=OFFICIAL)
-def loaded(request: pytest.FixtureRequest) -> Loaded:
+def loaded(request: pytest.FixtureRequest) -> LoadedWeights:
     network = networks.build(request.param).eval().requires_grad_(False)
     weighted(network.network)
-    return Loaded(network, "0" * 64)
+    return LoadedWeights(network, "0" * 64)
 
 
-def test_pixels_are_those_of_the_official_code(loaded: Loaded) -> None:
+def test_pixels_are_those_of_the_official_code(loaded: LoadedWeights) -> None:
     scene = rearrange(video.to_network(moving(3, 36, 44)), "t c h w -> 1 c t h w")
     with torch.inference_mode():
         result = loaded.model(scene)[0, :, :, 17, 31].T.flatten() / 2 + 0.5
@@ -84,14 +84,14 @@ def clip(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def expected(loaded: Loaded, clip: Path) -> Tensor:
+def expected(loaded: LoadedWeights, clip: Path) -> Tensor:
     """Return the clip as the network gives it when it sees all frames at once."""
     lq = video.to_network(video.read_clip(clip).frames)
     with torch.inference_mode():
         return video.from_network(loaded.model(lq.movedim(1, 0)[None])[0].movedim(1, 0))
 
 
-def test_a_whole_clip_keeps_variable_timestamps(loaded: Loaded, tmp_path: Path) -> None:
+def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedWeights, tmp_path: Path) -> None:
     first, *others = (Image.fromarray(frame.numpy()) for frame in rearrange(moving(3, 12, 16), "t c h w -> t h w c"))
     first.save(tmp_path / "in.webp", save_all=True, append_images=others, duration=[40, 120, 300], lossless=True)
     upscale_clip(loaded, job(tmp_path / "in.webp", tmp_path / "out.mp4"))
@@ -99,7 +99,9 @@ def test_a_whole_clip_keeps_variable_timestamps(loaded: Loaded, tmp_path: Path) 
     assert [1000 * pts * info.time_base for pts, _ in info.times] == [0, 40, 160]
 
 
-def test_chunks_of_a_whole_clip_are_the_clip(loaded: Loaded, clip: Path, expected: Tensor, tmp_path: Path) -> None:
+def test_chunks_of_a_whole_clip_are_the_clip(
+    loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path
+) -> None:
     done = upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))
     assert done is not None and done.record["whole_clip"] and "heads" not in done.record
     assert torch.equal(video.read_clip(tmp_path / "out.mkv").frames, expected)
@@ -115,7 +117,7 @@ class Stop(Exception):
 
 @pytest.mark.parametrize("lost", [(), (1,)])
 def test_an_interrupted_run_resumes_bit_identically(
-    loaded: Loaded, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
+    loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
 ) -> None:
     finished_frames = 0
 
@@ -136,7 +138,7 @@ def test_an_interrupted_run_resumes_bit_identically(
 
 
 def test_a_clip_whose_features_fit_nowhere_is_refused(
-    loaded: Loaded, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedWeights, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(type(loaded.model.network), "stored_channels", 2**40)
     monkeypatch.setattr(

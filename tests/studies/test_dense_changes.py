@@ -13,7 +13,7 @@ from oasis.heads.description import patterns_by_layer
 from oasis.heads.dit import DenseOasis, OasisAdapter
 from oasis.heads.probe import measure_heads
 from oasis.model.attention.masked import pattern_mask
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import route
 from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, parse_pattern, window
 from oasis.studies.harm.measure import output_changes_of_layer, plan_head_changes
@@ -123,7 +123,7 @@ def test_what_changes_inside_a_layer_is_the_mass_outside_times_the_way_to_the_ou
 
 
 def test_out_change_and_the_probes_relative_error_say_the_same_of_one_head():
-    loaded = Loaded(MODEL, "ab", trained=False)
+    loaded = LoadedWeights(MODEL, "ab", trained=False)
     heads = measure_heads(OasisAdapter(loaded), [("clip", FRAMES)], [FRAME]).heads.set_index(["layer", "head"])
     for row in output_changes_of_layer(cached_dense(), "clip", 2, [FRAME]):
         full = cached_dense().layer(2).output[:, row.head].double().square().sum(-1).mean().sqrt()

@@ -13,7 +13,7 @@ from mini_pipelines import pipeline
 from oasis import heads as adapters
 from oasis import video
 from oasis.data.clips import ClipSelection
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies.report import StudyRequest
 from oasis.studies.similarity import measure as similarity
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("quick")
 
 
 def small_adapter(**changes) -> adapters.OasisAdapter:
-    return adapters.OasisAdapter(Loaded(network(**changes), "0", False))
+    return adapters.OasisAdapter(LoadedWeights(network(**changes), "0", False))
 
 
 def run_without(full: adapters.OasisAdapter, layer: int, *parts: str) -> torch.Tensor:

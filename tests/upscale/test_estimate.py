@@ -8,7 +8,7 @@ from mini_models import checkpoint, moving
 
 from oasis import networks, video
 from oasis.cli import main
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.upscale import memory
@@ -68,7 +68,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
     name: str, growth: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("oasis.networks.basicvsr.BLOCKS", 1)
-    loaded = Loaded(networks.build(name).eval(), "")
+    loaded = LoadedWeights(networks.build(name).eval(), "")
     monkeypatch.setattr("oasis.upscale.network.load_network", lambda *_: loaded)
     video.write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", name]) == 0

@@ -8,7 +8,7 @@ from mini_models import moving
 from torch import nn
 
 from oasis import networks, video
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
 from oasis.networks.receptive_field import MAX_RADIUS, measure_receptive_field
@@ -104,7 +104,7 @@ def test_little_is_computed_where_little_changes() -> None:
 def test_an_interrupted_run_resumes_with_the_same_bytes(tmp_path: Path) -> None:
     clip = torch.cat([CLIPS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
     video.write_clip(tmp_path / "in.mkv", clip, 24)
-    source, loaded = describe_source(tmp_path / "in.mkv"), Loaded(convolutions(3), "")
+    source, loaded = describe_source(tmp_path / "in.mkv"), LoadedWeights(convolutions(3), "")
 
     def run(name: str, stop_after: int | None = None) -> dict:
         out, counts = tmp_path / name, []

@@ -15,7 +15,7 @@ from oracle import RATE, Kind, Mark, Shown, kinds, show, write_film
 from oasis.cli import main
 from oasis.extras.repair.detection import REPEATED
 from oasis.extras.repair.run import RepairJob, repair_video
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
 from oasis.video.source import Source, describe_source, upright_frames
 from oasis.video.target import choose_target
@@ -43,16 +43,16 @@ FIELDS = (4.0, 0.6)
 
 
 @pytest.fixture(scope="module")
-def loaded() -> Loaded:
+def loaded() -> LoadedWeights:
     return load_model("tiny")
 
 
-def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: Loaded) -> None:
+def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: LoadedWeights) -> None:
     result = list(judge(kinds(ALL)[5::60], tmp_path, loaded))
     assert len(result) > 3 and [item for item in result if item[1]] == []
 
 
-def test_chroma_stays_in_its_place(tmp_path: Path, loaded: Loaded) -> None:
+def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> None:
     video_files = {"H.264 in MP4": "yuv420p", "ProRes in MOV": "yuv422p10le", "HEVC in MP4": "yuv422p10le"}
     chosen = [Kind(name, pixels, ()) for name, pixels in video_files.items()]
     chosen += [Kind("FFV1 in Matroska", "yuv420p", (Mark("setparams=chroma_location=center"),))]
@@ -67,12 +67,12 @@ def test_chroma_stays_in_its_place(tmp_path: Path, loaded: Loaded) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
-def test_all_kinds_agree(tmp_path: Path, loaded: Loaded, shard: int) -> None:
+def test_all_kinds_agree(tmp_path: Path, loaded: LoadedWeights, shard: int) -> None:
     result = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))
     assert len(result) >= AT_LEAST // SHARDS and [item for item in result if item[1]] == []
 
 
-def judge(chosen: list[Kind], folder: Path, loaded: Loaded) -> Iterator[tuple[str, str]]:
+def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[tuple[str, str]]:
     """Yield every kind of film that ffmpeg can write, and in words what is wrong, "" if nothing is."""
     for number, (kind, output) in enumerate(zip(chosen, itertools.cycle(OUTPUTS), strict=False)):
         place = folder / f"{number:03d}"
@@ -83,7 +83,7 @@ def judge(chosen: list[Kind], folder: Path, loaded: Loaded) -> Iterator[tuple[st
             yield str(kind), disagreement(kind, video_file, output and place / output, loaded)
 
 
-def disagreement(kind: Kind, film: Path, out: Path | str, loaded: Loaded) -> str:
+def disagreement(kind: Kind, film: Path, out: Path | str, loaded: LoadedWeights) -> str:
     """Return what differs between a film, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
     gt = show(film, kind)
     try:

@@ -10,7 +10,7 @@ from typing import Any
 from av.video.frame import VideoFrame
 
 from oasis.extras.repair.restore import restore_frames
-from oasis.model.checkpoint import Loaded
+from oasis.model.checkpoint import LoadedWeights
 from oasis.upscale.job import FinishedSegments, VideoJob
 from oasis.video import folders, lossless
 from oasis.video.source import Pixels, decoded_frames, upright_frames, upright_pixels
@@ -65,13 +65,13 @@ def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[
     return plan
 
 
-def finished_repair(loaded: Loaded, job: RepairJob) -> dict[str, Any] | None:
+def finished_repair(loaded: LoadedWeights, job: RepairJob) -> dict[str, Any] | None:
     """Return the record of an existing, unmodified output made with these settings, or None."""
     return job.finished(_settings(loaded, job))
 
 
 def repair_video(
-    loaded: Loaded,
+    loaded: LoadedWeights,
     job: RepairJob,
     *,
     progress: Callable[[int], Any] = lambda count: None,
@@ -113,7 +113,7 @@ def repair_video(
     return record
 
 
-def _settings(loaded: Loaded, job: RepairJob) -> dict[str, Any]:
+def _settings(loaded: LoadedWeights, job: RepairJob) -> dict[str, Any]:
     settings = {
         "format": FORMAT,
         "source_sha256": folders.hash_clip_files(job.source.path),

@@ -23,7 +23,7 @@ from oasis.redundancy.axis import (
     describe_unreached,
     ranked_batches,
 )
-from oasis.redundancy.head_importance import PASSES, HeadProbe, Site, flops_saved_per_head
+from oasis.redundancy.head_importance import PASSES, ImportanceProbe, Site, flops_saved_per_head
 from oasis.redundancy.original_model import Network
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
@@ -91,7 +91,7 @@ class Heads(Axis):
             for call in calls
             if call.module in self.saved
         }
-        self.probe = HeadProbe([self.pattern], self.effects, with_kl=True)
+        self.probe = ImportanceProbe([self.pattern], self.effects, with_kl=True)
 
     def _module(self, name: str) -> str:
         return f"dit.{name}.self_attention" if isinstance(self.network.model, Oasis) else name

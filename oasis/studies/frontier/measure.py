@@ -33,7 +33,7 @@ from oasis.studies.report import Report
 
 DEFAULT_RATIOS = (0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9)
 KL, HARM = "kl_mean", "latent_mse"
-UNTIL = StoppingRule(spread=0.05, seconds=20.0)
+STOPPING_RULE = StoppingRule(spread=0.05, seconds=20.0)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -250,5 +250,5 @@ def time_some_routings(request: FrontierRequest, path: Path) -> None:
         calls[f"{columns['arm']} {ratio:g}" if ratio else columns["arm"]] = adapter.routed(clip, table)
     case = "x".join(map(str, (len(clip), *clip.shape[2:])))
     time_functions(
-        calls, UNTIL, request.device, what="model", case=case, backend=ablation.backend, frames=len(clip)
+        calls, STOPPING_RULE, request.device, what="model", case=case, backend=ablation.backend, frames=len(clip)
     ).write(path)

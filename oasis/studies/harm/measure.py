@@ -38,7 +38,7 @@ from oasis.studies.folders import replacing_results
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest
 
-UNTIL = StoppingRule(spread=0.05, seconds=10.0)
+STOPPING_RULE = StoppingRule(spread=0.05, seconds=10.0)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -259,7 +259,7 @@ def time_patterns(request: HarmRequest, grid: Grid, path: Path) -> None:
         for pattern in (replace(GLOBAL, text=description.text), *local)
     }
     timings = time_functions(
-        calls, UNTIL, request.device, what="attention", case=str(grid), backend=request.backend, frames=0
+        calls, STOPPING_RULE, request.device, what="attention", case=str(grid), backend=request.backend, frames=0
     )
     timings.about = {"heads": heads, "head_dim": description.head_dim}
     timings.write(path)

@@ -13,9 +13,9 @@ SCRIPTS = "test_warping.py::test_masks_and_errors_of_both_published_scripts"
 KNOWN = "test_warping.py::test_a_known_flicker_is_a_known_error"
 DIS = "test_warping.py::test_errors_by_dis_are_those_of_plain_code"
 JUMP = "test_boundaries.py::test_a_jump_between_chunks_has_its_known_size"
-BORDERS = "../explain/test_borders.py::test_new_protocols_are_what_the_scripts_compute"
-TORCH = "../explain/test_borders.py::test_ssim_over_the_border_is_that_of_torch_packages"
-VSREVAL = "../explain/test_borders.py::test_vsrevals_way_through_video_is_that_of_ffmpeg"
+BORDERS = "../explain/test_all_protocols.py::test_new_protocols_are_what_the_scripts_compute"
+TORCH = "../explain/test_all_protocols.py::test_ssim_over_the_border_is_that_of_torch_packages"
+VSREVAL = "../explain/test_all_protocols.py::test_vsrevals_way_through_video_is_that_of_ffmpeg"
 
 CHECKS = {
     "psnr@rgb": PUBLISHED,
@@ -34,7 +34,7 @@ CHECKS = {
     "ssim@pyiqa": PUBLISHED,
     "ssim@pyiqa-rgb": PUBLISHED,
     "ssim@y-bgr": BORDERS,
-    "ssim@dove-y": "../explain/test_borders.py::test_doves_luma_is_scored_as_by_pyiqa",
+    "ssim@dove-y": "../explain/test_all_protocols.py::test_doves_luma_is_scored_as_by_pyiqa",
     "ssim@vsreval": VSREVAL,
     "ssim@skimage": BORDERS,
     "ssim@skimage-grey": BORDERS,
