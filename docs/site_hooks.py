@@ -52,16 +52,16 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
 
 def _linked_files() -> set[Path]:
     pending = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(ROOT / "reports").rglob("*")]
-    found = {ROOT / "reports" / "index.html"}  # written by `oasis report`; reports/README.md takes this address
+    pages = {ROOT / "reports" / "index.html"}  # written by `oasis report`; reports/README.md takes this address
     while pending:
         path = pending.pop()
-        if path in found or not path.is_file():
+        if path in pages or not path.is_file():
             continue
-        found.add(path)
+        pages.add(path)
         if path.suffix in (".md", ".ipynb"):
             targets = (link[2] for link in LINK.finditer(path.read_text(encoding="utf-8")))
             pending += [Path(os.path.normpath(path.parent / target)) for target in targets]
-    return found - {ROOT / "reports" / "index.html"}
+    return pages - {ROOT / "reports" / "index.html"}
 
 
 def _cli_reference() -> str:

@@ -27,10 +27,10 @@ def rows(
     """Return head statistics for `kl` in nats, "clips layers heads patterns"."""
     layers, heads = kl.shape[1:3]
     result = []
-    for (number, clip), layer, head, (place, pattern) in itertools.product(
+    for (number, clip), layer, head, (index, pattern) in itertools.product(
         enumerate(clips), range(layers), range(heads), enumerate(patterns)
     ):
-        value = float(kl[number, layer, head, place])
+        value = float(kl[number, layer, head, index])
         uniform = uniform_kl(parse_pattern(pattern), grid)
         result.append(
             {

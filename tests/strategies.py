@@ -8,9 +8,9 @@ from oasis.routing.grid import Grid
 grids = st.builds(Grid, st.integers(1, 4), st.integers(1, 7), st.integers(1, 7))
 
 
-def _sides(least: int, most: int) -> st.SearchStrategy[tuple[int, ...]]:
+def _sides(minimum: int, maximum: int) -> st.SearchStrategy[tuple[int, ...]]:
     """Rows and columns, or frames, rows and columns."""
-    return st.lists(st.integers(least, most), min_size=2, max_size=3).map(tuple)
+    return st.lists(st.integers(minimum, maximum), min_size=2, max_size=3).map(tuple)
 
 
 patterns = st.one_of(

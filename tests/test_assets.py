@@ -93,9 +93,12 @@ def test_statistics_and_routing_belong_to_these_weights(tiny: LoadedWeights) -> 
 
 def test_the_routed_model_was_trained_on_the_routing_of_the_dense_one() -> None:
     routed = load_model("tiny-routed")
-    dense, own = (RoutingTable.load(ASSETS / name / "routing.json") for name in TRAINED)
-    assert own == replace(dense, weights_sha256=routed.weights_sha256) and routed.weights_sha256 != dense.weights_sha256
-    assert own.rule["attention_flops_ratio"] <= 0.45
+    dense, routed_table = (RoutingTable.load(ASSETS / name / "routing.json") for name in TRAINED)
+    assert (
+        routed_table == replace(dense, weights_sha256=routed.weights_sha256)
+        and routed.weights_sha256 != dense.weights_sha256
+    )
+    assert routed_table.rule["attention_flops_ratio"] <= 0.45
     assert [len(set(layer)) > 1 for layer in routed.model.dit.patterns].count(True) > 0
     assert set(read_heads(ASSETS / "tiny-routed" / "heads.csv")["weights_sha256"]) == {routed.weights_sha256}
 

@@ -39,11 +39,11 @@ def test_a_clip_that_fails_does_not_stop_the_others(folder, tmp_path, capsys, co
     assert lines[0].startswith(f"warning: {folder}: ") and "thumb 1.png" in lines[0]
     assert lines[1].startswith(f"error: {folder}/b.mp4: ")
     assert len(lines) == 3 and lines[2].startswith("error: 1 of 3 clips failed")
-    made = {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in ("a.mkv", "c.mkv")}
+    modified = {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in ("a.mkv", "c.mkv")}
     video.write_clip(folder / "b.mp4", moving(5, 32, 32), 25)
     assert main(arguments) == 0
     assert [line.count(" already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
-    assert made == {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in made}
+    assert modified == {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in modified}
 
 
 def test_one_clip_that_fails_is_refused(folder, tmp_path, capsys):
@@ -58,9 +58,9 @@ def test_animations_keep_their_times(tmp_path, name):
     kind = {"apng": "png"}.get(name[2:], name[2:])
     images[0].save(tmp_path / name, format=kind, save_all=True, append_images=images[1:], duration=times, lossless=True)
     assert main(["upscale", "--model", "bicubic", str(tmp_path / name), str(tmp_path / "out.mp4")]) == 0
-    about = video.describe_source(tmp_path / "out.mp4")
-    assert (about.width, about.height) == (128, 96)
-    assert [round(duration * about.time_base * 1000) for _, duration in about.times] == times
+    description = video.describe_source(tmp_path / "out.mp4")
+    assert (description.width, description.height) == (128, 96)
+    assert [round(duration * description.time_base * 1000) for _, duration in description.times] == times
 
 
 @pytest.mark.parametrize("name", ["a.gif", "a.apng", "a.webp"])

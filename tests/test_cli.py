@@ -188,9 +188,9 @@ def test_other_commands_refuse(world, refused, tmp_path):
     assert list(tmp_path.iterdir()) == [table]
 
 
-def denied(*places, **names):
-    place = places[0] if places else f"{names['dir']}/{names['prefix']}x7"
-    raise PermissionError(errno.EACCES, "Permission denied", str(place))
+def denied(*paths, **names):
+    path = paths[0] if paths else f"{names['dir']}/{names['prefix']}x7"
+    raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
 
 @pytest.mark.parametrize(
@@ -199,8 +199,8 @@ def denied(*places, **names):
 def test_a_folder_that_may_not_be_written_is_told_before_any_work(world, refused, monkeypatch, command, name):
     monkeypatch.setattr(tempfile, "mkdtemp", denied)
     monkeypatch.setattr(Path, "touch", denied)
-    place = f".{name}.parts/run.json" if command.startswith("upscale") else name
-    assert refused(world(command), late=True) == f"error: {world.root / place}: Permission denied"
+    expected_path = f".{name}.parts/run.json" if command.startswith("upscale") else name
+    assert refused(world(command), late=True) == f"error: {world.root / expected_path}: Permission denied"
 
 
 @pytest.mark.parametrize(
@@ -210,8 +210,8 @@ def test_a_write_that_fails_leaves_nothing(world, refused, file_size_limit, no_p
     """The system refuses every byte of a file after the first few, as a full disk does, wherever it is written from."""
     with file_size_limit(600):
         output = refused(world(command), late=True)
-    place = f".{name}.parts/run.json" if command.startswith("upscale") else name
-    assert output == f"error: {world.root / place}: {os.strerror(errno.EFBIG)}"
+    expected_path = f".{name}.parts/run.json" if command.startswith("upscale") else name
+    assert output == f"error: {world.root / expected_path}: {os.strerror(errno.EFBIG)}"
 
 
 @pytest.mark.parametrize("stage", ["probe", "decide"])  # a page that cannot be written costs only itself
@@ -379,14 +379,14 @@ def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monk
 
 
 def test_help_and_version(capsys):
-    for arguments, shown in (
+    for arguments, expected in (
         (["--help"], "profile"),
         (["--version"], "oasis-vsr "),
         (["profile", "--help"], "budget:ratio="),
     ):
         with pytest.raises(SystemExit) as done:
             main(arguments)
-        assert done.value.code == 0 and shown in capsys.readouterr().out
+        assert done.value.code == 0 and expected in capsys.readouterr().out
 
 
 def test_arguments_are_read_as_a_usage_text_shows_them():
@@ -410,24 +410,24 @@ def test_arguments_are_read_as_a_usage_text_shows_them():
         **{"size": ["1", "2"], "device": None, "seed": -1},
     }
     assert "a film, or two" in parser.format_help() and "frames (default: 17)" in parser.format_help()
-    for words, facts in (
+    for line, facts in (
         ("/ --seed 1 --frames 0", "--frames 0 1"),
         ("/ --seed 1 --device cpu --size a b", "--size --device"),
         ("/ --seed 1 --device gpu", "--device gpu"),
         ("/", "required --seed"),
     ):
         with raises_about(facts):
-            parser.parse_args(words.split())
+            parser.parse_args(line.split())
 
 
 def test_every_command_is_named_by_the_help(capsys):
     assert main([]) == 0
-    shown = capsys.readouterr().out
-    assert all(re.search(rf"\b{name}\b", shown) for name in cli._MainParser().commands)
-    described = re.findall(r"^  (\w+) ", shown, flags=re.MULTILINE)
+    output = capsys.readouterr().out
+    assert all(re.search(rf"\b{name}\b", output) for name in cli._MainParser().commands)
+    described = re.findall(r"^  (\w+) ", output, flags=re.MULTILINE)
     assert described[:4] == ["redundancy", "profile", "route", "flops"] and described[-1] == "repair"
     assert described.index("bench") < described.index("upscale") < described.index("recall")
-    assert max(map(len, shown.splitlines())) <= 100
+    assert max(map(len, output.splitlines())) <= 100
 
 
 def test_a_help_page_begins_with_what_must_be_given(capsys):
@@ -470,18 +470,18 @@ def test_metrics_explains_what_score_takes(capsys):
 
 
 def test_what_does_not_fit_is_refused_before_torch_is_imported(tmp_path, capsys):
-    there = str(tmp_path)
+    folder = str(tmp_path)
     wrong = [
         *(
             "upscale nofile out.mp4",
-            f"upscale {there} --model tinny",
+            f"upscale {folder} --model tinny",
             "estimate nofile",
             "score nofile gt",
-            f"score {there} nofile",
+            f"score {folder} nofile",
         ),
         *(
-            f"score {there} {there} --metrics psnrr",
-            f"score {there} --dataset vid44",
+            f"score {folder} {folder} --metrics psnrr",
+            f"score {folder} --dataset vid44",
             "verify nofile nofile",
             "report --folder nofile",
         ),
@@ -503,14 +503,14 @@ def test_what_does_not_fit_is_refused_before_torch_is_imported(tmp_path, capsys)
             "train out --videos nofile",
             "convert nofile out",
             "degrade nofile out",
-            f"degrade {there} out --recipe standrad",
+            f"degrade {folder} out --recipe standrad",
         ),
         *("datasets check vid44", "datasets prepare vid4 out --gt nofile"),
     ]
     program = f"""import sys; from oasis.cli import main
 for words in {wrong}: print(main(words.split()), 'torch' in sys.modules, words)"""
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=tmp_path)
-    assert done.stdout.splitlines() == [f"2 False {words}" for words in wrong]
+    assert done.stdout.splitlines() == [f"2 False {line}" for line in wrong]
     assert len(done.stderr.splitlines()) == len(wrong)
 
 
@@ -540,8 +540,8 @@ def test_earlier_spellings_work_and_are_not_shown(capsys):
     for command in ("study", "harm", "frontier", "redundancy", "ablate", "shards", "train", "convert"):
         with pytest.raises(SystemExit):
             main([command, "--help"])
-        shown = capsys.readouterr().out
-        assert "--out OUT" in shown and not re.search(r"--precision|\[WORK\]|\[OUT\]", shown)
+        output = capsys.readouterr().out
+        assert "--out OUT" in output and not re.search(r"--precision|\[WORK\]|\[OUT\]", output)
     for dtype in ("bf16", "bfloat16"):
         assert main(["flops", "--dtype", dtype]) == 0
         assert "attention folded; bfloat16\n" in capsys.readouterr().out

@@ -126,10 +126,10 @@ def test_deciding_and_reporting_need_no_torch() -> None:
 
 def test_the_manual_names_every_script_and_command() -> None:
     text = "".join((ROOT / page).read_text(encoding="utf-8") for page in [*MANUAL, "reports/README.md"])
-    wanted = [f"`{door.as_posix()}`" for door in DOORS] + [
+    expected = [f"`{door.as_posix()}`" for door in DOORS] + [
         f"`oasis {command}`" for command in cli._MainParser().commands
     ]
-    assert [name for name in wanted if name not in text] == []
+    assert [name for name in expected if name not in text] == []
 
 
 @pytest.mark.parametrize("mark", ["main", "tests"])

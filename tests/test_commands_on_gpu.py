@@ -67,9 +67,9 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
         for device in ("cpu", "cuda")
     )
     assert list(on_cuda.values["value"]) == pytest.approx(list(on_cpu.values["value"]), abs=0.01)
-    rows, about = tables.read_rows(Path("cuda/results/timings/bench-cuda.csv"), tables.Timing)
+    rows, metadata = tables.read_rows(Path("cuda/results/timings/bench-cuda.csv"), tables.Timing)
     assert {(row.subject, row.device) for row in rows} == {("bicubic", "cuda"), ("mine", "cuda")}
-    assert about["tf32"] is False
+    assert metadata["tf32"] is False
 
 
 @pytest.mark.usefixtures("undrawn")

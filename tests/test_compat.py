@@ -55,8 +55,8 @@ TABLES = {
 
 @pytest.mark.parametrize("record", TABLES, ids=lambda record: record.KIND)
 def test_tables_of_0_1_0_can_be_read(tmp_path: Path, record: Any) -> None:
-    about = {"format": 1, "oasis": "0.1.0", **({} if record is tables.Score else {"kind": record.KIND})}
-    (tmp_path / "rows.csv").write_text("\n".join([f"# {json.dumps(about)}", *TABLES[record], ""]))
+    metadata = {"format": 1, "oasis": "0.1.0", **({} if record is tables.Score else {"kind": record.KIND})}
+    (tmp_path / "rows.csv").write_text("\n".join([f"# {json.dumps(metadata)}", *TABLES[record], ""]))
     (row,), result = tables.read_rows(tmp_path / "rows.csv", record)
     assert result["oasis"] == "0.1.0" and str(next(iter(vars(row).values()))) == TABLES[record][1].partition(",")[0]
 

@@ -22,8 +22,8 @@ def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_degrade_names_what_it_replaces_and_what_stays_beside_it(capsys: pytest.CaptureFixture[str]) -> None:
-    def degrade(words: str) -> tuple[str, str]:
-        assert main(["degrade", *words.split(), "--workers", "1"]) == 0
+    def degrade(arguments: str) -> tuple[str, str]:
+        assert main(["degrade", *arguments.split(), "--workers", "1"]) == 0
         return capsys.readouterr()
 
     write_clips("first", ["a", "b"])

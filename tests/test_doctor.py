@@ -42,7 +42,7 @@ def test_everything_has_its_line():
     for codec in doctor.CODECS:
         assert "works" in line(lines, "codec", codec)
     assert "threads" in line(lines, "device", "cpu")
-    for words in (
+    for phrase in (
         ("device", "cuda"),
         ("tool", "ffmpeg"),
         ("tool", "OpenCV"),
@@ -50,7 +50,7 @@ def test_everything_has_its_line():
         ("model", "tiny"),
         ("optional", "triton"),
     ):
-        line(lines, *words)
+        line(lines, *phrase)
 
 
 @pytest.mark.parametrize("message", ["no C++ compiler\nsecond line", "", "x" * 500])
@@ -58,24 +58,24 @@ def test_what_fails_says_why(monkeypatch, message):
     def fail(*_, **__):
         raise RuntimeError(message)
 
-    for place, name in (
+    for location, name in (
         (metadata, "version"),
         (doctor, "attend"),
         (doctor, "load_model"),
         (doctor.av, "Codec"),
         (doctor.opencv, "load_opencv"),
     ):
-        monkeypatch.setattr(place, name, fail)
+        monkeypatch.setattr(location, name, fail)
     lines = list(doctor.check_machine())
-    wanted = f"FAILS: RuntimeError: {message.splitlines()[0][:200] if message else ''}"
-    for words in (
+    expected = f"FAILS: RuntimeError: {message.splitlines()[0][:200] if message else ''}"
+    for phrase in (
         ("package", "pyiqa"),
         ("attention", "folded", "on", "cpu"),
         ("model", "tiny"),
         ("codec", "libx264"),
         ("tool", "OpenCV"),
     ):
-        assert line(lines, *words).endswith(wanted)
+        assert line(lines, *phrase).endswith(expected)
 
 
 def test_a_backend_that_computes_something_else_fails(monkeypatch):

@@ -49,8 +49,8 @@ def test_an_error_is_one_line_unless_a_traceback_is_requested(monkeypatch, capsy
     assert line.startswith("error: ")
     assert (f"unexpected {type(error).__name__}" in line) == ("--debug" in line) == unexpected
 
-    for words in (["--debug", "doctor"], ["doctor", "--debug"]):
-        assert cli.main(words) == status
+    for arguments in (["--debug", "doctor"], ["doctor", "--debug"]):
+        assert cli.main(arguments) == status
         lines = capsys.readouterr().err.splitlines()
         assert lines[0].startswith("Traceback") and lines[-1].startswith("error: ") and "    raise error" in lines
         assert "OASIS_DEBUG" not in os.environ

@@ -161,8 +161,10 @@ def test_heads_route_and_recall_need_torch_beside_it_and_no_more(tmp_path: Path)
 
 @pytest.mark.slow
 def test_scoring_needs_no_more_than_its_extra(tmp_path: Path) -> None:
-    brought = {Requirement(line).name for line in LIGHT["optional-dependencies"]["score"]}
-    python(WITHOUT + SCORE, *(name for name, its in PACKAGES_OF_MODULES.items() if its not in brought), folder=tmp_path)
+    installed = {Requirement(line).name for line in LIGHT["optional-dependencies"]["score"]}
+    python(
+        WITHOUT + SCORE, *(name for name, its in PACKAGES_OF_MODULES.items() if its not in installed), folder=tmp_path
+    )
     assert (tmp_path / "table.md").exists()
 
 

@@ -104,8 +104,8 @@ def test_a_saved_pipeline_is_the_same_pipeline(pipe: OasisPipeline, tmp_path: Pa
     assert not torch.equal(pipe(CLIP, output_type="pt").frames, expected)
     half = routed.to(torch.bfloat16)
     half.save_pretrained(tmp_path / "half")
-    kept = RoutingTable.load(tmp_path / "half" / "routing.json")
-    assert kept.weights_sha256 == load(tmp_path / "half").weights_sha256 != digest
+    stored = RoutingTable.load(tmp_path / "half" / "routing.json")
+    assert stored.weights_sha256 == load(tmp_path / "half").weights_sha256 != digest
     with raises_about(f"routing weights {digest}"):
         OasisPipeline.from_pretrained(tmp_path / "half", routing=table)
 

@@ -144,7 +144,7 @@ def workspace(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFacto
         patch.setattr(publish, "publish", lambda model, out, *_, **options: save(model, out / "model", trained=True))
         one = replace(conditions.REFERENCE, frames=5, crop=(16, 16), clips=("china-pan", "coffee-turn"))
         patch.setattr(conditions, "conditions_for_model", lambda model: [one])
-        patch.setattr(detection, "survey_frames", lambda pictures, broken=(): detection.Survey())  # takes a while, too
+        patch.setattr(detection, "survey_frames", lambda frames, broken=(): detection.Survey())  # takes a while, too
         yield folder
 
 
@@ -220,8 +220,8 @@ def run(request: pytest.FixtureRequest, workspace: Path, tmp_path: Path) -> Run:
 @each_command
 def test_after_a_full_disk_it_makes_what_is_missing(name: str, run: Run, whole, capsys) -> None:
     results, count = whole(name)
-    for room in (2, count // 3):
-        run.stop(room)
+    for max_files in (2, count // 3):
+        run.stop(max_files)
         assert "No space left on device" in capsys.readouterr().err
     with before_each_file(lambda path: None) as written:
         assert run() == 0

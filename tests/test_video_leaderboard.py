@@ -21,12 +21,12 @@ def test_the_nearest_to_the_truth_comes_first_and_others_are_compared_with_ours(
             "size": "64x48",
             "method": method,
             "frames": "bad",
-            "measure": measure,
+            "measure": metric,
             "clip": clip,
             "value": value,
         }
         for method, (lpips, psnr) in values.items()
-        for measure, value in (("lpips@alex-every4", lpips), ("dists@pyiqa-every4", lpips), ("psnr@y", psnr))
+        for metric, value in (("lpips@alex-every4", lpips), ("dists@pyiqa-every4", lpips), ("psnr@y", psnr))
         for clip in "abc"
     )
     lines = [line for line in board_of_films.page_lines(rows) if line.startswith("| ") and "Network" not in line]

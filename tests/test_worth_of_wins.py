@@ -42,8 +42,8 @@ def test_plans_take_the_spreads_of_the_chapter():
 def test_the_picture_has_every_lead_on_its_side_of_the_line():
     leads = files.read_csv(REPORTS / "wins" / "leads.csv")
     figure = picture.draw_leads(leads)
-    places = np.concatenate([dots.get_offsets()[:, 0] for dots in figure.axes[0].collections])
-    assert (len(places), (places > 1).sum()) == (len(leads), leads["carried"].sum())
+    positions = np.concatenate([dots.get_offsets()[:, 0] for dots in figure.axes[0].collections])
+    assert (len(positions), (positions > 1).sum()) == (len(leads), leads["carried"].sum())
     assert figure.get_suptitle() in (REPORTS / "wins" / "leads.svg").read_text(encoding="utf-8")
 
 
@@ -74,7 +74,7 @@ def test_a_cell_by_plain_arithmetic(ratings, metric, column, divisor, paper, dat
         for one, two in itertools.combinations(("dove", "seedvr2", "starlightmini", "rhea"), 2)
         for size, codec in itertools.product(("360p", "720p"), ("original", "av1", "dcvcrt"))
     ]
-    least = T_OF_FIVE * math.sqrt(statistics.mean(variances) / clips) / divisor
+    threshold = T_OF_FIVE * math.sqrt(statistics.mean(variances) / clips) / divisor
 
     def of_cell(name):
         return [
@@ -84,9 +84,9 @@ def test_a_cell_by_plain_arithmetic(ratings, metric, column, divisor, paper, dat
     values = [float(row["value"]) for row in of_cell("results/reported/published.csv")]
     first, second, *_ = sorted(values, reverse=metric != "NIQE")
     (stored,) = of_cell("wins/leads.csv")
-    assert float(stored["least"]) == pytest.approx(least, rel=1e-3)
+    assert float(stored["least"]) == pytest.approx(threshold, rel=1e-3)
     assert float(stored["lead"]) == pytest.approx(abs(first - second))
-    assert stored["carried"] == str(abs(first - second) > least)
+    assert stored["carried"] == str(abs(first - second) > threshold)
 
 
 @pytest.mark.parametrize("content", ["{}", "[]", '[{"source": "a"}]', "no json"])

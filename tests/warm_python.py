@@ -48,14 +48,14 @@ def started_server(folder: str, environment: Mapping[str, str]) -> Iterator[tupl
         yield python, server.pid
 
 
-def ask(folder: str, given: list[str]) -> int:
+def ask(folder: str, command_line: list[str]) -> int:
     """Let the server run `python GIVEN` in place of this process, and return the exit status."""
-    arguments = given[:]
+    arguments = command_line[:]
     while arguments[0] in IGNORED_OPTIONS:
         del arguments[0]
     has_other_option = arguments[0].startswith("-") and arguments[0] not in ("-c", "-m")
     if has_other_option or "multiprocessing.resource_tracker" in arguments[-1]:  # which outlives the server
-        os.execv(sys.executable, [sys.executable, *given])
+        os.execv(sys.executable, [sys.executable, *command_line])
     numbers = [int(name) for name in os.listdir("/proc/self/fd") if os.path.lexists(f"/proc/self/fd/{name}")]
     request = {"arguments": arguments, "folder": os.getcwd(), "environment": dict(os.environ), "numbers": numbers}
     with socket.socket(socket.AF_UNIX) as server:

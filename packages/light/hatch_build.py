@@ -13,9 +13,13 @@ class Sources(BuildHookInterface):
         """Name the files of the wheel."""
         root = Path(self.root).resolve().parents[1]
         for path in (root / "oasis").rglob("*"):
-            place = path.relative_to(root)
-            if path.is_file() and "__pycache__" not in place.parts and not place.is_relative_to("oasis/assets"):
-                build_data["force_include"][str(path)] = place.as_posix()
+            relative_path = path.relative_to(root)
+            if (
+                path.is_file()
+                and "__pycache__" not in relative_path.parts
+                and not relative_path.is_relative_to("oasis/assets")
+            ):
+                build_data["force_include"][str(path)] = relative_path.as_posix()
         build_data["force_include"][str(root / "pytest_oasis" / "__init__.py")] = "pytest_oasis/__init__.py"
         build_data["force_include"][str(root / "datasets")] = "oasis/assets/cards"
         for name in ("LICENSE", "THIRD_PARTY.md"):

@@ -61,24 +61,24 @@ def mirror(tmp_path: Path, published: Callable[..., Path]) -> Iterator[Threading
         thread.join()
 
 
-def run_tox(place: Path, mirror: ThreadingHTTPServer, raw_scores: list[float]) -> pd.DataFrame:
+def run_tox(folder: Path, mirror: ThreadingHTTPServer, raw_scores: list[float]) -> pd.DataFrame:
     """Run the benchmark to its end, and return the network's scores by metric."""
-    (place / "raw.json").write_text(json.dumps(raw_scores))
+    (folder / "raw.json").write_text(json.dumps(raw_scores))
     address = f"http://127.0.0.1:{mirror.server_port}"
     packages = [Path(__file__).with_name("connected"), ROOT, *(path for path in sys.path if path.endswith("-packages"))]
-    command = [sys.executable, "-m", "tox", "-e", "bench", f"--workdir={place / 'tox'}", "--skip-pkg-install"]
+    command = [sys.executable, "-m", "tox", "-e", "bench", f"--workdir={folder / 'tox'}", "--skip-pkg-install"]
     command += ["--no-list-dependencies", "-x", f"testenv:bench.set_env=PYTHONPATH={':'.join(map(str, packages))}"]
-    command += ["--", f"--data={place / 'clips'}", f"--methods=bicubic,{NETWORK}", f"--out={place / 'out'}"]
-    command += [f"--work={place / 'scratch'}", "--workers=1", "--device=cpu"]
+    command += ["--", f"--data={folder / 'clips'}", f"--methods=bicubic,{NETWORK}", f"--out={folder / 'out'}"]
+    command += [f"--work={folder / 'scratch'}", "--workers=1", "--device=cpu"]
     environment = {
         **{name: os.environ[name] for name in ("PATH", "OMP_NUM_THREADS")},
-        **{"VIRTUALENV_NO_SEED": "1", "PIP_NO_INDEX": "1", "HOME": str(place), "OASIS_STAND_INS": str(place)},
-        **{"OASIS_MIRROR": address, "HF_ENDPOINT": f"{address}/hub", "OASIS_WEIGHTS": str(place / "weights")},
+        **{"VIRTUALENV_NO_SEED": "1", "PIP_NO_INDEX": "1", "HOME": str(folder), "OASIS_STAND_INS": str(folder)},
+        **{"OASIS_MIRROR": address, "HF_ENDPOINT": f"{address}/hub", "OASIS_WEIGHTS": str(folder / "weights")},
     }
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert not (place / "other-hosts.txt").exists()
-    (path,) = (place / "out" / "results" / "measured").glob(f"{NETWORK}-*.csv")
+    assert not (folder / "other-hosts.txt").exists()
+    (path,) = (folder / "out" / "results" / "measured").glob(f"{NETWORK}-*.csv")
     rows = files.read_csv(path)
     return rows.set_index(rows["measure"].str.partition("@")[0])
 

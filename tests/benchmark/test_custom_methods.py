@@ -68,8 +68,8 @@ def enlarged(frames: np.ndarray, how: Image.Resampling) -> np.ndarray:
     return np.stack([Image.fromarray(frame).resize((4 * frame.shape[1], 4 * frame.shape[0]), how) for frame in frames])
 
 
-def psnr(output: np.ndarray, truth: np.ndarray, weights: np.ndarray | None) -> float:
-    error = output.astype(float) - truth
+def psnr(output: np.ndarray, gt: np.ndarray, weights: np.ndarray | None) -> float:
+    error = output.astype(float) - gt
     error = error if weights is None else error @ weights
     return float(np.mean([10 * np.log10(255**2 / np.mean(frame**2)) for frame in error]))
 
@@ -81,9 +81,9 @@ def nearest(frames: torch.Tensor) -> torch.Tensor:
     return torch.nn.functional.interpolate(frames, scale_factor=4)
 
 
-def values(measure: str = "psnr", path: str = "runs/bench/table.csv") -> dict[str, dict[str, str]]:
+def values(metric: str = "psnr", path: str = "runs/bench/table.csv") -> dict[str, dict[str, str]]:
     with open(path, encoding="utf-8") as file:
-        return {row["method"]: row for row in csv.DictReader(file) if row["measure"] == measure}
+        return {row["method"]: row for row in csv.DictReader(file) if row["measure"] == metric}
 
 
 @pytest.fixture
@@ -126,9 +126,9 @@ def ran(finished: Path, empty_folder: None) -> Iterator[str]:
 def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip_at_its_length(ran: str) -> None:
     result = values()
     script = next(name for name in result if name.startswith("A-B"))
-    ways = {"mine": Image.Resampling.NEAREST, script: Image.Resampling.LANCZOS, "theirs": Image.Resampling.BICUBIC}
+    filters = {"mine": Image.Resampling.NEAREST, script: Image.Resampling.LANCZOS, "theirs": Image.Resampling.BICUBIC}
     gts = [clip(frames, seed) for seed, frames in enumerate(LENGTHS.values())]
-    for method, how in ways.items():
+    for method, how in filters.items():
         expected = np.mean([psnr(enlarged(recipes.FIXED["bi"](gt), how), gt, LUMA) for gt in gts])
         assert float(result[method]["value"]) == pytest.approx(expected, abs=1e-3)
         assert (result[method]["clips"], result[method]["frames"], result[method]["status"]) == ("5", "15", "ok")
@@ -262,8 +262,8 @@ def test_a_film_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty
         [imageio_ffmpeg.get_ffmpeg_exe(), "-i", "frames/%08d.png", "-pix_fmt", "yuv420p", "a.mp4"], check=True
     )
     for matrix, code in ((601, 6), (709, 1)):
-        cut = inputs.first_frames(Path("a.mp4"), 2, Path("cut/a"), matrix)
-        assert np.array_equal(list(video.frame_arrays(cut)), list(video.frame_arrays("a.mp4", untagged=code))[:2])
+        shortened = inputs.first_frames(Path("a.mp4"), 2, Path("cut/a"), matrix)
+        assert np.array_equal(list(video.frame_arrays(shortened)), list(video.frame_arrays("a.mp4", untagged=code))[:2])
 
 
 def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: None, capsys) -> None:
@@ -279,7 +279,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
 
 
 @pytest.mark.parametrize(
-    ("method", "said"),
+    ("method", "message"),
     [
         ("x=nowhere", "the method 'nowhere'"),
         ("x=empty", "empty output clip"),
@@ -299,7 +299,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
         ("imdn", "imdn weights --fetch"),
     ],
 )
-def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: None, capsys, method, said) -> None:
+def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: None, capsys, method, message) -> None:
     save(Path("clips/a"), clip(2))
     Path("empty").mkdir()
     Path("bad.py").write_text(
@@ -309,7 +309,7 @@ def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: Non
     assert main(["bench", "--data", "clips", "--method", method]) == 2
     error = capsys.readouterr().err
     assert error.startswith("error: ") and error.count("\n") == 1
-    assert_mentions(error, said)
+    assert_mentions(error, message)
 
 
 CALL = timing.TimedCall(subject="a", what="model", case=[32, 180, 320], dtype="float32")

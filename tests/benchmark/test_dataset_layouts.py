@@ -28,9 +28,9 @@ def image(seed: int = 0, width: int = 48, height: int = 48) -> np.ndarray:
     return np.array(Image.fromarray(coarse).resize((width, height), Image.Resampling.BICUBIC))
 
 
-def degraded(truth: np.ndarray, scale: int = 4) -> np.ndarray:
+def degraded(gt: np.ndarray, scale: int = 4) -> np.ndarray:
     """Return an input that no recipe gives."""
-    small = np.array(Image.fromarray(truth).reduce(scale))
+    small = np.array(Image.fromarray(gt).reduce(scale))
     return (small + np.random.default_rng(1).normal(0, 4, small.shape)).clip(0, 255).round().astype(np.uint8)
 
 
@@ -40,12 +40,12 @@ def save(folder: Path, frame: np.ndarray) -> Path:
     return folder
 
 
-def lay_out(root: Path, names: Sequence[str], truth: str, *inputs: str) -> None:
+def lay_out(root: Path, names: Sequence[str], gt_pattern: str, *inputs: str) -> None:
     for seed, name in enumerate(names):
-        if truth:
-            save(root / truth.format(clip=name), image(seed))
-        for place in inputs:
-            save(root / place.format(clip=name), degraded(image(seed)))
+        if gt_pattern:
+            save(root / gt_pattern.format(clip=name), image(seed))
+        for lq_pattern in inputs:
+            save(root / lq_pattern.format(clip=name), degraded(image(seed)))
 
 
 def nearest(frames: torch.Tensor) -> torch.Tensor:
@@ -86,13 +86,13 @@ class Download:
     def unpack(self, root: Path) -> dict[str, dict[str, Path]]:
         """Write the files, and return the clips at the first place of each role."""
         folder = root / self.card.title.partition(" ")[0]
-        places = {"gt": self.layout.gt or ("GT/{clip}",) * self.card.has_gt, "lq": self.layout.lq * self.has_lq}
+        patterns = {"gt": self.layout.gt or ("GT/{clip}",) * self.card.has_gt, "lq": self.layout.lq * self.has_lq}
         written: dict[str, dict[str, Path]] = {"gt": {}, "lq": {}}
-        for role, (seed, name) in itertools.product(places, enumerate(self.names)):
+        for role, (seed, name) in itertools.product(patterns, enumerate(self.names)):
             frame = image(seed) if role == "gt" else degraded(image(seed), self.card.scale or 4)
-            for place in places[role]:
-                path = folder / place.format(clip=name)
-                if "Video/" in place:
+            for path_pattern in patterns[role]:
+                path = folder / path_pattern.format(clip=name)
+                if "Video/" in path_pattern:
                     path.parent.mkdir(exist_ok=True)
                     video.write_clip(path.with_suffix(".mkv"), video.frames_to_tensor(frame[None]), 25)
                 else:
@@ -163,8 +163,8 @@ def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypa
             assert scores.mean()[download.dataset, "psnr@rgb"] == pytest.approx(download.expected_psnr(None), abs=1e-3)
 
 
-def publishing_only_at_the_end(self, material, steps, all_steps) -> None:
-    for step, outputs, scored in self._scored_steps(material, steps, all_steps):
+def publishing_only_at_the_end(self, prepared, steps, all_steps) -> None:
+    for step, outputs, scored in self._scored_steps(prepared, steps, all_steps):
         self._record_step(step, outputs, scored)
 
 
@@ -193,7 +193,7 @@ def test_a_dataset_without_ground_truth_does_not_stop_a_run_of_psnr_alone() -> N
 
 
 @pytest.mark.parametrize(
-    ("truth", "lq", "other"),
+    ("gt_folder", "lq", "other"),
     [
         ("gt/{clip}", "lq/{clip}", "LQ-Video/{clip}"),
         ("GT/{clip}", "LQ/{clip}", "results/{clip}"),
@@ -204,13 +204,13 @@ def test_a_dataset_without_ground_truth_does_not_stop_a_run_of_psnr_alone() -> N
         ("gt/day/{clip}", "lq/day/{clip}", ""),
     ],
 )
-def test_own_pairs_are_recognised_by_names_and_sizes(truth: str, lq: str, other: str) -> None:
-    lay_out(Path("data"), "ab", truth, lq)
+def test_own_pairs_are_recognised_by_names_and_sizes(gt_folder: str, lq: str, other: str) -> None:
+    lay_out(Path("data"), "ab", gt_folder, lq)
     for name in "ab" if other else "":
         save(Path("data", other.format(clip=name)), image(0, 24, 24))
     (result,) = datasets.find_datasets(Path("data"))
     assert result.card.task == "own"
-    assert result.gt_paths == {name: Path("data", truth.format(clip=name)) for name in "ab"}
+    assert result.gt_paths == {name: Path("data", gt_folder.format(clip=name)) for name in "ab"}
     assert result.inputs == {name: Path("data", lq.format(clip=name)) for name in "ab"}
 
 
@@ -224,8 +224,8 @@ def test_folders_that_are_not_a_pair_are_rejected() -> None:
     lay_out(Path("swapped"), "a", "LQ/{clip}", "GT/{clip}")
     lay_out(Path("uneven"), "a", "HR/{clip}", "LR/{clip}")
     lay_out(Path("uneven"), "b", "HR/{clip}")
-    for folder, words in (("swapped", "GT and LQ"), ("uneven", "clip b .* HR and LR")):
-        with pytest.raises(UserError, match=words):
+    for folder, message in (("swapped", "GT and LQ"), ("uneven", "clip b .* HR and LR")):
+        with pytest.raises(UserError, match=message):
             datasets.find_datasets(Path(folder))
 
 
@@ -234,7 +234,7 @@ THIRTY = [f"{number:03d}" for number in range(30)]
 
 
 @pytest.mark.parametrize(
-    ("data", "names", "truth", "lq", "expected"),
+    ("data", "names", "gt_pattern", "lq", "expected"),
     [
         ("REDS", THIRTY, "val/val_sharp/{clip}", "val/val_sharp_bicubic/X4/{clip}", "reds30"),
         ("REDS", REDS4, "val_sharp/{clip}", "", "reds30-bi"),
@@ -252,11 +252,11 @@ THIRTY = [f"{number:03d}" for number in range(30)]
         ("UDM10/GT", ["000"], "{clip}", "", "udm10-bd"),
     ],
 )
-def test_look_alikes_do_not_get_a_datasets_name(data: str, names, truth: str, lq: str, expected: str) -> None:
-    lay_out(Path(data), names, truth, *filter(None, [lq]))
+def test_look_alikes_do_not_get_a_datasets_name(data: str, names, gt_pattern: str, lq: str, expected: str) -> None:
+    lay_out(Path(data), names, gt_pattern, *filter(None, [lq]))
     (result,) = datasets.find_datasets(Path(data))
     assert (result.name, len(result.clips)) == (expected, len(names))
-    assert (bool(result.gt_paths), bool(result.inputs)) == (bool(truth), bool(lq))
+    assert (bool(result.gt_paths), bool(result.inputs)) == (bool(gt_pattern), bool(lq))
 
 
 def test_other_content_loses_the_name_and_another_size_is_stated() -> None:

@@ -10,12 +10,14 @@ from oasis import cli
 
 def scores(path: Path, *, noise: int = 1) -> None:
     """Write the scores.csv of an earlier `oasis score`."""
-    earlier = path.parent / f".earlier-{path.stem}"
-    clips(earlier / "outputs", noise=noise)
-    clips(earlier / "truth")
-    folders = [str(earlier / "outputs"), str(earlier / "truth")]
-    assert cli.main(["score", *folders, "--metrics", "psnr,ssim", "--workers", "1", "--out", str(earlier / "out")]) == 0
-    (earlier / "out" / "scores.csv").rename(path)
+    previous = path.parent / f".earlier-{path.stem}"
+    clips(previous / "outputs", noise=noise)
+    clips(previous / "truth")
+    folders = [str(previous / "outputs"), str(previous / "truth")]
+    assert (
+        cli.main(["score", *folders, "--metrics", "psnr,ssim", "--workers", "1", "--out", str(previous / "out")]) == 0
+    )
+    (previous / "out" / "scores.csv").rename(path)
 
 
 WEIGHTS = ("alexnet", "vgg16", "dists")

@@ -27,9 +27,14 @@ def cut_model(source: Path, folder: Path) -> None:
     """Copy a model of the package with its first layers and fewer heads, and its tables cut to fit."""
     shutil.copytree(source, folder)
     tensors = load_file(source / "model.safetensors")
-    kept = {"dit.blocks.": LAYERS, "vae.trunk.": DECODER_BLOCKS}
-    cut = [name for part in kept for name in tensors if name.startswith(part) and int(name.split(".")[2]) >= kept[part]]
-    save_file({name: tensors[name] for name in tensors if name not in cut}, folder / "model.safetensors")
+    block_counts = {"dit.blocks.": LAYERS, "vae.trunk.": DECODER_BLOCKS}
+    removed = [
+        name
+        for part in block_counts
+        for name in tensors
+        if name.startswith(part) and int(name.split(".")[2]) >= block_counts[part]
+    ]
+    save_file({name: tensors[name] for name in tensors if name not in removed}, folder / "model.safetensors")
     sha256 = files.sha256(folder / "model.safetensors")
     config = json.loads((source / "config.json").read_text()) | {"weights_sha256": sha256}
     config["dit"] |= {"layers": LAYERS, "heads": HEADS}

@@ -92,9 +92,9 @@ def wan_pipeline() -> Any:
 
     class SmallPipeline(WanPipeline):
         def __call__(self, prompt: str, **options: Any) -> Any:
-            words = torch.randn(1, 7, 8, generator=torch.Generator().manual_seed(sum(prompt.encode())))
+            embeddings = torch.randn(1, 7, 8, generator=torch.Generator().manual_seed(sum(prompt.encode())))
             small = {"height": 160, "width": 160, "num_frames": 9, "num_inference_steps": 2, "guidance_scale": 1.0}
-            return super().__call__(prompt_embeds=words, **(small | options))
+            return super().__call__(prompt_embeds=embeddings, **(small | options))
 
     network = transformer("wan")
     vae = AutoencoderKLWan(
@@ -151,10 +151,10 @@ class Material:
 
 def material_of(page: str) -> Material:
     """Return what all readers bring, and in its place what the page's own file says."""
-    own = vars(importlib.import_module(page)) if (HERE / f"{page}.py").exists() else {}
+    page_names = vars(importlib.import_module(page)) if (HERE / f"{page}.py").exists() else {}
     return Material(
-        files=FILES | own.get("FILES", {}),
-        objects=OBJECTS | own.get("OBJECTS", {}),
-        words=own.get("WORDS", {}),
-        weights=own.get("WEIGHTS", ()),
+        files=FILES | page_names.get("FILES", {}),
+        objects=OBJECTS | page_names.get("OBJECTS", {}),
+        words=page_names.get("WORDS", {}),
+        weights=page_names.get("WEIGHTS", ()),
     )

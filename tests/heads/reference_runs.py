@@ -33,7 +33,7 @@ class Model:
     """
 
     make: Callable[[], nn.Module]
-    given: Mapping[str, Any]
+    inputs: Mapping[str, Any]
     attends: str
     grid: Grid
     text: int = 0
@@ -45,11 +45,11 @@ class Model:
 def video_transformer(name: str) -> Model:
     """Return one of diffusers' transformers."""
     sizes, more, _, parts = TRANSFORMERS[name]
-    given = {"hidden_states": VIDEO, "timestep": torch.tensor([400]), "return_dict": False}
-    given |= {"encoder_hidden_states": draw(1, 9, 16)} | more
+    inputs = {"hidden_states": VIDEO, "timestep": torch.tensor([400]), "return_dict": False}
+    inputs |= {"encoder_hidden_states": draw(1, 9, 16)} | more
     return Model(
         make=lambda: getattr(diffusers, name)(**sizes),
-        given=given,
+        inputs=inputs,
         attends=ATTENTIONS.get(name, r"blocks\.\d+\.attn1?"),
         grid=Grid(1, 4, 4) if parts["video"] == 16 else Grid(3, 4, 6),
         text=parts.get("other", 0),
@@ -82,7 +82,7 @@ MODELS: dict[str, Model] = {
             up_block_types=("UpBlock2D", "CrossAttnUpBlock2D"),
             mid_block_type=None,
         ),
-        given={"sample": draw(2, 4, 8, 8), "timestep": torch.tensor(400), "encoder_hidden_states": draw(2, 7, 16)},
+        inputs={"sample": draw(2, 4, 8, 8), "timestep": torch.tensor(400), "encoder_hidden_states": draw(2, 7, 16)},
         attends=r"attn1",
         grid=Grid(1, 8, 8),
     ),
@@ -94,7 +94,7 @@ MODELS: dict[str, Model] = {
             down_block_types=("DownBlockMotion", "CrossAttnDownBlockMotion"),
             up_block_types=("CrossAttnUpBlockMotion", "UpBlockMotion"),
         ),
-        given={
+        inputs={
             "sample": draw(1, 4, FRAMES, 8, 8),
             "timestep": torch.tensor(400),
             "encoder_hidden_states": draw(FRAMES, 7, 16),
@@ -109,7 +109,7 @@ MODELS: dict[str, Model] = {
             down_block_types=("DownBlock3D", "CrossAttnDownBlock3D"),
             up_block_types=("CrossAttnUpBlock3D", "UpBlock3D"),
         ),
-        given={
+        inputs={
             "sample": draw(1, 4, FRAMES, 8, 8),
             "timestep": torch.tensor(400),
             "encoder_hidden_states": draw(1, 7, 16),
@@ -119,7 +119,7 @@ MODELS: dict[str, Model] = {
     ),
     "VisionTransformer (timm)": Model(
         make=lambda: timm.models.VisionTransformer(img_size=32, patch_size=8, embed_dim=24, depth=2, num_heads=3),
-        given={"x": draw(1, 3, 32, 32)},
+        inputs={"x": draw(1, 3, 32, 32)},
         attends=r"attn",
         grid=Grid(1, 4, 4),
         text=1,
@@ -129,7 +129,7 @@ MODELS: dict[str, Model] = {
         make=lambda: timm.models.SwinTransformer(
             img_size=32, patch_size=4, window_size=4, embed_dim=24, depths=(2,), num_heads=(3,)
         ),
-        given={"x": draw(1, 3, 32, 32)},
+        inputs={"x": draw(1, 3, 32, 32)},
         attends=r"attn",
         grid=Grid(1, 4, 4),
     ),
@@ -140,7 +140,7 @@ MODELS: dict[str, Model] = {
                 **{"image_size": 32, "patch_size": 8},
             )
         ),
-        given={"pixel_values": draw(1, 3, 32, 32)},
+        inputs={"pixel_values": draw(1, 3, 32, 32)},
         attends=r"attention",
         grid=Grid(1, 4, 4),
         text=1,
@@ -153,7 +153,7 @@ MODELS: dict[str, Model] = {
                 **{"image_size": 32, "patch_size": 8, "num_frames": 4},
             )
         ),
-        given={"pixel_values": draw(1, 4, 3, 32, 32)},
+        inputs={"pixel_values": draw(1, 4, 3, 32, 32)},
         attends=r"attention",
         grid=Grid(2, 4, 4),
     ),
@@ -161,7 +161,7 @@ MODELS: dict[str, Model] = {
         make=lambda: transformers.GPT2Model(
             transformers.GPT2Config(n_layer=2, n_head=3, n_embd=24, vocab_size=30, n_positions=32)
         ),
-        given={"input_ids": torch.arange(20)[None], "use_cache": False},
+        inputs={"input_ids": torch.arange(20)[None], "use_cache": False},
         attends=r"\.attn",
         grid=Grid(1, 1, 20),
         tokens="text",
@@ -173,7 +173,7 @@ MODELS: dict[str, Model] = {
                 vocab_size=30,
             ),
         ),
-        given={"input_ids": torch.arange(20)[None]},
+        inputs={"input_ids": torch.arange(20)[None]},
         attends=r"attention",
         grid=Grid(1, 1, 20),
         tokens="text",
@@ -181,10 +181,10 @@ MODELS: dict[str, Model] = {
 }
 
 
-def published(name: str, given: Mapping[str, Any], part: str = "", **facts: Any) -> Model:
+def published(name: str, inputs: Mapping[str, Any], part: str = "", **facts: Any) -> Model:
     """Return a model with its real weights, by its name on Hugging Face's hub, or a part of it."""
     return Model(
-        make=lambda: transformers.AutoModel.from_pretrained(name).get_submodule(part), given=given, real=True, **facts
+        make=lambda: transformers.AutoModel.from_pretrained(name).get_submodule(part), inputs=inputs, real=True, **facts
     )
 
 
@@ -219,8 +219,8 @@ class Answer:
     @property
     def layers(self) -> list[tuple[str, Tensor]]:
         """Names and KL of the layers, in the order of their calls."""
-        named = zip(self.names, self.parts, strict=True)
-        return [(name, torch.cat(parts).mean(dim=0)) for name, parts in named if parts]
+        named_parts = zip(self.names, self.parts, strict=True)
+        return [(name, torch.cat(parts).mean(dim=0)) for name, parts in named_parts if parts]
 
 
 def fresh(name: str) -> nn.Module:
@@ -246,7 +246,7 @@ def run_plainly(
     model: nn.Module,
     spec: Model,
     pattern: Pattern,
-    given: Mapping[str, Any] | None = None,
+    inputs: Mapping[str, Any] | None = None,
     narrowed: bool = False,
 ) -> Answer:
     """Run a model with its attention written out; if `narrowed`, heads of odd numbers see the pattern alone."""
@@ -299,5 +299,5 @@ def run_plainly(
         kernel = F.scaled_dot_product_attention
         undo.callback(setattr, F, "scaled_dot_product_attention", kernel)
         F.scaled_dot_product_attention = attend  # type: ignore[assignment]
-        answer.output = first_tensor(model(**(given or spec.given)))
+        answer.output = first_tensor(model(**(inputs or spec.inputs)))
     return answer

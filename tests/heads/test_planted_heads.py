@@ -54,41 +54,41 @@ def planted(
     request: pytest.FixtureRequest, quick: None, undrawn: None, tmp_path_factory: pytest.TempPathFactory
 ) -> Path:
     """A folder with a pipeline, clips to decide on and others to judge on, and what both commands made of them."""
-    place = tmp_path_factory.mktemp("planted")
-    pipeline(place / "model", request.param)
+    root = tmp_path_factory.mktemp("planted")
+    pipeline(root / "model", request.param)
     model = transformer(request.param)
     plant(model)
-    model.save_pretrained(place / "model" / "transformer")
+    model.save_pretrained(root / "model" / "transformer")
     for folder, seed in (("decide", 1), ("judge", 3)):
-        (place / folder).mkdir()
+        (root / folder).mkdir()
         for number in range(2):
-            video.write_clip(place / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
-    here = ["--model", f"diffusers:{place / 'model'}", "--device", "cpu", "--workers", "1"]
-    size = ["--data", str(place / "decide"), "--patterns", "frame,window-2x2", "--pairs", "4", "--timestep", "300"]
-    assert main(["harm", str(place / "work"), *here, *size]) == 0
+            video.write_clip(root / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
+    here = ["--model", f"diffusers:{root / 'model'}", "--device", "cpu", "--workers", "1"]
+    size = ["--data", str(root / "decide"), "--patterns", "frame,window-2x2", "--pairs", "4", "--timestep", "300"]
+    assert main(["harm", str(root / "work"), *here, *size]) == 0
     few = ["--seeds", "2", "--ratios", "0.6,0.8,0.9"]
-    assert main(["frontier", str(place / "work"), *here, "--data", str(place / "judge"), *few]) == 0
-    return place / "work"
+    assert main(["frontier", str(root / "work"), *here, "--data", str(root / "judge"), *few]) == 0
+    return root / "work"
 
 
 def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> None:
-    rows, about = tables.read_rows(planted / "harm" / "harms.csv", tables.Harm)
+    rows, metadata = tables.read_rows(planted / "harm" / "harms.csv", tables.Harm)
     heads = read_heads(planted / "harm" / "heads.csv").groupby(["pattern", "layer", "head"]).max()
-    assert about["timestep"] == 300 and about["crop"] == [128, 192]
-    for name, wanted in PLANTED.items():
-        pattern = next(item for item in about["patterns"] if item.startswith(name))
+    assert metadata["timestep"] == 300 and metadata["crop"] == [128, 192]
+    for name, expected in PLANTED.items():
+        pattern = next(item for item in metadata["patterns"] if item.startswith(name))
         alone = pd.DataFrame([row for row in rows if row.kind == "head" and row.patterns == pattern])
         worst = alone.groupby(["layers", "heads"])["latent_mse_rel"].max()
         result = {(int(layer), int(head)) for (layer, head), harm in worst.items() if harm < NOTHING}
-        assert result == wanted, worst
+        assert result == expected, worst
         kl, importance = heads["kl_mean"][pattern], heads["importance"][pattern]
-        assert set(kl[kl < 1e-3].index) == set(importance.nsmallest(len(wanted)).index) == wanted
+        assert set(kl[kl < 1e-3].index) == set(importance.nsmallest(len(expected)).index) == expected
     assert not any("nan" in finding.text for finding in read_section(planted / "harm").findings)
 
 
 def test_routings_by_harm_change_the_planted_heads_first_and_lose_nothing(planted: Path) -> None:
-    rows, about = tables.read_rows(planted / "frontier" / "frontier.csv", tables.ExecutedRouting)
-    assert about["decided_on"] == ["0", "1"] and about["timestep"] == 300
+    rows, metadata = tables.read_rows(planted / "frontier" / "frontier.csv", tables.ExecutedRouting)
+    assert metadata["decided_on"] == ["0", "1"] and metadata["timestep"] == 300
     every = set.union(*PLANTED.values())
     sizes = set()
     for row in (row for row in rows if row.arm in ("budget harm", "budget importance")):

@@ -1,6 +1,6 @@
 """Models of others, run in all the ways in which people run them, against `plain_runs`.
 
-A combination gives the answer of a plain run, or is refused in a sentence that names the cause. `WAYS` and the models
+A combination gives the answer of a plain run, or is refused in a sentence that names the cause. `MODES` and the models
 in `plain_runs` grow by a line each; the default tests take a few of the grid, `pytest -m slow` the others.
 """
 
@@ -28,7 +28,7 @@ from oasis import adapters, heads
 from oasis.heads.routed import weights_sha256
 from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
 
-Given = Mapping[str, Any]
+Inputs = Mapping[str, Any]
 
 
 def pattern_for(spec: Model) -> Pattern:
@@ -40,9 +40,9 @@ def pattern_for(spec: Model) -> Pattern:
 def answer_of(name: str, reads: Callable[[str, Any], Any], narrowed: bool) -> Answer:
     """Return the answer of a model as it was made, which most ways share; `reads`: what becomes of its inputs."""
     spec = MODELS[name]
-    given = {key: reads(key, value) for key, value in spec.given.items()}
+    inputs = {key: reads(key, value) for key, value in spec.inputs.items()}
     with torch.no_grad():
-        return run_plainly(fresh(name), spec, pattern_for(spec), given, narrowed)
+        return run_plainly(fresh(name), spec, pattern_for(spec), inputs, narrowed)
 
 
 def other_half(name: str, value: Any) -> Any:
@@ -60,12 +60,12 @@ def in_half_precision(name: str, value: Any) -> Any:
     return value.bfloat16() if isinstance(value, Tensor) and value.is_floating_point() else value
 
 
-def as_given(name: str, value: Any) -> Any:
+def unchanged(name: str, value: Any) -> Any:
     return value
 
 
 @dataclass(frozen=True, kw_only=True)
-class Way:
+class Mode:
     """A way of running a model: how it is prepared and called, and what it must give.
 
     `reads`: for each forward of a prompt, what becomes of an input. `tokens`: what people say of the sequence.
@@ -75,8 +75,8 @@ class Way:
     """
 
     prepare: Callable[[nn.Module], nn.Module] = lambda model: model
-    run: Callable[[nn.Module, Given], Any] = lambda model, given: model(**given)
-    reads: tuple[Callable[[str, Any], Any], ...] = (as_given,)
+    run: Callable[[nn.Module, Inputs], Any] = lambda model, arguments: model(**arguments)
+    reads: tuple[Callable[[str, Any], Any], ...] = (unchanged,)
     tokens: Callable[[Model], Any] = lambda spec: spec.tokens
     refusal: str = ""
     watches: bool = False
@@ -85,14 +85,14 @@ class Way:
     trains: bool = False
     compiles: bool = False
 
-    def inputs(self, given: Given) -> list[Given]:
+    def inputs(self, arguments: Inputs) -> list[Inputs]:
         """Return what the forwards of a prompt read."""
-        return [{name: read(name, value) for name, value in given.items()} for read in self.reads]
+        return [{name: read(name, value) for name, value in arguments.items()} for read in self.reads]
 
-    def call(self, model: nn.Module, given: Given) -> list[Tensor]:
+    def call(self, model: nn.Module, arguments: Inputs) -> list[Tensor]:
         """Run the model for a prompt, and return the output of every forward."""
         with torch.no_grad():
-            return [first_tensor(self.run(model, inputs)) for inputs in self.inputs(given)]
+            return [first_tensor(self.run(model, inputs)) for inputs in self.inputs(arguments)]
 
     def answers(self, name: str, narrowed: bool) -> list[Answer]:
         """Return the answer for every whole forward; if `narrowed`, heads of odd numbers see the pattern alone."""
@@ -100,41 +100,44 @@ class Way:
             return [answer_of(name, reads, narrowed) for reads in self.reads]
         spec, model = MODELS[name], self.prepare(fresh(name))
         with torch.no_grad():
-            return [run_plainly(model, spec, pattern_for(spec), given, narrowed) for given in self.inputs(spec.given)]
+            return [
+                run_plainly(model, spec, pattern_for(spec), arguments, narrowed)
+                for arguments in self.inputs(spec.inputs)
+            ]
 
 
-class Offloaded(Way):
+class Offloaded(Mode):
     """What `enable_model_cpu_offload` does around every prompt."""
 
-    def call(self, model: nn.Module, given: Given) -> list[Tensor]:
-        outputs = super().call(model, given)
+    def call(self, model: nn.Module, arguments: Inputs) -> list[Tensor]:
+        outputs = super().call(model, arguments)
         accelerate.hooks.remove_hook_from_module(model, recurse=True)
-        return outputs + super().call(self.prepare(model), given)
+        return outputs + super().call(self.prepare(model), arguments)
 
 
-class Skipping(Way):
+class Skipping(Mode):
     """Guidance that runs a second time without the first layer, and goes on with the next step."""
 
-    def call(self, model: nn.Module, given: Given) -> list[Tensor]:
-        outputs = super().call(model, given)
+    def call(self, model: nn.Module, arguments: Inputs) -> list[Tensor]:
+        outputs = super().call(model, arguments)
         assert isinstance(model, diffusers.ModelMixin)
         name = next(name for name in ("blocks", "transformer_blocks") if hasattr(model, name))
         apply_layer_skip(model, LayerSkipConfig(indices=[0], fqn=name))
-        super().call(model, given)
+        super().call(model, arguments)
         for module in model.modules():
             registry: HookRegistry | None = getattr(module, "_diffusers_hook", None)
             for hook in list(registry.hooks) if registry else ():
                 registry.remove_hook(hook, recurse=False)
-        return outputs + super().call(model, given)
+        return outputs + super().call(model, arguments)
 
 
-class Cached(Way):
+class Cached(Mode):
     """Two steps with the same input, of which a cache answers the second."""
 
-    def call(self, model: nn.Module, given: Given) -> list[Tensor]:
+    def call(self, model: nn.Module, arguments: Inputs) -> list[Tensor]:
         model._reset_stateful_cache()
         with model.cache_context("prompt"):
-            return super().call(model, given) + super().call(model, given)
+            return super().call(model, arguments) + super().call(model, arguments)
 
 
 def after(method: str, *values: Any, **kwargs: Any) -> Callable[[nn.Module], nn.Module]:
@@ -148,8 +151,8 @@ def after(method: str, *values: Any, **kwargs: Any) -> Callable[[nn.Module], nn.
 
 
 @torch.inference_mode()
-def infer(model: nn.Module, given: Given) -> Tensor:
-    return first_tensor(model(**given)).clone()
+def infer(model: nn.Module, arguments: Inputs) -> Tensor:
+    return first_tensor(model(**arguments)).clone()
 
 
 def say_tokens(spec: Model) -> Any:
@@ -183,32 +186,32 @@ def write_out(model: nn.Module) -> nn.Module:
     return model
 
 
-def call_in_parts(model: nn.Module, given: Given) -> Any:
+def call_in_parts(model: nn.Module, arguments: Inputs) -> Any:
     """Do as a pipeline whose own function calls the blocks of a model, and never the model."""
-    return type(model).forward(model, **given)
+    return type(model).forward(model, **arguments)
 
 
 CPU = torch.device("cpu")
-WAYS: dict[str, Way] = {
-    "plain": Way(),
-    "in inference mode": Way(run=infer),
-    "by its forward": Way(run=lambda model, given: model.forward(**given)),  # which passes hooks by
-    "in parts": Way(run=call_in_parts, refusal="calls .* directly|known token grid.* tokens="),
-    "in parts, with tokens": Way(run=call_in_parts, tokens=say_tokens),
+MODES: dict[str, Mode] = {
+    "plain": Mode(),
+    "in inference mode": Mode(run=infer),
+    "by its forward": Mode(run=lambda model, arguments: model.forward(**arguments)),  # which passes hooks by
+    "in parts": Mode(run=call_in_parts, refusal="calls .* directly|known token grid.* tokens="),
+    "in parts, with tokens": Mode(run=call_in_parts, tokens=say_tokens),
     "offloaded": Offloaded(prepare=lambda model: accelerate.cpu_offload_with_hook(model, CPU)[0]),
-    "offloaded layer by layer": Way(prepare=lambda model: accelerate.cpu_offload(model, execution_device=CPU)),
-    "sliced": Way(prepare=after("set_attention_slice", "max"), refusal="attention slicing", watches=True),
-    "sliced in halves": Way(prepare=after("set_attention_slice", "auto"), refusal="attention slicing", watches=True),
-    "in DDP": Way(prepare=parallelise),
-    "compiled": Way(prepare=lambda model: torch.compile(model, backend="eager"), compiles=True),
-    "compiled in place": Way(prepare=after("compile", backend="eager"), compiles=True),
+    "offloaded layer by layer": Mode(prepare=lambda model: accelerate.cpu_offload(model, execution_device=CPU)),
+    "sliced": Mode(prepare=after("set_attention_slice", "max"), refusal="attention slicing", watches=True),
+    "sliced in halves": Mode(prepare=after("set_attention_slice", "auto"), refusal="attention slicing", watches=True),
+    "in DDP": Mode(prepare=parallelise),
+    "compiled": Mode(prepare=lambda model: torch.compile(model, backend="eager"), compiles=True),
+    "compiled in place": Mode(prepare=after("compile", backend="eager"), compiles=True),
     "skipping a layer": Skipping(),
-    "guided in two calls": Way(reads=(as_given, other_half)),
-    "guided in one batch": Way(reads=(both_halves,)),
-    "in half precision": Way(prepare=after("bfloat16"), reads=(in_half_precision,), trains=True, tolerance=0.1),
-    "trained": Way(prepare=train, trains=True),
-    "fused": Way(prepare=after("fuse_qkv_projections")),
-    "written out": Way(prepare=write_out),
+    "guided in two calls": Mode(reads=(unchanged, other_half)),
+    "guided in one batch": Mode(reads=(both_halves,)),
+    "in half precision": Mode(prepare=after("bfloat16"), reads=(in_half_precision,), trains=True, tolerance=0.1),
+    "trained": Mode(prepare=train, trains=True),
+    "fused": Mode(prepare=after("fuse_qkv_projections")),
+    "written out": Mode(prepare=write_out),
     "first block cache": Cached(
         prepare=after("enable_cache", diffusers.FirstBlockCacheConfig(threshold=10.0)), whole=False
     ),
@@ -225,41 +228,41 @@ WAYS: dict[str, Way] = {
         whole=False,
     ),
 }
-GRID = [(name, way) for name in MODELS for way in WAYS if not MODELS[name].real]
+GRID = [(name, mode) for name in MODELS for mode in MODES if not MODELS[name].real]
 
 
 @contextlib.contextmanager
-def refusable(way: Way) -> Iterator[None]:
+def refusable(mode: Mode) -> Iterator[None]:
     """Accept a refusal that names the cause, where one is allowed."""
     try:
         yield
     except ValueError as error:
-        if not way.refusal or not re.search(way.refusal, str(error)):
+        if not mode.refusal or not re.search(mode.refusal, str(error)):
             raise
 
 
-def check_watched(name: str, way: Way, dense: list[Tensor]) -> None:
+def check_watched(name: str, mode: Mode, dense: list[Tensor]) -> None:
     spec, pattern = MODELS[name], pattern_for(MODELS[name])
-    model = way.prepare(fresh(name))
+    model = mode.prepare(fresh(name))
     table = heads.HeadTable(model, patterns=[pattern.name])
-    with heads.watch(model, table, tokens=way.tokens(spec)) as recorded:
-        for before, after in zip(dense, way.call(model, spec.given), strict=True):
+    with heads.watch(model, table, tokens=mode.tokens(spec)) as recorded:
+        for before, after in zip(dense, mode.call(model, spec.inputs), strict=True):
             torch.testing.assert_close(after, before)
-    assert recorded.step == 0 or way.refusal or "timestep" not in spec.given
+    assert recorded.step == 0 or mode.refusal or "timestep" not in spec.inputs
     result: dict[str, list[float]] = {}
     for row in sorted(table.rows, key=lambda row: (row["layer"], row["head"])):
         result.setdefault(row["clip"], []).append(row["kl_mean"])
-    if isinstance(way, Skipping) and "VACE" not in name and len(recorded.numbers) > 1:
+    if isinstance(mode, Skipping) and "VACE" not in name and len(recorded.numbers) > 1:
         assert {row["layer"] for row in table.rows if row["clip"] == "forward 1"} == set(
             range(1, len(recorded.numbers))
         )
     whole = [values for values in result.values() if len(values) == max(map(len, result.values()))]
-    assert len(whole) == len(dense) or not way.whole
-    answers = way.answers(name, narrowed=False)
+    assert len(whole) == len(dense) or not mode.whole
+    answers = mode.answers(name, narrowed=False)
     for number, values in enumerate(whole):
         answer = answers[number % len(answers)]
         layers = [kl for _, kl in sorted(answer.layers, key=order_in(name))]
-        np.testing.assert_allclose(values, torch.cat(layers), atol=way.tolerance)
+        np.testing.assert_allclose(values, torch.cat(layers), atol=mode.tolerance)
 
 
 def order_in(name: str) -> Callable[[tuple[str, Tensor]], Any]:
@@ -267,10 +270,10 @@ def order_in(name: str) -> Callable[[tuple[str, Tensor]], Any]:
     return (lambda layer: layer[0]) if "VACE" in name else lambda _: 0
 
 
-def check_routed(name: str, way: Way, dense: list[Tensor]) -> None:
+def check_routed(name: str, mode: Mode, dense: list[Tensor]) -> None:
     spec, pattern = MODELS[name], replace(pattern_for(MODELS[name]), text=MODELS[name].text)
-    model = way.prepare(fresh(name))
-    layers = answer_of(name, as_given, False).layers
+    model = mode.prepare(fresh(name))
+    layers = answer_of(name, unchanged, False).layers
     count = len(layers[0][1])
     table = RoutingTable(
         model="any",
@@ -279,16 +282,16 @@ def check_routed(name: str, way: Way, dense: list[Tensor]) -> None:
         layers=("GP" * count,) * len(layers),
     )
     table = replace(table, layers=tuple(letters[:count] for letters in table.layers))
-    adapters.route(model, table, tokens=way.tokens(spec))
-    outputs = way.call(model, spec.given)
+    adapters.route(model, table, tokens=mode.tokens(spec))
+    outputs = mode.call(model, spec.inputs)
     adapters.unroute(model)
-    answers = way.answers(name, narrowed=True)
+    answers = mode.answers(name, narrowed=True)
     for number, output in enumerate(outputs):
-        if way.whole or torch.equal(dense[number], dense[0]):  # some caches only come near it
+        if mode.whole or torch.equal(dense[number], dense[0]):  # some caches only come near it
             expected = answers[number % len(answers)].output
-            assert distance(output, expected) < min(way.tolerance, distance(output, dense[number]) / 2)
-    if not way.compiles:
-        for before, after in zip(dense, way.call(model, spec.given), strict=True):
+            assert distance(output, expected) < min(mode.tolerance, distance(output, dense[number]) / 2)
+    if not mode.compiles:
+        for before, after in zip(dense, mode.call(model, spec.inputs), strict=True):
             torch.testing.assert_close(after, before)
 
 
@@ -297,20 +300,20 @@ def distance(output: Tensor, expected: Tensor) -> float:
     return float((output - expected).double().norm() / expected.double().norm())
 
 
-def check(name: str, way_name: str) -> None:
-    way = WAYS[way_name]
+def check(name: str, mode_name: str) -> None:
+    mode = MODES[mode_name]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         try:
-            dense = (WAYS["plain"] if way.compiles else way).call(
-                fresh(name) if way.compiles else way.prepare(fresh(name)), MODELS[name].given
+            dense = (MODES["plain"] if mode.compiles else mode).call(
+                fresh(name) if mode.compiles else mode.prepare(fresh(name)), MODELS[name].inputs
             )
         except Exception as error:
             pytest.skip(f"without OASIS, {name} cannot run so: {type(error).__name__} {error}"[:200])
-        with contextlib.nullcontext() if way.watches else refusable(way):
-            check_watched(name, way, dense)
-        with refusable(way):
-            check_routed(name, way, dense)
+        with contextlib.nullcontext() if mode.watches else refusable(mode):
+            check_watched(name, mode, dense)
+        with refusable(mode):
+            check_routed(name, mode, dense)
 
 
 @pytest.fixture(autouse=True)
@@ -320,22 +323,22 @@ def leave_no_process_group() -> Iterator[None]:
         torch.distributed.destroy_process_group()
 
 
-QUICK = random.Random(3).sample([(name, way) for name, way in GRID if not name.startswith("UNet")], 12)
+QUICK = random.Random(3).sample([(name, mode) for name, mode in GRID if not name.startswith("UNet")], 12)
 
 
 @pytest.mark.parametrize(
-    ("name", "way"), [pytest.param(*case, marks=() if case in QUICK else pytest.mark.slow) for case in GRID]
+    ("name", "mode"), [pytest.param(*case, marks=() if case in QUICK else pytest.mark.slow) for case in GRID]
 )
-def test_models_give_the_answer_of_a_plain_run_or_say_why_not(name: str, way: str) -> None:
-    check(name, way)
+def test_models_give_the_answer_of_a_plain_run_or_say_why_not(name: str, mode: str) -> None:
+    check(name, mode)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["plain", "offloaded", "written out", "in DDP"])
+@pytest.mark.parametrize("mode", ["plain", "offloaded", "written out", "in DDP"])
 @pytest.mark.parametrize("name", [name for name in MODELS if MODELS[name].real])
-def test_published_weights_give_the_answer_of_a_plain_run(name: str, way: str) -> None:
+def test_published_weights_give_the_answer_of_a_plain_run(name: str, mode: str) -> None:
     try:
         fresh(name)
     except OSError as error:
         pytest.skip(f"Hugging Face's hub does not give {name}: {str(error).splitlines()[0]}")
-    check(name, way)
+    check(name, mode)

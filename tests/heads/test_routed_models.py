@@ -108,7 +108,7 @@ def pairs_of(model: nn.Module, inputs: dict[str, Any]) -> int:
 )
 def test_the_kernels_get_the_pairs_that_are_priced(name: str, method: Any) -> None:
     spec, model, calls = MODELS[name], fresh(name), list[heads.AttentionCall]()
-    inputs = dict(spec.given)
+    inputs = dict(spec.inputs)
     with torch.no_grad(), heads.watch(model, calls.append, tokens=spec.tokens):
         model(**inputs)
     layers = [call for call in calls if call.layer is not None]

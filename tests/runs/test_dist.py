@@ -165,17 +165,17 @@ def test_ray_listens_on_this_machine_alone(cluster: None) -> None:
 def test_ray_joins_a_running_cluster_before_it_starts_one(monkeypatch: pytest.MonkeyPatch) -> None:
     import ray
 
-    asked = []
+    calls = []
 
     def init(address: str, num_cpus: int | None = None, **_: object) -> None:
-        asked.append((address, num_cpus))  # a running cluster refuses num_cpus
+        calls.append((address, num_cpus))  # a running cluster refuses num_cpus
         if address == "auto":
             raise ConnectionError
 
     monkeypatch.setattr(ray, "init", init)
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     dist.join_or_start_ray(3)
-    assert asked == [("auto", None), ("local", 3)]
+    assert calls == [("auto", None), ("local", 3)]
     monkeypatch.setenv("RAY_ADDRESS", "there:6379")
     with raises_about("RAY_ADDRESS 'there:6379'"):
         dist.join_or_start_ray(3)
@@ -252,8 +252,8 @@ def test_a_cluster_that_is_asked_for_as_local_is_started_for_this_machine_alone(
     import ray
     from ray._private import ray_constants
 
-    asked = []
-    monkeypatch.setattr(ray, "init", lambda address, **_: asked.append((address, ray_constants.ENABLE_RAY_CLUSTER)))
+    calls = []
+    monkeypatch.setattr(ray, "init", lambda address, **_: calls.append((address, ray_constants.ENABLE_RAY_CLUSTER)))
     monkeypatch.setenv("RAY_ADDRESS", "local")
     dist.join_or_start_ray(3)
-    assert asked == [("local", False)]  # Ray uses 127.0.0.1 where it thinks that there is no other machine
+    assert calls == [("local", False)]  # Ray uses 127.0.0.1 where it thinks that there is no other machine

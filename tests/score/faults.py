@@ -1,6 +1,6 @@
 """Films from photographs, and what can be wrong with an output of them: a function for each fault.
 
-Every function gets the film and a made output of it (the film with noise), and returns what is scored, why it has to be
+Every function gets the video and a synthetic output of it (the video with noise), and returns what is scored, why it has to be
 refused, and which part of both is comparable under which `--align`. One more function, named in `FAULTS`, is one more
 row of the oracle.
 """
@@ -15,7 +15,7 @@ import skimage
 from numpy.typing import NDArray
 from PIL import Image
 
-Film = NDArray[np.uint8]
+Video = NDArray[np.uint8]
 """Frames "t h w 3"."""
 Part = tuple[slice, slice, slice]
 WHOLE: Part = (slice(None), slice(None), slice(None))
@@ -26,18 +26,18 @@ class Faulty:
     """An output, and what is known of it.
 
     `cause`: a pattern that the refusal must match, "" if frames and pixels belong together as they are. `fits`: the
-    part of the output, and of the film, that belongs together under a policy.
+    part of the output, and of the video, that belongs together under a policy.
     """
 
-    output: Film
+    output: Video
     cause: str = ""
     fits: Mapping[str, tuple[Part, Part]] = field(default_factory=dict)
 
 
-Fault = Callable[[Film, Film, np.random.Generator], Faulty]
+Fault = Callable[[Video, Video, np.random.Generator], Faulty]
 
 
-def film(seed: int) -> Film:
+def make_video(seed: int) -> Video:
     """Return a photograph that passes by, 12 to 18 frames."""
     random = np.random.default_rng([1, seed])
     folder = Path(skimage.__file__).parent / "data"
@@ -55,8 +55,8 @@ def film(seed: int) -> Film:
             return result
 
 
-def noisy(frames: Film, random: np.random.Generator) -> Film:
-    """Return a made output: the film with noise."""
+def noisy(frames: Video, random: np.random.Generator) -> Video:
+    """Return a synthetic output: the video with noise."""
     return np.clip(np.rint(frames + random.normal(0, random.uniform(1.5, 5), frames.shape)), 0, 255).astype(np.uint8)
 
 
@@ -64,7 +64,7 @@ LATE = r"output frames \d+ to \d+ show reference frames"
 SIZE = r"output is \d+x\d+"
 
 
-def _middle(restored: Film, random: np.random.Generator) -> int:
+def _middle(restored: Video, random: np.random.Generator) -> int:
     return int(random.integers(len(restored) // 2, len(restored) - 3))
 
 
@@ -73,55 +73,55 @@ def _first(count: int) -> dict[str, tuple[Part, Part]]:
     return {f"frames:start=0,count={count}": (part, part)}
 
 
-def _changed(change: Callable[[Film], Film], cause: str = "") -> Fault:
-    """Return the fault of a film that is changed as a whole."""
+def _changed(change: Callable[[Video], Video], cause: str = "") -> Fault:
+    """Return the fault of a video that is changed as a whole."""
     return lambda gt, restored, random: Faulty(output=change(restored), cause=cause)
 
 
-def _late(change: Callable[[Film, int], Film]) -> Fault:
-    """Return the fault of a film whose frames lie late or early from a frame in its middle on."""
+def _late(change: Callable[[Video, int], Video]) -> Fault:
+    """Return the fault of a video whose frames lie late or early from a frame in its middle on."""
 
-    def fault(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    def fault(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
         k = _middle(restored, random)
         return Faulty(output=change(restored, k), cause=LATE, fits=_first(k))
 
     return fault
 
 
-def _levels(restored: Film, gain: float, offset: float) -> Film:
+def _levels(restored: Video, gain: float, offset: float) -> Video:
     return np.clip(np.rint(gain * restored + offset), 0, 255).astype(np.uint8)
 
 
-def _one_late(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _one_late(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     part = (slice(1, None), *WHOLE[1:]), (slice(-1), *WHOLE[1:])
     return Faulty(output=np.concatenate([restored[:1], restored[:-1]]), cause=r"frame i-1", fits={"common": part})
 
 
-def _beginning_lost(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _beginning_lost(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     k = int(random.integers(1, 5))
     return Faulty(output=restored[k:], cause="frames", fits={"common": (WHOLE, (slice(k, None), *WHOLE[1:]))})
 
 
-def _end_lost(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _end_lost(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     k = int(random.integers(1, 5))
     return Faulty(output=restored[:-k], cause="frames", fits={"common": (WHOLE, (slice(-k), *WHOLE[1:]))})
 
 
-def _stands_still(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _stands_still(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     k = _middle(restored, random)
     output = restored.copy()
     output[k] = output[k - 1]
     return Faulty(output=output)
 
 
-def _swapped(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _swapped(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     k = _middle(restored, random)
     output = restored.copy()
     output[[k, k + 1]] = output[[k + 1, k]]
     return Faulty(output=output)
 
 
-def _slid(frames: Film, x: int, y: int) -> Film:
+def _slid(frames: Video, x: int, y: int) -> Video:
     """Return frames of which pixel (i, j) shows what was at (i + x, j + y); borders are repeated."""
     rows, columns = (
         np.clip(np.arange(side) + by, 0, side - 1) for side, by in zip(frames.shape[1:3], (y, x), strict=True)
@@ -129,40 +129,40 @@ def _slid(frames: Film, x: int, y: int) -> Film:
     return frames[:, rows][:, :, columns]
 
 
-def _moved_halfway(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _moved_halfway(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     k, x, y = _middle(restored, random), *(int(item) for item in random.integers(1, 5, 2))
     output = restored.copy()
     output[k:] = _slid(output[k:], -x, y)
     return Faulty(output=output, cause=f"from about frame|{LATE}", fits=_first(k))  # a pan looks like either
 
 
-def _cropped(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _cropped(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     rows, columns = (slice(side - int(random.integers(1, 12))) for side in restored.shape[1:3])
     part = (slice(None), rows, columns)
     return Faulty(output=restored[part], cause=SIZE, fits={"common": (WHOLE, part)})
 
 
-def _cropped_in_the_middle(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _cropped_in_the_middle(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     rows, columns = (slice(border, -border) for border in (int(item) for item in random.integers(1, 9, 2)))
     part = (slice(None), rows, columns)
     policy = f"crop:left={columns.start},top={rows.start}"
     return Faulty(output=restored[part], cause=SIZE, fits={"common": (WHOLE, part), policy: (WHOLE, part)})
 
 
-def _moved(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _moved(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     x, y = (int(item) for item in random.integers(1, 7, 2))  # not along the motion, or it would look like a delay
     parts = (slice(None), slice(y, None), slice(-x)), (slice(None), slice(-y), slice(x, None))
     fits = {"common": parts, f"shift:x={x},y={-y}": parts}
     return Faulty(output=_slid(restored, x, -y), cause="registration places", fits=fits)
 
 
-def _resized(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _resized(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     size = restored.shape[2] + 16, restored.shape[1] + 12
     output = np.stack([cv2.resize(item, size, interpolation=cv2.INTER_CUBIC) for item in restored])
     return Faulty(output=output, cause=f"{SIZE}.*resized as a whole")
 
 
-def _in_bars(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+def _in_bars(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
     output = np.zeros_like(restored)
     height, width = restored.shape[1:3]
     for frame, item in zip(output, restored, strict=True):
@@ -170,8 +170,8 @@ def _in_bars(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     return Faulty(output=output, cause="registration|registered|colours")
 
 
-def _other_video(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
-    other = noisy(film(int(random.integers(100, 200)) * 3 + 1), random)
+def _other_video(gt: Video, restored: Video, random: np.random.Generator) -> Faulty:
+    other = noisy(make_video(int(random.integers(100, 200)) * 3 + 1), random)
     output = np.stack([cv2.resize(item, gt.shape[2:0:-1]) for item in other])
     output = output[np.arange(len(gt)) % len(output)]
     return Faulty(output=np.ascontiguousarray(output[:, ::-1]), cause="registered|frames|registration")
@@ -210,12 +210,12 @@ FAULTS: dict[str, Fault] = {
 }
 
 
-def cut(frames: Film, part: Part) -> Film:
-    """Return a part of a film."""
+def cut(frames: Video, part: Part) -> Video:
+    """Return a part of a video."""
     return frames[part]
 
 
-def save(frames: Sequence[NDArray[np.uint8]] | Film, folder: Path) -> Path:
+def save(frames: Sequence[NDArray[np.uint8]] | Video, folder: Path) -> Path:
     """Write frames as PNG."""
     folder.mkdir(parents=True)
     for number, frame in enumerate(frames):

@@ -14,7 +14,7 @@ import torch
 
 pytest.importorskip("cv2", exc_type=ImportError)
 
-from faults import FAULTS, WHOLE, Film, Part, cut, film, noisy, save
+from faults import FAULTS, WHOLE, Part, Video, cut, make_video, noisy, save
 from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
@@ -45,11 +45,11 @@ def official(name: str) -> Judge:
 
     metric = pyiqa.create_metric(name, device="cpu")
 
-    def judge(one: Picture, two: Picture) -> float:
+    def reference_metric(one: Picture, two: Picture) -> float:
         tensors = (torch.from_numpy(np.ascontiguousarray(item)).permute(2, 0, 1)[None] / 255 for item in (one, two))
         return float(metric(*tensors))
 
-    return judge
+    return reference_metric
 
 
 QUICK: dict[str, Judge] = {
@@ -58,7 +58,7 @@ QUICK: dict[str, Judge] = {
     "ssim@y": lambda one, two: ssim(luma(one), luma(two)),
 }
 ALL: dict[str, Callable[[], Judge]] = {
-    **{name: lambda judge=judge: judge for name, judge in QUICK.items()},  # type: ignore[misc]
+    **{name: lambda function=function: function for name, function in QUICK.items()},  # type: ignore[misc]
     "ssim@rgb": lambda: lambda one, two: ssim(one, two, 2),
     "psnr@pyiqa-y": lambda: official("psnry"),
     "ssim@pyiqa": lambda: official("ssim"),
@@ -66,15 +66,15 @@ ALL: dict[str, Callable[[], Judge]] = {
 }
 
 
-def scored(output: Film, truth: Film, folder: Path, measures: Sequence[str], align: str) -> list[Score]:
+def scored(output: Video, gt: Video, folder: Path, metrics: Sequence[str], align: str) -> list[Score]:
     """Score a clip from files, as the command does."""
     request = ScoreRequest(
-        outputs=save(output, folder / "out"), gt=save(truth, folder / "gt"), metrics=",".join(measures), align=align
+        outputs=save(output, folder / "out"), gt=save(gt, folder / "gt"), metrics=",".join(metrics), align=align
     )
     return list(score_method(request, folder / "scores").scores)
 
 
-def wrong(rows: list[Score], cause: str, output: Film, truth: Film, judges: dict[str, Judge]) -> str:
+def wrong(rows: list[Score], cause: str, output: Video, gt: Video, oracles: dict[str, Judge]) -> str:
     """Return what is wrong with the answer, "" if it agrees with all judges or refuses and names the cause."""
     if cause:
         message = {f"{row.status}: {row.reason}" for row in rows}
@@ -84,23 +84,23 @@ def wrong(rows: list[Score], cause: str, output: Film, truth: Film, judges: dict
     for row in rows:
         if row.status != "ok" or row.value is None:
             return f"should be scored; {row.reason}"
-        expected = np.mean([judges[row.measure](one, two) for one, two in zip(output, truth, strict=True)])
+        expected = np.mean([oracles[row.measure](one, two) for one, two in zip(output, gt, strict=True)])
         if abs(row.value - expected) > (0.01 if row.measure.startswith("psnr") else 1e-3):
             return f"{row.measure} is {row.value}, by others {expected}"
     return ""
 
 
-def problems_of(name: str, seed: int, judges: dict[str, Judge], folder: Path) -> dict[str, str]:
+def problems_of(name: str, seed: int, oracles: dict[str, Judge], folder: Path) -> dict[str, str]:
     """Return by policy what is wrong with the answer to a fault, "" where nothing is."""
     random = np.random.default_rng([seed, *name.encode()])
-    gt = film(seed)
+    gt = make_video(seed)
     faulty = FAULTS[name](gt, noisy(gt, random), random)
     cases: dict[str, tuple[str, Part, Part]] = {"none": (faulty.cause, WHOLE, WHOLE)}
     cases |= {policy: ("", *parts) for policy, parts in faulty.fits.items()}
     result = {}
-    for number, (policy, (cause, shown, recorded)) in enumerate(cases.items()):
-        rows = scored(faulty.output, gt, folder / f"{seed}-{number}", list(judges), policy)
-        result[policy] = wrong(rows, cause, cut(faulty.output, shown), cut(gt, recorded), judges)
+    for number, (policy, (cause, displayed, recorded)) in enumerate(cases.items()):
+        rows = scored(faulty.output, gt, folder / f"{seed}-{number}", list(oracles), policy)
+        result[policy] = wrong(rows, cause, cut(faulty.output, displayed), cut(gt, recorded), oracles)
     return result
 
 
@@ -116,9 +116,9 @@ def test_a_faulty_output_is_scored_rightly_or_refused(name: str, tmp_path: Path)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
 def test_every_fault_in_several_films_by_all_judges(name: str, tmp_path: Path) -> None:
-    judges = {measure: make() for measure, make in ALL.items()}
+    oracles = {metric: make() for metric, make in ALL.items()}
     seeds = range(list(FAULTS).index(name) % 2, 4, 2)  # two of the four videos, alternating between faults
-    problems = {seed: problems_of(name, seed, judges, tmp_path) for seed in seeds}
+    problems = {seed: problems_of(name, seed, oracles, tmp_path) for seed in seeds}
     assert not any(any(item.values()) for item in problems.values()), json.dumps(problems, indent=1)
 
 
@@ -136,13 +136,13 @@ def generated(names: str, folder: Path) -> dict[str, float]:
     """Write two seeds of two prompts by three runs; return by run the mean PSNR of luma against the first."""
     likeness = {name: list[float]() for name in RUNS}
     for number, (prompt, seed) in enumerate((prompt, seed) for prompt in ("a_cat", "a_boat") for seed in (1, 2)):
-        gt = film(number)
+        gt = make_video(number)
         for run_number, name in enumerate(RUNS):
-            made = noisy(gt, np.random.default_rng([number, run_number]))
-            first = made if name == "dense" else first
-            likeness[name].append(np.mean([psnr_of_luma(*pair) for pair in zip(made, first, strict=True)]))
+            frames = noisy(gt, np.random.default_rng([number, run_number]))
+            first = frames if name == "dense" else first
+            likeness[name].append(np.mean([psnr_of_luma(*pair) for pair in zip(frames, first, strict=True)]))
             called = NAMES[names].format(prompt=prompt, seed=seed, run=run_number, number=number)
-            save(made, folder / name / called)
+            save(frames, folder / name / called)
     return {name: float(np.mean(values)) for name, values in likeness.items()}
 
 
@@ -173,11 +173,11 @@ def test_joined_tables_are_compared_as_one_or_refused(
     monkeypatch.chdir(tmp_path)
     losses = []
     for number in range(2):
-        gt = film(number)
+        gt = make_video(number)
         save(gt, tmp_path / f"gt{number}/clip{number}")
-        made = [noisy(gt, np.random.default_rng([number, run_number])) for run_number in range(2)]
-        losses.append(np.subtract(*(np.mean([*map(psnr_of_luma, item, gt)]) for item in made)))
-        for name, frames in zip(("base", "fast"), made, strict=True):
+        outputs = [noisy(gt, np.random.default_rng([number, run_number])) for run_number in range(2)]
+        losses.append(np.subtract(*(np.mean([*map(psnr_of_luma, item, gt)]) for item in outputs)))
+        for name, frames in zip(("base", "fast"), outputs, strict=True):
             save(frames, tmp_path / f"{name}{number}/clip{number}")
             arguments = ["--metrics", "psnr@y", "--method", name, "--workers", "1", "--out", f"{name}{number}.csv"]
             assert main(["score", f"{name}{number}", f"gt{number}", *arguments]) == 0

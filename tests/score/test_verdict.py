@@ -86,7 +86,7 @@ def test_a_plan_has_as_many_clips_as_it_takes() -> None:
     assert verdict_of(losses, 0.1).answer == "cannot tell"
 
 
-def scores(path: Path, values: list[float], measure: str = "psnr@y") -> str:
+def scores(path: Path, values: list[float], metric: str = "psnr@y") -> str:
     common = {
         "dataset": "d",
         "version": 1,
@@ -97,7 +97,7 @@ def scores(path: Path, values: list[float], measure: str = "psnr@y") -> str:
         "reason": "",
     }
     rows = [
-        Score(method=path.stem, clip=clip, measure=measure, value=value, output_sha256=path.stem, **common)  # type: ignore[arg-type]
+        Score(method=path.stem, clip=clip, measure=metric, value=value, output_sha256=path.stem, **common)  # type: ignore[arg-type]
         for clip, value in zip(CLIPS, values, strict=False)
     ]
     tables.write_rows(path, Score, rows, {})
@@ -146,7 +146,7 @@ def test_two_tables_alone_are_asked_whether_they_are_comparable(
 
 
 def test_scores_that_cannot_be_compared_say_why(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    base, other = scores(tmp_path / "a.csv", BASE), scores(tmp_path / "b.csv", BASE, measure="ssim@y")
+    base, other = scores(tmp_path / "a.csv", BASE), scores(tmp_path / "b.csv", BASE, metric="ssim@y")
     assert main(["verify", base, other]) == 3
     assert capsys.readouterr().out.startswith("not comparable\ndifferent: metrics")
     assert main(["verify", base, other, "--json"]) == 3

@@ -42,12 +42,12 @@ def write_gt(root: Path) -> Path:
     return root
 
 
-def outputs(root: Path, *, most: int = 8, multiple: int = 1, first: int = 0, noise: int = 4) -> Path:
+def outputs(root: Path, *, max_frames: int = 8, multiple: int = 1, first: int = 0, noise: int = 4) -> Path:
     """Write outputs that begin at frame `first`, cropped to a multiple, with noise, which makes their scores."""
     generator = np.random.default_rng(noise)
     for clip, (frames, height, width) in SIZES.items():
         selected = frames_of(clip)[
-            first : min(frames, most), : height // multiple * multiple, : width // multiple * multiple
+            first : min(frames, max_frames), : height // multiple * multiple, : width // multiple * multiple
         ]
         save(
             root / clip,

@@ -51,8 +51,8 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def ablate(workspace: Path, study: str, *options: str) -> int:
-    given = ["--shards", str(workspace / "shards"), "--stages", str(workspace / "plan.json"), *OPTIONS]
-    return main(["ablate", study, str(workspace / "work"), *given, *options])
+    arguments = ["--shards", str(workspace / "shards"), "--stages", str(workspace / "plan.json"), *OPTIONS]
+    return main(["ablate", study, str(workspace / "work"), *arguments, *options])
 
 
 @pytest.mark.slow
@@ -65,23 +65,23 @@ def test_routings_are_scored_before_and_after_training(
         ablation, "routing_arms", lambda path: [a for a in every(path) if a.name in ("dense", "uniform-frame")]
     )
     assert ablate(workspace, "routing") == 0
-    rows, about = tables.read_rows(workspace / "work" / "routing.csv", tables.Ablation)
+    rows, metadata = tables.read_rows(workspace / "work" / "routing.csv", tables.Ablation)
     assert [(row.arm, row.seed, row.lq, row.measure) for row in rows] == [
-        (arm, seed, lq, measure)
+        (arm, seed, lq, metric)
         for seed in (None, 0)
         for arm in ("dense", "uniform-frame")
         for lq in ("standard", "uneven")
-        for measure in ("psnr@y", "ssim@y")
+        for metric in ("psnr@y", "ssim@y")
     ]
     dense, frame, dense_after, frame_after = rows[::4]
     assert frame.attention_flops_ratio == 0.5 and (frame.seconds_ratio or 0) > 0 and dense.seconds_ratio == 1
     assert dense.kl_total == 0 and frame.kl_total > 0 and frame.kl_total != frame_after.kl_total
     assert len({row.value for row in (dense, frame, dense_after, frame_after)}) == 4
-    assert about["judged_on"] == ["chelsea-zoom"] and about["profiled_on"] == ["astronaut-zoom"]
+    assert metadata["judged_on"] == ["chelsea-zoom"] and metadata["profiled_on"] == ["astronaut-zoom"]
     trained = load_model(workspace / "work" / "trained" / "uniform-frame-seed-0" / "model")
     assert trained.trained and trained.weights_sha256 != load_model("tiny").weights_sha256
-    printed = capsys.readouterr().out
-    assert str(workspace / "work" / "routing-kl.png") in printed and "ewarp@true-flow-x1000: chelsea-zoom" in printed
+    output = capsys.readouterr().out
+    assert str(workspace / "work" / "routing-kl.png") in output and "ewarp@true-flow-x1000: chelsea-zoom" in output
 
     before = (workspace / "work" / "routing.csv").read_bytes()
     assert ablate(workspace, "routing") == 0
@@ -97,13 +97,13 @@ def test_routings_are_scored_before_and_after_training(
 def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> None:
     options = ["--arms", "constant,reversed", "--precision", "bf16", "--out", str(workspace / "rows.csv")]
     assert ablate(workspace, "schedule", *options) == 0
-    rows, about = tables.read_rows(workspace / "rows.csv", tables.Ablation)
+    rows, metadata = tables.read_rows(workspace / "rows.csv", tables.Ablation)
     assert [(row.arm, row.lq, row.seed) for row in rows[::2]] == [
         (arm, lq, 0) for arm in ("constant", "reversed") for lq in ("standard", "uneven")
     ]
     assert rows[0].value != rows[2].value and {row.steps for row in rows} == {2}
     assert (
-        about["trained_in_bf16"]
+        metadata["trained_in_bf16"]
         and json.loads((workspace / "work/trained/reversed-seed-0/run.json").read_text())["settings"]["bf16"]
     )
     assert (workspace / "rows-uneven.svg").exists()
@@ -117,16 +117,16 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     (workspace / "videos").mkdir()
     for seed, name in enumerate("abc"):
         video.write_clip(workspace / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
-    given = ["--model", "tiny", "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
-    options = [*given, "--clips", "3", "--seeds", "2"]
+    arguments = ["--model", "tiny", "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
+    options = [*arguments, "--clips", "3", "--seeds", "2"]
     assert ablate(workspace, "schedule", *options) == 0
-    rows, about = tables.read_rows(workspace / "work" / "schedule.csv", tables.Ablation)
+    rows, metadata = tables.read_rows(workspace / "work" / "schedule.csv", tables.Ablation)
     assert {(row.arm, row.seed, row.steps) for row in rows} == {
         ("untrained", None, 0),
         *((arm, seed, 4) for arm in ("reversed", "early") for seed in (0, 1)),
     }
     assert {row.lq for row in rows} == {"standard", "uneven-bad", "uneven-good"}
-    assert [stage["name"] for stage in about["stages"]] == ["first-pixel", "second-pixel"]
+    assert [stage["name"] for stage in metadata["stages"]] == ["first-pixel", "second-pixel"]
     assert re.search(r"uneven-good: early .+ reversed: ", capsys.readouterr().out)
     before = (workspace / "work" / "schedule.csv").read_bytes()
     assert ablate(workspace, "schedule", *options) == 0 and (workspace / "work" / "schedule.csv").read_bytes() == before

@@ -86,13 +86,13 @@ def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
     """Return what each chapter found, after a look at the page, the chapters of these studies, and their files."""
     page, findings = (report / "index.html").read_text(encoding="utf-8"), {}
     for path in report.rglob(SECTION_FILE):
-        name, chapter = path.parent.relative_to(report).as_posix(), read_section(path.parent)
-        findings[name] = " ".join(finding.text for finding in chapter.findings)
+        name, section = path.parent.relative_to(report).as_posix(), read_section(path.parent)
+        findings[name] = " ".join(finding.text for finding in section.findings)
         assert findings[name] and "nan" not in findings[name].split()
-        assert chapter.title.replace("'", "&#39;") in page
-        for image in (item["name"] for item in chapter.pictures):
+        assert section.title.replace("'", "&#39;") in page
+        for image in (item["name"] for item in section.pictures):
             assert f'src="{quote(f"{name}/{image}.png")}"' in page and (path.parent / f"{image}.svg").is_file()
-        assert all((path.parent / table["file"]).exists() for table in chapter.tables)
+        assert all((path.parent / table["file"]).exists() for table in section.tables)
     assert {name.partition("/")[0] for name in findings} == studies
     return findings
 
@@ -160,9 +160,13 @@ def mean_squared_difference(one: Tensor, other: Tensor) -> float:
 
 
 def test_harm_is_what_a_whole_forward_says(studied: Studied) -> None:
-    rows, about = tables.read_rows(studied.report / "harm" / "harms.csv", tables.Harm)
+    rows, metadata = tables.read_rows(studied.report / "harm" / "harms.csv", tables.Harm)
     assert Counter(row.kind for row in rows) == {"head": 3 * 8, "layer": 3 * 4, "pair": 3 * 4}
-    assert list(about["clips"]) == sorted(builtin.builtin_clip_names("train")[:3]) and about["grid"] == [2, 12, 12]
+    assert list(metadata["clips"]) == sorted(builtin.builtin_clip_names("train")[:3]) and metadata["grid"] == [
+        2,
+        12,
+        12,
+    ]
     clip = load_selected_clips("builtin-train", CUT)[0]
     row = next(row for row in rows if row.kind == "pair" and row.clip == clip.name)
     letters = np.full((2, 2), "G")
@@ -178,9 +182,9 @@ def test_harm_is_what_a_whole_forward_says(studied: Studied) -> None:
 
 
 def test_a_frontier_executes_what_load_model_routes_on_held_out_clips(studied: Studied) -> None:
-    result, about = tables.read_rows(studied.report / "frontier" / "frontier.csv", tables.ExecutedRouting)
+    result, metadata = tables.read_rows(studied.report / "frontier" / "frontier.csv", tables.ExecutedRouting)
     clips = [sorted(builtin.builtin_clip_names(split)[:3]) for split in ("test", "train")]
-    assert [list(about["clips"]), about["decided_on"]] == clips
+    assert [list(metadata["clips"]), metadata["decided_on"]] == clips
     rows = pd.DataFrame(result)
     assert set(BUDGETS) < set(rows["arm"]) and {"uniform frame", "uniform window-8x8", "inverse KL"} < set(rows["arm"])
     stepped = rows[rows["ratio"].notna()]
@@ -240,13 +244,13 @@ def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studie
     for folder, seed in (("decide", 1), ("judge", 2)):
         (tmp_path / folder).mkdir()
         video.write_clip(tmp_path / folder / "clip.mkv", iter(moving(5, 16, 16, seed=seed)), video.FPS)
-    cut = ClipSelection(frames=5, crop=(16, 16))
-    given = {"model": studied.request.model, "cut": cut}
-    request = harm.HarmRequest(**given, data=str(tmp_path / "decide"), patterns=("window-4x4",), pairs=2)
+    selection = ClipSelection(frames=5, crop=(16, 16))
+    settings = {"model": studied.request.model, "cut": selection}
+    request = harm.HarmRequest(**settings, data=str(tmp_path / "decide"), patterns=("window-4x4",), pairs=2)
     harm.write_harm_tables(request, tmp_path / "work", tmp_path / "harm")
     known = harm_tables.read_harm_arrays(tmp_path / "harm")
     assert known.clips == ("clip",) and set(known.harms) == {"latent_mse", "pixel_mse"}
-    judged = frontier.FrontierRequest(**given, harms=tmp_path / "harm", data=str(tmp_path / "judge"), seeds=2)
+    judged = frontier.FrontierRequest(**settings, harms=tmp_path / "harm", data=str(tmp_path / "judge"), seeds=2)
     frontier.write_frontier_table(judged, tmp_path / "work", tmp_path / "frontier")
     rows, _ = tables.read_rows(tmp_path / "frontier" / "frontier.csv", tables.ExecutedRouting)
     assert {row.psnr_y for row in rows} == {None}
@@ -282,8 +286,8 @@ def test_a_run_that_was_killed_goes_on_in_several_processes_to_the_bytes_of_one(
     for seed, name in enumerate(("a.mkv", "b.mkv")):
         video.write_clip(clips / name, moving(5, 16, 16, seed=seed), 25)
     size = ["--data", str(clips), "--frames", "5", "--crop", "16x16", "--pairs", "6", "--patterns", "frame,window-4x4"]
-    given = ["harm", str(tmp_path / "killed"), "--model", str(model), *size, "--device", "cpu", "--workers", "1"]
-    stopped = subprocess.run([sys.executable, "-c", STOPPED, *given], capture_output=True, check=False)
+    arguments = ["harm", str(tmp_path / "killed"), "--model", str(model), *size, "--device", "cpu", "--workers", "1"]
+    stopped = subprocess.run([sys.executable, "-c", STOPPED, *arguments], capture_output=True, check=False)
     assert stopped.returncode == -signal.SIGKILL and len(list((tmp_path / "killed" / "chunks").glob("*-*.json"))) == 3
     request = harm.HarmRequest(
         model=str(model),

@@ -52,9 +52,11 @@ def loaded(tmp_path_factory: pytest.TempPathFactory) -> LoadedWeights:
 
 
 def job(source: Path, out: Path, **changes) -> Job:
-    about, scale = describe_source(source), changes.pop("scale", 4)
-    given = {"tiling": TILING} | changes
-    return Job(source=about, target=choose_target(out, about, scale=scale), out=out, scale=scale, **given)
+    description, scale = describe_source(source), changes.pop("scale", 4)
+    settings = {"tiling": TILING} | changes
+    return Job(
+        source=description, target=choose_target(out, description, scale=scale), out=out, scale=scale, **settings
+    )
 
 
 def clip(path: Path, frames: torch.Tensor, fps: Fraction | int = 24) -> Path:
@@ -148,12 +150,12 @@ class Stop(Exception):
 
 def stopped(loaded: LoadedWeights, work: Job, after: int) -> None:
     """Run until so many frames have come out."""
-    made = 0
+    frames_done = 0
 
     def tick(count: int) -> None:
-        nonlocal made
-        made += count
-        if made >= after:
+        nonlocal frames_done
+        frames_done += count
+        if frames_done >= after:
             raise Stop
 
     with pytest.raises(Stop):
@@ -178,13 +180,13 @@ def test_a_stopped_run_goes_on_and_ends_alike(
 ) -> None:
     source = clip(tmp_path / "in.mkv", two_scenes(13, 14))
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
-    made = segments_begun(monkeypatch)
+    begun = segments_begun(monkeypatch)
     for after in (1, 9, 17, 26):
         stopped(loaded, job(source, tmp_path / "out.mkv"), after)
         assert not (tmp_path / "out.mkv").exists()
     upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
-    assert made == sorted(made) and len(made) <= max(made) + 1 + 4  # a stop costs one segment, no more
+    assert begun == sorted(begun) and len(begun) <= max(begun) + 1 + 4  # a stop costs one segment, no more
 
 
 def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
@@ -192,17 +194,17 @@ def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
 ) -> None:
     source, out = clip(tmp_path / "in.mkv", two_scenes(13, 8)), tmp_path / "out.mkv"
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
-    with monkeypatch.context() as earlier:
-        earlier.setattr(cuts, "mark_scene_cuts", lambda frames, _, mark=cuts.mark_scene_cuts: mark(frames, None))
+    with monkeypatch.context() as patch:
+        patch.setattr(cuts, "mark_scene_cuts", lambda frames, _, mark=cuts.mark_scene_cuts: mark(frames, None))
         stopped(loaded, job(source, out), after=14)
     parts = FinishedSegments.beside(out)
     for number, note in parts.notes().items():  # of 6 frames each; today the second has 7
         parts.path(number).with_suffix(".json").write_text(
             json.dumps({name: note[name] for name in ("tile", "sha256")})
         )
-    made = segments_begun(monkeypatch)
+    begun = segments_begun(monkeypatch)
     upscale_clip(loaded, job(source, out))
-    assert out.read_bytes() == (tmp_path / "whole.mkv").read_bytes() and made == [1, 2]
+    assert out.read_bytes() == (tmp_path / "whole.mkv").read_bytes() and begun == [1, 2]
 
 
 @pytest.mark.parametrize("suffix", [".mkv", ".mp4"])
@@ -230,12 +232,14 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
         frames = video.count_frames(FinishedSegments(folder).path(number))
         FinishedSegments(folder).path(number).rename(folder / f"segment-{number:06d}{suffix}")
         (folder / f"segment-{number:06d}.json").write_text(json.dumps({"frames": frames, "tile": "5x12x16"}))
-    made = segments_begun(monkeypatch)
+    begun = segments_begun(monkeypatch)
     with pytest.raises(ValueError, match="different settings"):  # and no warning before
         upscale_clip(loaded, job(source, out, scale=2))
     with nullcontext() if suffix == ".mkv" else pytest.warns(match=r"lossy .* 0\.1\.0"):
         upscale_clip(loaded, job(source, out))
-    assert out.read_bytes() == (tmp_path / f"whole{suffix}").read_bytes() and made and (0 in made) == (suffix == ".mp4")
+    assert (
+        out.read_bytes() == (tmp_path / f"whole{suffix}").read_bytes() and begun and (0 in begun) == (suffix == ".mp4")
+    )
     record = json.loads(Path(f"{out}.json").read_text())
     Path(f"{out}.json").write_text(json.dumps(old | {"output_sha256": record["output_sha256"]}))
     again = upscale_clip(loaded, job(source, out))
@@ -290,15 +294,15 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
         return {GLOBAL: "sdpa-math"}
 
     monkeypatch.setattr(worker, "fastest_backends", choose)
-    asked = job(clip(tmp_path / "in.mkv", moving(3, 40, 20)), tmp_path / "out.mkv", tiling=Tiling.of(5, 32, 32))
-    assert fastest_kernels(loaded.model, asked) == {GLOBAL: "sdpa-math"}
+    request = job(clip(tmp_path / "in.mkv", moving(3, 40, 20)), tmp_path / "out.mkv", tiling=Tiling.of(5, 32, 32))
+    assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa-math"}
     assert grids == [Grid(2, 16, 10), Grid(2, 16, 8), Grid(2, 8, 8)]
     monkeypatch.setattr(loaded.model.dit, "backend", "varlen")
     monkeypatch.setattr(worker, "fastest_backends", folded.fastest_backends)
     monkeypatch.setattr(loaded.model.dit, "patterns", ((GLOBAL, FRAME), (FRAME, FRAME)))
-    assert fastest_kernels(loaded.model, asked) == {GLOBAL: "sdpa"}
+    assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa"}
     monkeypatch.setattr(loaded.model.dit, "backend", "masked")
-    assert fastest_kernels(loaded.model, asked) == {}
+    assert fastest_kernels(loaded.model, request) == {}
 
 
 @pytest.mark.gpu
@@ -626,8 +630,8 @@ def test_a_bug_in_another_process_is_not_reported_as_a_user_error(
 ) -> None:
     sent: list[bytes] = []
 
-    def all_gather(gathered: list[object], own: object) -> None:
-        sent.append(pickle.dumps(own))
+    def all_gather(gathered: list[object], local: object) -> None:
+        sent.append(pickle.dumps(local))
         gathered[1] = pickle.loads(sent[0])
 
     monkeypatch.setattr(torch.distributed, "all_gather_object", all_gather)

@@ -141,7 +141,7 @@ def pattern_frames(moving_down: bool) -> ndarray:
     return np.rint(np.moveaxis(frames, 2, 0)).astype(np.uint8)
 
 
-def write_film(kind: Kind, path: Path) -> Path | None:
+def write_video(kind: Kind, path: Path) -> Path | None:
     """Write a film of a kind as `path` with the suffix of its format; None if ffmpeg cannot."""
     suffix, codec, _ = FORMATS[kind.format]
     video_file, whole = path.with_suffix(suffix), path.with_suffix(f".whole{suffix}")
@@ -174,7 +174,7 @@ def _ffmpeg(arguments: Sequence[str], content: bytes = b"") -> tuple[bytes, str]
     return None if done.returncode else (done.stdout, done.stderr.decode(errors="replace"))
 
 
-class Shown(NamedTuple):
+class Decoded(NamedTuple):
     """What ffmpeg shows of a film: RGB frames from 0 to 255, not rounded, their times in seconds, and their marks.
 
     There are no frames if the colour matrix is none that a formula here has.
@@ -197,7 +197,7 @@ _FILTER = re.compile(r"showinfo_(\d+) ")
 _FACT = re.compile(r"\b(pts_time|fmt|cl|sar|s|i|color_range|color_space|color_primaries|color_trc): *(\S+)")
 
 
-def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Shown | None:
+def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Decoded | None:
     """Return what ffmpeg shows of a film; None if it does not read it. The kind says how it is turned."""
     # ffmpeg turns chroma before it is enlarged, and forgets the range of grey: both are done here.
     deep = "format=gray|gray12le|gray16le" if grey else f"{_CHROMA},format=yuv444p16le|gbrp16le|gray16le"
@@ -228,7 +228,7 @@ def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Shown |
     frames = _to_rgb(levels, bits, deepened[0]["fmt"], stored[0])
     if frames is not None and kind is not None and "displaymatrix" in output:
         frames = kind.turn(frames)
-    return Shown(frames, [float(item["pts_time"]) for item in stored], stored[0])
+    return Decoded(frames, [float(item["pts_time"]) for item in stored], stored[0])
 
 
 def _to_rgb(levels: ndarray, bits: int, pixels: str, stored: dict[str, str]) -> ndarray | None:
@@ -256,6 +256,6 @@ def _to_rgb(levels: ndarray, bits: int, pixels: str, stored: dict[str, str]) -> 
 def videos(chosen: Sequence[Kind], folder: Path) -> Iterator[tuple[Kind, Path]]:
     """Write films of these kinds, and yield those that ffmpeg can write and read."""
     for number, kind in enumerate(chosen):
-        path = write_film(kind, folder / f"{number:04d}")
+        path = write_video(kind, folder / f"{number:04d}")
         if path is not None:
             yield kind, path

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from numpy import ndarray
-from oracle import RATE, Kind, Mark, Shown, kinds, show, write_film
+from oracle import RATE, Decoded, Kind, Mark, kinds, show, write_video
 
 from oasis.cli import main
 from oasis.extras.repair.detection import REPEATED
@@ -57,7 +57,7 @@ def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> Non
     chosen = [Kind(name, pixels, ()) for name, pixels in video_files.items()]
     chosen += [Kind("FFV1 in Matroska", "yuv420p", (Mark("setparams=chroma_location=center"),))]
     for number, kind in enumerate(chosen):
-        video_file = write_film(kind, tmp_path / f"{number}")
+        video_file = write_video(kind, tmp_path / f"{number}")
         (tmp_path / f"{number}").mkdir()
         assert (
             video_file is not None
@@ -75,19 +75,19 @@ def test_all_kinds_agree(tmp_path: Path, loaded: LoadedWeights, shard: int) -> N
 def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[tuple[str, str]]:
     """Yield every kind of film that ffmpeg can write, and in words what is wrong, "" if nothing is."""
     for number, (kind, output) in enumerate(zip(chosen, itertools.cycle(OUTPUTS), strict=False)):
-        place = folder / f"{number:03d}"
-        place.mkdir()
+        case_folder = folder / f"{number:03d}"
+        case_folder.mkdir()
         if kind.pixels == "rgb8":  # its dots are lost where frames are enlarged and reduced
             output = output and "repaired.mkv"
-        if video_file := write_film(kind, place / "film"):
-            yield str(kind), disagreement(kind, video_file, output and place / output, loaded)
+        if video_file := write_video(kind, case_folder / "film"):
+            yield str(kind), disagreement(kind, video_file, output and case_folder / output, loaded)
 
 
-def disagreement(kind: Kind, film: Path, out: Path | str, loaded: LoadedWeights) -> str:
+def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedWeights) -> str:
     """Return what differs between a film, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
-    gt = show(film, kind)
+    gt = show(video_file, kind)
     try:
-        source = describe_source(film)
+        source = describe_source(video_file)
         frames = read(source)
     except ValueError as error:
         if gt is None:  # nobody reads it
@@ -105,12 +105,12 @@ def disagreement(kind: Kind, film: Path, out: Path | str, loaded: LoadedWeights)
     if out.stem == "repaired":
         target = choose_target(out, source, scale=1)
         repair_video(loaded, RepairJob(source=source, target=target, out=out, bad={1: REPEATED}))
-    elif main(["upscale", str(film), str(out), "--model", "bicubic", "--scale", "1"]) != 0:
+    elif main(["upscale", str(video_file), str(out), "--model", "bicubic", "--scale", "1"]) != 0:
         return "read, but not upscaled"
     return wrong_output(source, frames, gt, out)
 
 
-def wrong_output(source: Source, frames: ndarray, gt: Shown, out: Path) -> str:
+def wrong_output(source: Source, frames: ndarray, gt: Decoded, out: Path) -> str:
     """Return what differs between a film and its output."""
     result = describe_source(out)
     ours = read(result)
@@ -118,12 +118,12 @@ def wrong_output(source: Source, frames: ndarray, gt: Shown, out: Path) -> str:
     allowed = {"repaired": ROUNDING, "larger": ENCODED if out.suffix in (".mp4", ".mov") else RESIZED}[out.stem]
     allowed = np.maximum(allowed, FIELDS) if gt.marks["i"] != "P" else allowed
     good = [number for number in range(len(frames)) if number != 1 or out.stem == "larger"]
-    for who, shown in (("OASIS", ours), ("ffmpeg", None if theirs is None else theirs.frames)):
-        if shown is None:
+    for who, decoded in (("OASIS", ours), ("ffmpeg", None if theirs is None else theirs.frames)):
+        if decoded is None:
             continue
-        if len(shown) != len(frames):
-            return f"the output has {len(shown)} frames for {len(frames)}, says {who}"
-        if wrong := difference(shown[good], frames[good], *allowed):
+        if len(decoded) != len(frames):
+            return f"the output has {len(decoded)} frames for {len(frames)}, says {who}"
+        if wrong := difference(decoded[good], frames[good], *allowed):
             return f"{who} reads the output with {wrong}"
     if theirs is None:
         return ""
@@ -153,7 +153,7 @@ def difference(one: ndarray, other: ndarray, largest: float, mean: float) -> str
     return f"colours off by {differences.max():.1f} levels, {differences.mean():.2f} in the mean"
 
 
-def other_times(source: Source, gt: Shown) -> str:
+def other_times(source: Source, gt: Decoded) -> str:
     """Return in words how times differ from what ffmpeg shows, from the first frame on; "" if by rounding.
 
     Times that go back, as of frames before a cut in Matroska, which has no negative ones, are made even.

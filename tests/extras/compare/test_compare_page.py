@@ -117,8 +117,8 @@ def test_an_excerpt_is_cut_anew_when_an_image_of_its_video_has_changed(tmp_path:
     assert not output
     first, second = sorted(video_file.iterdir())
     second.write_bytes(first.read_bytes())  # the time of the folder stays
-    cut = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
-    assert len(output) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
+    written_excerpt = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
+    assert len(output) == 1 and np.array_equal(*video.frame_arrays(written_excerpt.clip))
 
 
 def test_the_best_network_for_video_is_not_left_out_as_slow() -> None:
