@@ -87,7 +87,7 @@ def values(metric: str = "psnr", path: str = "runs/bench/table.csv") -> dict[str
 
 
 @pytest.fixture
-def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def empty_folder(tmp_path: Path, warm_processes: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
@@ -96,7 +96,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def finished(tmp_path_factory: pytest.TempPathFactory, warm_python: str) -> Path:
     folder = tmp_path_factory.mktemp("own methods")
     for seed, (name, frames) in enumerate(LENGTHS.items()):
         gt = clip(frames, seed)
@@ -105,7 +105,7 @@ def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     (folder / "infer.py").write_text(INFER)
     done = subprocess.run(
-        [sys.executable, "-m", "oasis", "bench", "--data", "clips", *OWN],
+        [warm_python, "-m", "oasis", "bench", "--data", "clips", *OWN],
         cwd=folder,
         env={**os.environ, "OASIS_WEIGHTS": "no-weights"},
         capture_output=True,

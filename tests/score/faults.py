@@ -1,8 +1,8 @@
-"""Films from photographs, and what can be wrong with an output of them: a function for each fault.
+"""Videos from photographs, and what can be wrong with an output of them: a function for each fault.
 
-Every function gets the video and a synthetic output of it (the video with noise), and returns what is scored, why it has to be
-refused, and which part of both is comparable under which `--align`. One more function, named in `FAULTS`, is one more
-row of the oracle.
+Every function gets the video and a synthetic output (the video with noise), and returns what is scored, why it has to
+be refused, and which part of both is comparable under which `--align`. One more function, named in `FAULTS`, is one
+more row of the oracle.
 """
 
 from collections.abc import Callable, Mapping, Sequence

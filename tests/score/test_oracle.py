@@ -115,7 +115,7 @@ def test_a_faulty_output_is_scored_rightly_or_refused(name: str, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
-def test_every_fault_in_several_films_by_all_judges(name: str, tmp_path: Path) -> None:
+def test_every_fault_in_several_videos_with_all_metrics(name: str, tmp_path: Path) -> None:
     oracles = {metric: make() for metric, make in ALL.items()}
     seeds = range(list(FAULTS).index(name) % 2, 4, 2)  # two of the four videos, alternating between faults
     problems = {seed: problems_of(name, seed, oracles, tmp_path) for seed in seeds}
