@@ -106,6 +106,13 @@ def frozen_heap() -> None:
     gc.freeze()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def normal_priority() -> None:
+    """Undo the real-time priority that the AV1 encoder gives to a process of root; it starves the other worker."""
+    if hasattr(os, "sched_setscheduler"):
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+
 @pytest.fixture(scope="session", autouse=True)
 def opencv_or_skip() -> Iterator[None]:
     """Skip what asks for OpenCV where it cannot be loaded, as on servers without libGL.so.1."""

@@ -105,6 +105,7 @@ def test_every_dependency_is_listed_with_its_licence() -> None:
     assert [r.name for r in _requirements() if not re.search(rf"\b{re.escape(r.name)}\b", listed)] == []
 
 
+@pytest.mark.slow
 def test_every_door_prints_help_and_those_to_analyses_need_no_torch_for_it() -> None:
     analysis = [door for door in SCRIPTS if door.parts[0] == "analysis"]
     benchmarks = [door for door in SCRIPTS if door not in analysis]  # these are about torch

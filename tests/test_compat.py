@@ -174,6 +174,7 @@ def test_a_set_whose_card_knows_no_recipes_is_prepared_by_bicubic(tmp_path: Path
     assert main(command) == 0
 
 
+@pytest.mark.slow
 def test_other_finders_see_every_module() -> None:
     """That of jaxtyping checks shapes: one that finds nothing would check nothing, in silence."""
     program = """

@@ -112,7 +112,7 @@ COMMANDS = {
         refusal="seed 0 1",
     ),
 }
-SLOW = ("compare", "frontier", "train")
+SLOW = ("compare", "frontier", "harm", "repair", "train")
 NAMES = [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in COMMANDS if name != "study"]
 """test_study.py already stops, resumes and refuses a study, whose parts are harm and frontier."""
 each_command = pytest.mark.parametrize("name", NAMES)
@@ -243,7 +243,7 @@ def test_what_lost_a_byte_is_made_again(name: str, run: Run, whole) -> None:
     assert run() == 0 and run.results() == results
 
 
-@pytest.mark.parametrize("name", [*NAMES, pytest.param("study", marks=pytest.mark.slow)])
+@each_command
 def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, whole, capsys) -> None:
     results, count = whole(name)
     second: list[int] = []
@@ -257,6 +257,22 @@ def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, who
         assert run() == 0
     assert run.results() == results and second == [2 * run.command.alone]
     assert ("error: " in capsys.readouterr().err) == run.command.alone
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["study"])
+def test_a_second_study_in_the_same_folder_is_refused(name: str, run: Run, capsys) -> None:
+    statuses: list[int] = []
+
+    def start_second_and_stop(path: Path) -> None:
+        if len(written) == 3:
+            statuses.append(run())
+            raise KeyboardInterrupt
+
+    with before_each_file(start_second_and_stop) as written:
+        run()
+    assert statuses == [2]
+    assert_mentions(capsys.readouterr().err, "another made")
 
 
 @each_command

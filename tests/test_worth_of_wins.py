@@ -26,6 +26,7 @@ def read(name):
         return list(csv.DictReader(file))
 
 
+@pytest.mark.slow
 def test_the_chapter_is_what_its_rows_give(tmp_path):
     worth_of_wins.write_chapter(tmp_path, derive=False, file=None)
     for name in ("wins.md", "wins/leads.csv"):

@@ -151,6 +151,7 @@ def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
     assert "after the table" in done.stdout and "Overfull" not in done.stdout
 
 
+@pytest.mark.slow
 def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran: str, capsys) -> None:
     command = ["bench", "--data", "clips", *OWN]
     before = values()
@@ -170,6 +171,7 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
     assert "## clips, first 2 frames" in page and "mine" not in page and values()["theirs"]["frames"] == "9"
 
 
+@pytest.mark.slow
 def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder: None) -> None:
     gt = clip(16)
     save(Path("SETS/REDS4/GT/011"), gt)

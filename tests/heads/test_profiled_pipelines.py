@@ -24,6 +24,7 @@ from oasis.routing.decide import read_heads
 from oasis.studies.profile import measure as profiling
 from oasis.studies.profile.results import read_run
 
+pytestmark = pytest.mark.slow
 Folder = Callable[[str], Path]
 
 

@@ -283,6 +283,7 @@ def test_a_users_pipeline_is_routed_in_two_lines(
     assert torch.equal(video(), before)
 
 
+@pytest.mark.slow
 def test_diffusers_is_imported_where_it_is_needed() -> None:
     code = "import sys, oasis.adapters; print({'diffusers', 'transformers'} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, cwd=Path(__file__).parents[2])

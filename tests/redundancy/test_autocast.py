@@ -91,6 +91,7 @@ def test_flops_and_parameters_are_those_of_float32() -> None:
     assert (count.total, count.parameters) == (expected.total, expected.parameters)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", ["bfloat16", pytest.param("float16", marks=pytest.mark.slow)])
 def test_basicvsr_runs_at_most_a_tenth_more_operators_in_16_bits(dtype: str) -> None:
     original = networks.build("basicvsr-reds4").eval().requires_grad_(False)

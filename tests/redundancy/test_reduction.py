@@ -32,7 +32,7 @@ from oasis.redundancy import execution, fresh_process
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.timing import Timer
 
-pytestmark = pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
 SMALL |= {"value_range": "0..1", "stateful": False}
 LQ = planted.clips(3, frames=4, side=24)
@@ -259,7 +259,6 @@ def test_at_most_two_instances_of_the_model_exist_at_once(int8_is_faster):
     assert max(counts) == 2 and len(counts) > 20
 
 
-@pytest.mark.slow
 def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
     int8_is_faster, published, tmp_path, monkeypatch
 ):

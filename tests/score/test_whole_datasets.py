@@ -76,7 +76,7 @@ def score(*args: object, metrics: str = "psnr@rgb") -> int:
     return main(["score", *map(str, args), "--metrics", metrics, "--workers", "1"])
 
 
-@pytest.mark.parametrize("options", [{"multiple": 8}, {"most": 3}, {"first": 1}])
+@pytest.mark.parametrize("options", [{"multiple": 8}, {"max_frames": 3}, {"first": 1}])
 def test_one_advice_fits_all_clips_of_a_set(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], options: dict[str, int]
 ) -> None:

@@ -14,7 +14,7 @@ from oasis.cli import main
 from oasis.routing.heads import read_heads
 from oasis.studies.profile.measure import ProfileRequest, find_or_write_profile
 
-pytestmark = pytest.mark.usefixtures("undrawn", "quick", "workspace")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn", "quick", "workspace")]
 SMALL = "--model little --frames 5 --crop 16x16 --patterns frame,window-4x4 --device cpu --workers 1"
 REQUEST = ProfileRequest(model="little", data="a.mkv", patterns=("frame", "window-4x4"))
 

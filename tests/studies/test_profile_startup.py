@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 import torch
 
 from oasis.data import builtin, clips
@@ -42,6 +43,7 @@ assert not multiprocessing.active_children()
 """
 
 
+@pytest.mark.slow
 def test_the_child_renders_the_same_clips_and_never_outlives_its_block() -> None:
     done = subprocess.run([sys.executable, "-c", CHILD], capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, done.stderr

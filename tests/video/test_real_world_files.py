@@ -16,6 +16,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.video import source
 
+pytestmark = pytest.mark.slow
 DISPLAY = "G(13250,34500)B(7500,3000)R(34000,16000)WP(15635,16450)L(10000000,1)"
 
 

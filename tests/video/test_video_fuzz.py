@@ -98,6 +98,7 @@ def verdicts(tmp_path_factory):
     return result
 
 
+@pytest.mark.slow
 def test_a_damaged_file_is_refused_in_a_sentence_or_gives_frames_of_its_size(verdicts):
     assert sum(sum(counter.values()) for counter in verdicts.values()) == MUTANTS * len(SOURCES) >= 500
     output = set().union(*verdicts.values())

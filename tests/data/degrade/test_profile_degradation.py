@@ -34,8 +34,8 @@ def test_a_step_is_not_charged_for_the_steps_before_it():
                 pass
             yield frame
 
-    slow = steps.watch({"op": "blur"}, busy(range(4), 0.05))
-    assert list(steps.watch({"op": "jpeg"}, busy(slow, 0.01))) == [0, 1, 2, 3]
+    slow = steps.observe({"op": "blur"}, busy(range(4), 0.05))
+    assert list(steps.observe({"op": "jpeg"}, busy(slow, 0.01))) == [0, 1, 2, 3]
     steps.switch("rest")
     assert 0.2 <= steps.seconds["blur"] < 0.23 and 0.04 <= steps.seconds["jpeg"] < 0.07 and steps.running == "rest"
 

@@ -13,6 +13,8 @@ from oasis.data import builtin
 from oasis.extras.compare import excerpt, external_outputs
 from oasis.video.random_access import describe_video
 
+pytestmark = pytest.mark.slow
+
 
 def write(path: Path, frames: np.ndarray) -> Path:
     video.write_clip(path, (video.frames_to_tensor(frame.copy()) for frame in frames), 25)

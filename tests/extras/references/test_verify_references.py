@@ -116,6 +116,7 @@ def test_options_of_other_comparisons_are_refused(
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_fixture_records_and_judges(folders: Path) -> None:
     (folders / "test_wan.py").write_text(TEST)
     (folders / "pytest.ini").write_text("[pytest]\noasis_references = known\n")

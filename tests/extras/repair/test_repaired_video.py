@@ -22,6 +22,7 @@ from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.video import decoding, ffmpeg, pixels
 
+pytestmark = pytest.mark.slow
 BAD = [11, 12]
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from oasis.score import registry
 
+pytestmark = pytest.mark.slow
 TABLE = "section.dataset.open table"
 
 

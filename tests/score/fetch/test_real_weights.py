@@ -19,6 +19,7 @@ from oasis.score import fetch, registry
 from oasis.score.metrics import dover, groups, loading, perceptual
 from oasis.score.metrics.meter import Setting, measure_frames
 
+pytestmark = pytest.mark.slow
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
 Published = Callable[..., Path]
@@ -36,7 +37,6 @@ def test_a_metric_gives_the_value_of_its_official_code(
     assert value == pytest.approx(example.value, abs=1e-4)
 
 
-@pytest.mark.slow
 def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     published: Published, monkeypatch: pytest.MonkeyPatch
 ) -> None:
