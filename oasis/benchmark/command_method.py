@@ -22,7 +22,7 @@ SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 LAST_LINES = 3
 
 
-class ScriptMethod(UserCodeMethod):
+class CommandMethod(UserCodeMethod):
     """A command that runs without a shell, in the folder where the benchmark was started."""
 
     def __init__(self, name: str, title: str, command: str) -> None:

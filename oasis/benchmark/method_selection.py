@@ -9,7 +9,7 @@ from pathlib import Path
 
 from oasis import networks
 from oasis.benchmark import network_choices
-from oasis.benchmark.command_method import INPUT, OUTPUT, ScriptMethod
+from oasis.benchmark.command_method import INPUT, OUTPUT, CommandMethod
 from oasis.benchmark.method_types import Method, NetworkMethod, OutputsMethod
 from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
 from oasis.benchmark.request import BenchRequest, MethodSource
@@ -89,7 +89,7 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
         return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtins, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
-        return [ScriptMethod(file_name(title), title, text)]
+        return [CommandMethod(file_name(title), title, text)]
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
         return [OutputsMethod(file_name(title), title, Path(text))]

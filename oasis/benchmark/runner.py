@@ -87,21 +87,21 @@ class Bench:
 
     def dry_run(self) -> None:
         """Print the plan and its estimated cost, without computing or writing anything."""
-        self._log_plan()
+        self._select_available_and_log_plan()
 
     def run(self) -> BenchResult:
         """Run all steps. Raises UserError if the folder is locked, or if a method fails on its first clip."""
         with using_folders(self.out, self.work):
             if self.request.may_download:
                 self._download_weights()
-            self._log_plan()
+            self._select_available_and_log_plan()
             self.results.order = tuple(method.name for method in self.methods)
             self.results.reported = self.paper.reported
             self._time_networks()
             steps = self._steps()
             for prepared, dataset_steps in itertools.groupby(steps, key=lambda step: step.prepared):
                 self._fill_table(prepared, list(dataset_steps), steps)
-            self._count_flops()
+            self._profile_methods()
             if self.request.studies_heads:
                 self._publish()
                 self._study_heads()
@@ -134,7 +134,7 @@ class Bench:
         missing = filter(required_weights.missing_weights, dict.fromkeys(itertools.chain(*self.metrics.values())))
         return {name: required_weights.why_missing(name, name in self.failed_downloads) for name in missing}
 
-    def _log_plan(self) -> None:
+    def _select_available_and_log_plan(self) -> None:
         """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
         for method in self.networks:
             if required_weights.missing_weights(model := method.builtin.model):
@@ -300,7 +300,7 @@ class Bench:
                 previews.write_previews(clip.gt, folder, GT_NAME, checked)
             previews.write_previews(output.path, folder, step.method.name, checked)
 
-    def _count_flops(self) -> None:
+    def _profile_methods(self) -> None:
         from oasis.benchmark import method_profiling
 
         method_profiling.profile_methods(self.methods, self.request, self.results, self.work)

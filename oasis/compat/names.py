@@ -171,7 +171,7 @@ MODULES = {
 """Current module by legacy module. An entry for a package also covers its submodules."""
 NAMES = {
     "benchmark.network_choices": {"Method": "BuiltinMethod", "choose_methods": "choose_builtin_methods"},
-    "benchmark.command_method": {"ScriptEntrant": "ScriptMethod"},
+    "benchmark.command_method": {"ScriptEntrant": "CommandMethod"},
     "benchmark.datasets": {"BenchedSet": "Dataset", "find_sets": "find_datasets"},
     "benchmark.qualitative_regions": {"Place": "Region", "complete_place": "complete_region"},
     "benchmark.inputs": {"Material": "PreparedDataset", "hash_if_there": "hash_if_readable"},

@@ -179,7 +179,7 @@ def _evaluator(network: Network, samples: Sequence[Sample]) -> Evaluator:
     """Run the original on the held-out clips; those for which it returns NaN are left out."""
     device = network.options.device
     if "regions" not in network.options.axes:
-        samples = [sample.part(network.frames) for sample in samples]
+        samples = [sample.part(network.frame_slice) for sample in samples]
     try:
         outputs = [network.output(sample) for sample in samples]
     except OUT_OF_MEMORY as error:
@@ -209,7 +209,7 @@ def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict
         "options": asdict(network.options),
         "calibration": {sample.name: sample.digest for sample in network.calibration},
         "held_out": {sample.name: sample.digest for sample in evaluator.samples},
-        "frames_scored": len(evaluator.samples[0].lq[network.frames]),
+        "frames_scored": len(evaluator.samples[0].lq[network.frame_slice]),
         "ground_truth": evaluator.samples[0].gt is not None,
         "lpips": evaluator.with_lpips,
         "processor": processor_name(network.options.device),

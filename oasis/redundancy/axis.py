@@ -36,9 +36,15 @@ class Removal:
     """The smallest removal that an axis makes: `count` units, their estimated output error, and their FLOPs."""
 
     units: Mapping[str, Sequence[int]]
+    """Indices by module, or for channels by "module:in" and "module:out". No indices stand for the whole module."""
     count: int
     flops: float
     error_per_flop: float = 0.0
+
+    @property
+    def module(self) -> str:
+        """The module of a removal that has only one, such as a layer in int8."""
+        return min(self.units)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -45,13 +45,13 @@ class Evaluator:
     def score(self, network: Network, variant: Variant, model: nn.Module) -> Result:
         """Count a variant's FLOPs, and score it on every clip. A failure costs this variant, not the analysis."""
         try:
-            with network.untimed.installed(model):
+            with network.scoring_deployment.installed(model):
                 return self._score(network, model, variant.flops_ratio)
         except _FAILURES as error:
             return _failure(error)
 
     def _score(self, network: Network, model: nn.Module, flops_ratio: float | None) -> Result:
-        frames, clips = slice(None) if isinstance(model, Composite) else network.frames, []
+        frames, clips = slice(None) if isinstance(model, Composite) else network.frame_slice, []
         for whole_sample, whole_output in zip(self.samples, self.outputs, strict=True):
             sample, original = whole_sample.part(frames), whole_output[:, :, frames]
             if isinstance(model, Composite):  # it only edits the original's output, which is known

@@ -70,7 +70,7 @@ class Network:
     Attributes:
         model: The original model, in the loader's calling convention. Variants are built from copies.
         root: The user's module inside it.
-        frames: The frames of each sample that are needed: all, or only one for a single-image model.
+        frame_slice: The frames of each sample that are needed: all, or only one for a single-image model.
         calibration: The calibration samples, cut to these frames.
         clip_length: The number of frames in each held-out clip.
         cached_statistics: The results of `input_statistics`, by their layers.
@@ -79,8 +79,8 @@ class Network:
 
     def __init__(self, model: nn.Module, calibration: Sequence[Sample], options: Options) -> None:
         self.model, self.root, self.options = model, root_of(model), options
-        self.frames = slice(1) if is_frame_wise(model) else slice(None)
-        self.calibration = [sample.part(self.frames) for sample in calibration]
+        self.frame_slice = slice(1) if is_frame_wise(model) else slice(None)
+        self.calibration = [sample.part(self.frame_slice) for sample in calibration]
         self.clip_length = options.frames or len(calibration[0].lq)
         self.cached_statistics: dict[tuple[str, ...], InputStatistics] = {}
         self.int8_parameters: Mapping[str, Int8Parameters] | None = None
@@ -110,7 +110,7 @@ class Network:
         return self.example[..., :_TRACE_SIDE, :_TRACE_SIDE].contiguous()
 
     @functools.cached_property
-    def untimed(self) -> Deployment:
+    def scoring_deployment(self) -> Deployment:
         """How the model and its variants run in passes that are only scored."""
         return untimed_deployment(self.model, self.small_example)
 
@@ -118,7 +118,7 @@ class Network:
         """Return the original's output for a crop, on the CPU; it is cached."""
         key = hash_pixels(sample.lq).sha256, self.model.dtype
         if key not in self._outputs:
-            with self.untimed.installed(self.model):
+            with self.scoring_deployment.installed(self.model):
                 self._outputs[key] = forward_clip(self.model, sample.input(self.options.device)).cpu()
         return self._outputs[key]
 
@@ -152,6 +152,6 @@ class Network:
         key = tuple(layers)
         if key not in self.cached_statistics:
             passes = [functools.partial(forward_clip, self.model, lq) for lq in self.inputs()]
-            with self.untimed.installed(self.model):
+            with self.scoring_deployment.installed(self.model):
                 self.cached_statistics[key] = InputStatistics(self.root, layers, passes, self.example.shape[2])
         return self.cached_statistics[key]

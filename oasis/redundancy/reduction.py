@@ -146,7 +146,7 @@ class Reducer:
                 break
             proposal, timing = fastest
             candidate = self._verified(proposal, timing)
-            used = verification.tolerance_used(candidate.verification, tolerance)
+            used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED:
                 # The fastest of several short measurements is a lucky one.
                 timing = self._final_timing(proposal.variant, proposal.finetune)
@@ -233,7 +233,7 @@ class Reducer:
         ratios = self.timer.baseline_ratios
         timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
         candidate = self._verified(UNCHANGED, timing)
-        if (used := verification.tolerance_used(candidate.verification, _LOSSLESS)) > 1:
+        if (used := verification.largest_share_used(candidate.verification, _LOSSLESS)) > 1:
             rejected.append((candidate, _reason(candidate, used)))
             return None
         return candidate

@@ -86,7 +86,7 @@ def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
     step = next(filter(is_static_int8, best.variant.steps), None)
     if step is None:
         return ""
-    layers = [min(removal.units) for removal in reducer.plans["precision"].removals]
+    layers = [removal.module for removal in reducer.plans["precision"].removals]
     in_graphs = list(filter(reducer.timer.export_plan.covers, layers))
     last = max(index for index, name in enumerate(in_graphs) if name in step.units)
     groups = {

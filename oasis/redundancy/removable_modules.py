@@ -227,17 +227,17 @@ def _verified(network: Network, removable: Mapping[str, Removable]) -> dict[str,
     remaining, verified = list(removable), set[str]()
     while remaining:  # one level of nesting at a time
         level = outermost(remaining)
-        verified.update(passing(level, runs_without))
+        verified.update(filter_by_bisection(level, runs_without))
         remaining = [name for name in remaining if name not in level]
     return {name: unit for name, unit in removable.items() if name in verified}
 
 
-def passing(items: list[Any], test: Callable[[list[Any]], bool]) -> list[Any]:
+def filter_by_bisection(items: list[Any], test: Callable[[list[Any]], bool]) -> list[Any]:
     """Return the items that pass a test, which is applied to as many of them at once as possible."""
     if not items or test(items):
         return items
     half = len(items) // 2
-    return passing(items[:half], test) + passing(items[half:], test) if half else []
+    return filter_by_bisection(items[:half], test) + filter_by_bisection(items[half:], test) if half else []
 
 
 def flops_in_graph(network: Network, model: nn.Module) -> int:

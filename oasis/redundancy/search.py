@@ -5,6 +5,7 @@ so a combination uses about the sum of what its parts use of the tolerance, and 
 """
 
 import bisect
+import functools
 import itertools
 import json
 import math
@@ -33,6 +34,8 @@ PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.3
 """Shares of the model's FLOPs that combinations try to remove."""
 INT8_SHARES = (1.0, 0.99, 0.97, 0.94, 0.9, 0.85, 0.8, 0.7, 0.6, 0.45, 0.3)
 """Shares of the quantisable FLOPs that they try to run in int8."""
+HALF_TYPE_TIME = 0.4
+"""The expected time in a 16-bit type, as a share of the lossless time."""
 TRADED_LEVELS = 3
 """Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
 MIN_OPTIONAL_SHARE = 0.05
@@ -99,8 +102,8 @@ class Search:
         Only layers for whose name `in_graph` is true can run in int8.
         """
         plan = self.plans.get("precision", Plan())
-        removals = [removal for removal in plan.removals if in_graph(min(removal.units))]
-        core = [removal for removal in removals if always_gains(self.network.root.get_submodule(min(removal.units)))]
+        removals = [removal for removal in plan.removals if in_graph(removal.module)]
+        core = [removal for removal in removals if always_gains(self.network.root.get_submodule(removal.module))]
         families = {INT8: self._int8_levels(core, len(plan.removals))}
         optional = sum(removal.flops for removal in removals) - sum(removal.flops for removal in core)
         if optional > MIN_OPTIONAL_SHARE * self.network.count.total:
@@ -108,7 +111,7 @@ class Search:
         is_float32 = getattr(self.network.model, "dtype", None) == torch.float32
         for variant in itertools.chain(*plan.batches):
             if variant.name in HALF_TYPES and variant.execution == "real" and is_float32:
-                families[variant.name] = [Change(variant.steps, variant.name, 0.4)]
+                families[variant.name] = [Change(variant.steps, variant.name, HALF_TYPE_TIME)]
         return {name: levels for name, levels in families.items() if levels} | {FLOAT32: [Change()]}
 
     def propose(
@@ -122,26 +125,31 @@ class Search:
     ) -> list[Proposal]:
         """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning."""
 
-        def combine(precision: Change, pruning: Change, steps: int = 0) -> Proposal:
+        def combine(precision: Change, pruning: Change, finetune_steps: int = 0) -> Proposal:
             if precision.time * pruning.time <= self.rejected_times.get(family, 0):
-                return Proposal(family, precision, pruning, math.inf, steps)
-            return Proposal(family, precision, pruning, self._used(precision, pruning, steps, tolerance, target), steps)
+                return Proposal(family, precision, pruning, math.inf, finetune_steps)
+            used = self._used(precision, pruning, finetune_steps, tolerance, target)
+            return Proposal(family, precision, pruning, used, finetune_steps)
 
-        first = bisect.bisect_left(levels, True, key=lambda level: combine(level, Change()).used < target)
+        def fits(precision: Change, pruning: Change) -> bool:
+            return combine(precision, pruning).used < target
+
+        first = bisect.bisect_left(levels, True, key=lambda level: fits(level, Change()))
         if first == len(levels):
             return []
         # For the strongest acceptable precision and the next milder ones, find the strongest pruning that still fits.
         # With distillation, the next three prunings are tried too. Only the fastest mix is returned.
         ladder, mixes = self._pruning_levels(axes), list[Proposal]()
-        can_prune = bool(ladder) and (finetune > 0 or combine(Change(), ladder[0]).used < target)
+        can_prune = bool(ladder) and (finetune > 0 or fits(Change(), ladder[0]))
         for precision in levels[first : first + TRADED_LEVELS] if can_prune else ():
             # Only a pruning that beats the best mix so far is worth evaluating.
             bound = min((mix.expected_time for mix in mixes), default=levels[first].time)
             useful = [pruning for pruning in ladder if precision.time * pruning.time < bound]
-            reach = _count_while(useful, lambda pruning, precision=precision: combine(precision, pruning).used < target)  # type: ignore[misc]
-            mixes += [combine(precision, pruning) for pruning in useful[:reach][-1:]]
+            fitting = _count_while(useful, functools.partial(fits, precision))
+            mixes += [combine(precision, pruning) for pruning in useful[:fitting][-1:]]
             if finetune and precision is levels[first]:
-                distilled = (combine(precision, pruning, finetune) for pruning in reversed(useful[reach : reach + 3]))
+                stronger = reversed(useful[fitting : fitting + 3])
+                distilled = (combine(precision, pruning, finetune) for pruning in stronger)
                 mixes += itertools.islice((mix for mix in distilled if mix.used < target), 1)
         unpruned = [combine(levels[first], Change())] if levels[first].steps else []
         return unpruned + sorted(mixes, key=lambda mix: mix.expected_time)[:1]
@@ -150,12 +158,12 @@ class Search:
         quantized = list(itertools.accumulate(removal.flops for removal in removals))
         counts = {bisect.bisect_right(quantized, share * quantized[-1]) for share in INT8_SHARES} if removals else set()
         has_vnni = torch.cpu._is_vnni_supported() or not torch.cpu._is_avx2_supported()
-        saving = (0.75 if has_vnni else 0.5) / max(self.network.count.total, 1)
+        saving_per_flop = (0.75 if has_vnni else 0.5) / max(self.network.count.total, 1)  # an estimate
         return [
             Change(
                 (Step("precision", merge_units(removals[:count]), STATIC_INT8),),
                 f"{count} of {total_layers} layers in int8",
-                1 - saving * quantized[count - 1],
+                1 - saving_per_flop * quantized[count - 1],
             )
             for count in sorted(counts - {0}, reverse=True)
         ]
@@ -177,8 +185,8 @@ class Search:
     def _used(self, precision: Change, pruning: Change, finetune: int, tolerance: Tolerance, target: float) -> float:
         """Return the largest share of any limit that two changes use together; from `target` on, a lower bound."""
         used = Counter[tuple[str, str]]()
-        for change, steps in ((precision, 0), (pruning, finetune)):
-            for group, result in self._results(change, steps):
+        for change, finetune_steps in ((precision, 0), (pruning, finetune)):
+            for group, result in self._results(change, finetune_steps):
                 if "error" in result:
                     return math.inf
                 shares = quality.tolerance_used(mean_scores(result["clips"]), tolerance)

@@ -72,7 +72,7 @@ def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict
         Pass(functools.partial(forward_clip, model, sample.input(network.options.device)), len(sample.lq), weight)
         for sample, weight in (_weighted_clips(network) if layers else ())
     ]
-    with network.untimed.installed(model):
+    with network.scoring_deployment.installed(model):
         statistics = collect_statistics(layers, passes)
     return {name: quantization.quantize(layers[name], statistics.pop(name)) for name in list(statistics)}
 

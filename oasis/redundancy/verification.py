@@ -77,7 +77,7 @@ class Verifier:
     @cached_property
     def groups(self) -> dict[str, list[Sample]]:
         """The clips by group."""
-        pixels = self.timer.workload.budget / self.timer.seconds_per_pixel(self.network.untimed.mode)
+        pixels = self.timer.workload.budget / self.timer.seconds_per_pixel(self.network.scoring_deployment.mode)
         affordable = (
             GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(generated_clips.SMOOTH_CLIPS["test"]) + 1)
         )
@@ -139,7 +139,7 @@ class Verifier:
 
     def _original_frames(self, clip: Sample) -> Frames:
         def write(path: Path) -> None:
-            with self.network.untimed.installed(self.network.model):
+            with self.network.scoring_deployment.installed(self.network.model):
                 frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
             save_file({"frames": frames.contiguous()}, path)
 
@@ -162,7 +162,7 @@ def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:
     return [row for row in verification.get("clips", ()) if row["group"] == group]
 
 
-def tolerance_used(verification: Verification, tolerance: Tolerance) -> float:
+def largest_share_used(verification: Verification, tolerance: Tolerance) -> float:
     """Return the largest share of any limit that a model uses on a required group; infinite if it did not run."""
     means = [mean_scores(rows) for group in REQUIRED if (rows := rows_of(verification, group))]
     return max((max(quality.tolerance_used(scores, tolerance).values()) for scores in means), default=math.inf)

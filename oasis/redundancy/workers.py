@@ -52,7 +52,7 @@ class Workers:
         count = max(1, min(self.count, len(batches)))
         threads = max(1, torch.get_num_threads() // count) if self.engine == "local" else 1
         jobs: list[Any] = [
-            _ByValue(_Job(self, network.calibration, network.options, network.untimed, threads, batch))
+            _ByValue(_Job(self, network.calibration, network.options, network.scoring_deployment, threads, batch))
             for batch in batches
         ]
         return dist.run_jobs(_run_job, jobs, workers=count, engine=self.engine, device=network.options.device)
@@ -65,7 +65,7 @@ class _Job:
     workers: Workers
     calibration: Sequence[Sample]
     options: Options
-    untimed: Deployment
+    scoring_deployment: Deployment
     threads: int
     batch: Batch
 
@@ -92,5 +92,5 @@ def _run_job(job: _Job) -> list[Result]:
         apply_folds(model, job.workers.folds)
         use_default_dtype(model, device)
         _networks[key] = Network(model, job.calibration, job.options)
-        _networks[key].untimed = job.untimed
+        _networks[key].scoring_deployment = job.scoring_deployment
     return run_batch(_networks[key], job.batch)

@@ -64,7 +64,9 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.runner.Bench._count_flops", lambda self: None)  # seconds each, like figures
+    monkeypatch.setattr(
+        "oasis.benchmark.runner.Bench._profile_methods", lambda self: None
+    )  # seconds each, like figures
     monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
 
 

@@ -30,7 +30,7 @@ from oasis.redundancy.channel_order import elimination_order
 from oasis.redundancy.coupling import Group, Member, trace_coupling
 from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.original_model import Network
-from oasis.redundancy.removable_modules import passing
+from oasis.redundancy.removable_modules import filter_by_bisection
 from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}
@@ -58,7 +58,7 @@ class Channels(Axis):
         self._note(groups, "in layers that are coupled to one that runs only on larger frames than --crop")
         groups = [group for group in groups if all(network.flops[reader.module] for reader in group.readers)]
         self._note(groups, "in layers whose width is written into the code")
-        self.groups = passing(groups, self._equals_masking)
+        self.groups = filter_by_bisection(groups, self._equals_masking)
         self._note(self.groups, "without a gradient")
         if not self.groups:
             unreached = self._reach([])[1]
