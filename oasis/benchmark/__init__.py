@@ -5,10 +5,10 @@ Start at `runner`, which takes a `request` (from `api` or the command line) thro
 1. Data. `datasets` finds the test sets; `inputs` shortens their clips and generates missing low-quality inputs.
 2. Methods. `method_selection` turns each argument into a method, whose interface is in `method_types`: a network that
    OASIS loads (`network_choices`), a folder of outputs, Python code (`python_method`) or a command (`command_method`).
-   `isolation` runs user code in fresh processes, and `method_hashes` detects changes to it.
+   `isolation` runs Python files in fresh processes, and `method_hashes` detects changes to it.
 3. Plan. `required_weights` downloads weights, `forecast` estimates the run, `folder_checks` protects the user's files.
 4. Measurements. `scores` has the metrics, `timing` the timing protocol (with `stopwatch`), `method_profiling` the
-   parameters, FLOPs (with `fvcore_count`) and run time of each method, and `routing_fidelity` compares head routings.
+   parameters and FLOPs (with `fvcore_count`) and the time of user models. `routing_fidelity` compares head routings.
 5. Output. `output_folder` writes rows and tables, `previews` the report's images, and `paper_outputs` the PDFs, with
    crops from `qualitative_regions`.
 

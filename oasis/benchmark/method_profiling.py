@@ -1,4 +1,4 @@
-"""Parameters and FLOPs of every method of a benchmark, and the runtime of the user's own models.
+"""Parameters and FLOPs of the networks in a benchmark, and the runtime of the user's own models.
 
 `runner` times built-in networks before the run. This module times the user's models afterwards, when they are known to
 work. Both follow the protocol in `timing`. Code named by path gets a process of its own.

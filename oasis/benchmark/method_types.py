@@ -52,7 +52,7 @@ class Method(ABC):
 
     @cached_property
     def identity(self) -> str:
-        """A hash that changes with the method. Subclasses override either this or `identity_on`."""
+        """A hash that changes with the method. A method that also depends on the clip overrides `identity_on` too."""
         raise NotImplementedError
 
     def identity_on(self, dataset: Dataset) -> str:

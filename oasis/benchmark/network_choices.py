@@ -42,7 +42,7 @@ PUBLICATIONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class BuiltinMethod:
-    """A built-in method: its row name, its title, and its `--model` and `--routing` for `oasis upscale`."""
+    """A network that OASIS loads itself: its row name, title, and `--model` and `--routing` for `oasis upscale`."""
 
     name: str
     title: str

@@ -22,7 +22,7 @@ class BenchRequest:
     Attributes:
         data: A folder of test sets or plain clips, or None for the built-in clips.
         model: The model that "oasis" stands for.
-        methods: Names of built-in methods; see `choose_builtin_methods`. If this is None and `named` is empty, the
+        methods: Names of networks, or models as the loader takes them. If this is None and `named` is empty, the
             default methods run.
         named: Pairs of a name and a method. An empty name is derived from the method.
         sets: See `find_datasets`.

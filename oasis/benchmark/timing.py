@@ -1,4 +1,4 @@
-"""The timing protocol of the benchmark, which is the same for every method.
+"""The timing protocol for models that the benchmark runs itself; commands and folders of outputs do not use it.
 
 Every model upscales the same random clip from 8-bit frames in memory to 8-bit frames in memory: once to warm up, then
 in `TURNS` interleaved rounds. On a CPU the whole clip would take minutes, so each distinct piece of it is timed and

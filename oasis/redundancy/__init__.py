@@ -7,10 +7,12 @@
    `head_importance` for heads. `temporal` measures which frames matter, and `breakdown` where the cost lies.
 3. `reduction` makes the reduced model. `search` proposes combinations, `distillation` may train them, `exporting` turns
    them into ONNX, `timing` times them, and `verification` tests the saved folder in a `fresh_process`.
-4. `result` is what users get: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.
+4. `result` is what users get: rows from `aggregation`, sentences from the two `*_findings`, and a `figure` of `panels`.
 
 `head_ablation` and `head_effect` serve `oasis harm` and `oasis frontier`. `oasis.networks.reduced` loads a saved model.
 
-`axes` says how to add an axis. A new runtime gets a session and a mode in `oasis.deploy`, a name in `options.RUNTIMES`,
-and a place among the alternatives of `timing.Timer`, whose `has_openvino` also decides where int8 is tried.
+`axes` says how to add an `axis`. A new runtime gets a session and a mode in `oasis.deploy`, a name in
+`options.RUNTIMES`, and its graphs from `exporting.deploy`. `timing.Timer` chooses between runtimes. Wherever the code
+says `openvino`, it assumes that this is the only runtime for graphs and int8: also in `axes.precision`, `reduction` and
+the findings.
 """

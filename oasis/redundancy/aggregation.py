@@ -51,6 +51,7 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     for name in ("psnr_change", "lpips_change", "flicker_change"):
         values = clips[name].dropna() if name in clips else ()
         means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)
+    # Pool with and without flat clips and take the worse; the interval of the mean in dB is centred on that value.
     distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
     interval = mean_with_interval(distances)
     shift = pooled_psnr(distances) - interval[0]

@@ -75,7 +75,8 @@ def analyze(
         budget: Seconds that the original may take for the clips that verify the reduced model.
         max_clips: Use at most this many calibration clips, and as many held-out clips.
         frames: Use the first frames of each clip. By default the temporal profile chooses 5 to 9.
-        crop: Height and width of the central crop, in LQ pixels. Defaults to 48x48, or 64x64 for single-image models.
+        crop: Height and width of the central crop, in LQ pixels. Defaults to 48x48, less for more than 5 frames, and
+            64x64 for single-image models.
         degradation: How clean clips are downscaled: "bicubic", or "standard" with blur, noise and compression (the
             default for OASIS models).
         modules: Change only modules that match these comma-separated glob patterns, such as "decoder".

@@ -53,7 +53,8 @@ class Variant:
 
     Attributes:
         name: The curve that it belongs to, such as "channels" or "bfloat16".
-        level: How far it goes along that curve: the share of units, or for frames the chunk length.
+        level: How far it goes along that curve: the share of units; of FLOPs for branches and combinations; for frames
+            the chunk length.
         description: What it does, for people.
         flops_ratio: Its share of the original's FLOPs where they cannot be counted.
     """
@@ -80,7 +81,7 @@ class Plan:
 
     Attributes:
         units: Rows of importance.csv.
-        batches: Variants from the mildest to the strongest; those of one batch are timed together.
+        batches: Variants from the mildest to the strongest; those of one batch are scored and cached together.
         removals: Removals that a reduced model may combine, cheapest first, with the `settings` of their step.
         note: A remark for the report, or why there are no variants.
         reach: The share of the model's FLOPs that the axis could analyse; None if that is unknown.

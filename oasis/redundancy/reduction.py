@@ -51,7 +51,7 @@ MIN_TARGET = 0.001
 """Below this share, scores on crops cannot tell two proposals apart."""
 MAX_ATTEMPTS = 4
 MAX_TIME_RATIO = 0.97
-"""A change that does not save at least this much measured time is not applied."""
+"""A change is applied only if it takes at most this share of the measured time without it."""
 MIN_TIMED_VARIANTS = 2
 _LOSSLESS = Tolerance(max_drop=0.01, max_lpips=0.002, min_psnr=55, max_flicker=0.02)
 """What the unchanged model must keep to in another runtime, whatever the user tolerates."""
@@ -134,7 +134,8 @@ class Reducer:
     def search(self, tolerance: Tolerance, finetune: int = 0, *, as_module: bool = False) -> Reduction:
         """Return the fastest model that passes verification; the unchanged one if no change does.
 
-        With `as_module`, only changes that a PyTorch module can hold are tried, and there may be no result.
+        With `as_module`, only changes that a PyTorch module can hold are tried. There is no result if no change passes,
+        and either `as_module` is set or the unchanged model has no verified export.
         """
         self._architecture()
         self._search.rejected_times.clear()

@@ -1,4 +1,4 @@
-"""The result of an analysis. It runs the search for a tolerance, and gives tables, a page and the reduced model."""
+"""The result of an analysis: it has `reduction` search for a tolerance, and gives tables, a page and the model."""
 
 import base64
 import json

@@ -74,7 +74,7 @@ def load_samples(
     """Return the calibration samples and the held-out samples.
 
     Args:
-        lq: LQ clips. If only `gt` is given, it is downscaled bicubically. Without both, the built-in clips are used.
+        lq: LQ clips. If only `gt` is given, it is degraded as `cropping` says. Without both, built-in clips are used.
         gt: Ground truth with the same clip names.
         calibration: Clean clips to calibrate on, which are downscaled. By default every second clip calibrates, or the
             built-in training clips if there are fewer than `MIN_CLIPS_TO_SPLIT`.

@@ -42,7 +42,7 @@ MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
 Timing = dict[str, list[float]]
-"""For each of `aggregation.TIMES`, a ratio for every round."""
+"""For each of `aggregation.TIMES`, a ratio for every round. `Reducer` adds the clip's `size`, or an `error`."""
 
 
 @dataclass(frozen=True)
@@ -159,8 +159,12 @@ class Timer:
             size = size[0], self.network.example.shape[3], self.network.example.shape[4]
             seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
         costs = {mode: statistics.median(_ratios(rounds, seconds[EAGER])) for mode, rounds in seconds.items()}
-        bias = {EAGER: 1.0, CHANNELS_LAST: TIE, OPENVINO: 1 / TIE}  # a tie is no reason to change the layout
-        return {"mode": min(costs, key=lambda mode: costs[mode] * bias[mode]), "seconds": seconds, "size": size}
+        bias = {CHANNELS_LAST: TIE, OPENVINO: 1 / TIE}  # a tie is no reason to change the layout
+        return {
+            "mode": min(costs, key=lambda mode: costs[mode] * bias.get(mode, 1.0)),
+            "seconds": seconds,
+            "size": size,
+        }
 
     def _lossless_alternatives(self) -> list[Deployment]:
         """Return the other ways in which the original runs, and gives the same output."""

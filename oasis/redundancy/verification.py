@@ -99,7 +99,7 @@ class Verifier:
         return runs.hash_of_values(clips=[clip.digest for clips in self.groups.values() for clip in clips])[:8]
 
     def _held_out_clips(self, pixels: float) -> list[Sample]:
-        """Return the held-out clips, if the whole budget allows so many pixels for one frame of each together."""
+        """Return the held-out clips that fit the budget: `pixels` LQ pixels, summed over one frame of each clip."""
         sizes, largest = self.held_out.sizes, MAX_PIXELS / self.held_out.cropping.scale**2
         totals = list(itertools.accumulate(map(math.prod, sizes)))
         count = max(min(MIN_CLIPS, len(sizes)), sum(total <= FURTHER_CLIPS_SHARE * pixels for total in totals))

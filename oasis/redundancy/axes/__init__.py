@@ -1,8 +1,11 @@
 """The six axes of redundancy.
 
-A new axis is a subclass of `oasis.redundancy.axis.Axis` in a file here, with an entry below and in `options.AXES`, and
-a colour in `panels.COLOURS`. If reduced models may use it, it also needs a `verb`, an entry in `breakdown.REMOVABLE`,
-and a function in `oasis.networks.reduced.steps`.
+A new axis is a subclass of `oasis.redundancy.axis.Axis` in a file here. It needs an entry below and in `options.AXES`,
+which makes it run by default, and a colour in `panels.COLOURS` for each `Variant.name`. A new kind of control goes into
+`figure.CONTROLS`, and a map of importance into `panels.MAPS`.
+
+An axis that prunes reduced models also fills `Plan.removals` and `Plan.settings`. It needs a `verb`, a function in
+`oasis.networks.reduced.steps`, and in `breakdown` an entry in `REMOVABLE` and a case in `_removed_by_module`.
 """
 
 from collections.abc import Iterable

@@ -26,6 +26,7 @@ from oasis.redundancy.original_model import Network
 from oasis.redundancy.removable_modules import find_removable, fit_stand_ins, refit_readers
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
+"""Shares of the units to change, and whether the controls also run at each."""
 BRANCH = "branch "
 """The name of a variant without one branch is this prefix and the module's name."""
 MIN_BRANCH_SHARE = 0.005

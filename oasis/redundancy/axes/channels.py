@@ -34,6 +34,7 @@ from oasis.redundancy.removable_modules import filter_by_bisection
 from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}
+"""Shares of the units to change, and whether the controls also run at each."""
 WIDTH_MULTIPLES = {48: 16, 32: 8}
 """From these widths on, layers shrink to multiples of so many channels. Other widths save FLOPs but no time, and int8
 kernels gain nothing even from widths such as 24 or 40."""

@@ -29,6 +29,7 @@ from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
+"""Shares of the units to change, and whether the controls also run at each."""
 LARGEST_WINDOW = 32 * 32
 """Up to this many tokens, attention is taken to be inside a window already."""
 Head = tuple[str, int]

@@ -17,6 +17,7 @@ from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.original_model import Network
 
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
+"""Shares of the units to change, and whether the controls also run at each."""
 STATIC_INT8 = {"dtype": "int8", "static": True}
 """The settings of a step that quantises layers."""
 
