@@ -52,7 +52,7 @@ class Method(ABC):
 
     @cached_property
     def identity(self) -> str:
-        """A hash that changes with the method. A method that also depends on the clip overrides `identity_on` too."""
+        """A hash that changes with the method. Only a method without code may override `identity_on` instead."""
         raise NotImplementedError
 
     def identity_on(self, dataset: Dataset) -> str:

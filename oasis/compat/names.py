@@ -200,6 +200,7 @@ NAMES = {
     "data.cards.reported": {"measure_of_reported_column": "metric_of_reported_column"},
     "data.dataset_discovery": {"lies_in": "is_inside"},
     "data.degrade": {"apply": "degrade_array", "draw": "draw_recipe"},
+    "data.layout": {"folders_that_may_hold_sets": "candidate_dataset_folders"},
     "data.unusable_files": {"refuse_unusable": "check_usable"},
     "extras.compare.excerpt": {
         "compared_film": "compared_video",
@@ -269,6 +270,7 @@ NAMES = {
     "model.sequence_parallel": {"spread": "share_tokens_over_processes"},
     "model.tensors": {"refuse_not_finite": "check_finite"},
     "model.loading": {"Loaded": "LoadedWeights"},
+    "model.wan_decoder": {"Memory": "FeatureCache"},
     "networks": {"Loaded": "LoadedWeights", "LoadedPublishedNetwork": "model.checkpoint:LoadedWeights"},
     "networks.receptive_field": {"measure_view": "measure_receptive_field"},
     "networks.restrictions": {"check_place": "check_import"},

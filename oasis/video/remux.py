@@ -123,7 +123,7 @@ class _Remuxer:
             return "mp4", _FRAGMENTS | {"strict": "unofficial"}
         return "mov", _FRAGMENTS
 
-    def _send_video(self, container: OutputContainer, pipe: "_PatientPipe") -> None:
+    def _send_video(self, container: OutputContainer, pipe: "_TolerantPipe") -> None:
         """Put the packets of all segments into a container, with their times."""
         elements = viewing_elements(self.source, self.target.suffix)
         with containers.open_video(self.parts[0]) as (_, first):
