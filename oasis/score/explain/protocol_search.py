@@ -177,8 +177,9 @@ def _try_family(
     for name in _protocols_to_try(reported):
         results = _score_clips(jobs, name, workers)
         for value in reported:
-            tried[value].append(_compare(value, name, results, best))
-        if all(_nearest(candidates).fits for candidates in tried.values()):
+            if not value.protocol or value.protocol == name:
+                tried[value].append(_compare(value, name, results, best))
+        if all(candidates and _nearest(candidates).fits for candidates in tried.values()):
             break
     return [_nearest(tried[value]) for value in reported]
 

@@ -240,6 +240,8 @@ def test_every_stated_protocol_of_a_slow_metric_is_tried(
     planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
     outcome = find_protocol(planned, [parse_value(name, str(value)) for name, value in values.items()], workers=1)
     assert outcome.explained and [match.name for match in outcome.others] == list(values)
+    swapped = [parse_value(name, str(value)) for name, value in zip(values, reversed(values.values()), strict=True)]
+    assert find_protocol(planned, swapped, workers=1).explained == (len(values) == 1)
 
 
 def test_an_input_of_another_width_is_described_by_its_size(pairs: Path, tmp_path: Path) -> None:
