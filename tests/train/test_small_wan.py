@@ -64,7 +64,7 @@ def test_convert_profile_route_train_and_upscale(workspace: Path, monkeypatch: p
     start = "--start runs/wan --routing runs/routing.json"
     oasis(f"train --out runs/trained --preset wan-small {start} --shards runs/crops --device cpu")
     clip = builtin.render_clip(builtin.builtin_clip_names("test")[0])
-    video.write_clip(Path("film.mkv"), video.frames_to_tensor(clip.lq[:5]), 25)
+    video.write_clip(Path("film.mkv"), video.frames_to_tensor(clip.lq[:9]), 25)
     oasis("upscale film.mkv larger.mkv --model runs/trained/model --routing runs/trained/model/routing.json")
     oasis("upscale film.mkv untrained.mkv --model runs/wan")
 
@@ -75,7 +75,7 @@ def test_convert_profile_route_train_and_upscale(workspace: Path, monkeypatch: p
     )
     assert load_model("runs/trained/model").model.config.tile == (9, 40, 40)
     assert "frame and sliding-r1x2x2" in Path("runs/trained/model/README.md").read_text()
-    gt = video.frames_to_tensor(clip.hr[:5]).float()
+    gt = video.frames_to_tensor(clip.hr[:9]).float()
     trained, untrained = (
         (video.read_clip(Path(name)).frames - gt).square().mean() for name in ("larger.mkv", "untrained.mkv")
     )
@@ -185,6 +185,7 @@ def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, m
 
 @torch.no_grad()
 def test_latents_get_the_statistics_of_wan_and_decode_as_before() -> None:
+    torch.manual_seed(0)
     from diffusers import AutoencoderKLWan
 
     vae = AutoencoderKLWan(base_dim=2, num_res_blocks=1)
