@@ -108,9 +108,7 @@ class OasisConfig:
 
     @property
     def clean_share(self) -> float:
-        """The weight of the clean latents in the transformer's noisy starting point `z`: 1 - sigma for velocity
-        prediction, otherwise 1.
-        """  # noqa: D205
+        """The weight of the clean latents in the noisy start `z`: 1 - sigma with `velocity` and `skip`, or else 1."""
         return 1 - self.sigma if self.velocity and self.skip else 1.0
 
     def __post_init__(self) -> None:

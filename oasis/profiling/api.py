@@ -19,6 +19,7 @@ from oasis.profiling.clips import Size, count_clip, format_size
 from oasis.profiling.flops import FlopCount
 from oasis.profiling.latency import Latency, measure_latency
 from oasis.runs.user_code import reporting_errors
+from oasis.score.devices import choose_device
 
 _EXPENSIVE = re.compile(
     r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$"
@@ -179,7 +180,7 @@ def profile_model(
     """
     if isinstance(size, str) or len(size) != 3 or not all(isinstance(side, int) and side > 0 for side in size):
         raise UserError(f"size is {size!r}; expected three positive integers: frames, height, width")
-    loaded = loader.load(model, device=device or ("cuda" if torch.cuda.is_available() else "cpu"), **options)
+    loaded = loader.load(model, device=device or choose_device(None), **options)
     return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds)
 
 

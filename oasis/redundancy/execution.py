@@ -84,7 +84,9 @@ def _run_and_count(network: Network, model: nn.Module, lq: Tensor) -> tuple[Tens
     with model.register_forward_hook(lambda _, __, output: outputs.append(output.float())), seeded():
         flops = count_flops(model, lq if is_usual else network.example).total
     total = network.count.total
-    return outputs[-1] if is_usual else forward_clip(model, lq), flops / total if total else math.nan
+    output = outputs[-1] if is_usual else forward_clip(model, lq)
+    flops_ratio = flops / total if total else math.nan
+    return output, flops_ratio
 
 
 def _failure(error: BaseException) -> Result:
