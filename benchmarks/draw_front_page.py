@@ -32,6 +32,7 @@ from oasis.routing import RoutingTable, decide
 from oasis.routing.decide import Rule
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices
+from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.upscale.defaults import RECOMMENDED
 
 SIZE = (17, 192, 320)
@@ -92,7 +93,7 @@ def enlarge(model: torch.nn.Module, lq: np.ndarray) -> np.ndarray:
 
 def psnr(one: np.ndarray, other: np.ndarray) -> float:
     """Return the PSNR between two clips in dB."""
-    return float(20 * np.log10(255 / np.sqrt(np.square(one.astype(float) - other).mean())))
+    return psnr_from_mse(float(np.square(one.astype(float) - other).mean()), data_range=255)
 
 
 def draw_halves(lq: np.ndarray, gt: np.ndarray, outputs: Sequence[np.ndarray]) -> Figure:

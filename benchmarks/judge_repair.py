@@ -34,6 +34,7 @@ from oasis.extras.repair.run import plan_stretches
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import dis_flow
+from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.metrics.warping import warp
 from oasis.video import pixels
 
@@ -129,7 +130,7 @@ def low_pass(frame: ndarray) -> ndarray:
 
 
 def psnr(frame: ndarray, gt: ndarray) -> float:
-    return float(10 * np.log10(255**2 / np.square(frame.astype(float).clip(0, 255) - gt).mean()))
+    return psnr_from_mse(float(np.square(frame.astype(float).clip(0, 255) - gt).mean()), data_range=255)
 
 
 def score_methods(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> "pd.Series[float]":

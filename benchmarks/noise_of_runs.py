@@ -35,6 +35,7 @@ from oasis.extras.references.sketch import Sketch, sketch_frames
 from oasis.files.markdown import markdown_table
 from oasis.report import charts
 from oasis.score import intervals
+from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.video.source import frame_arrays
 
 CASES = {
@@ -151,10 +152,9 @@ def compare_runs(case: str, generated: Path, workers: int) -> pd.DataFrame:
         runs = dict(zip([path.stem for path in paths], pool.map(read_run, paths), strict=True))
     rows = []
     for one, other in itertools.combinations(runs, 2):
-        error = np.square(runs[one].frames.astype(np.float32) - runs[other].frames).mean()
-        rows.append(
-            [case, one, other, "", 10 * np.log10(255**2 / error), *_distances(runs[one].sketch, runs[other].sketch)]
-        )
+        mse = np.square(runs[one].frames.astype(np.float32) - runs[other].frames).mean()
+        psnr = psnr_from_mse(float(mse), data_range=255)
+        rows.append([case, one, other, "", psnr, *_distances(runs[one].sketch, runs[other].sketch)])
     for one, other in itertools.permutations(runs, 2):
         for fault, sketch in runs[one].faulty.items():
             rows.append([case, one, other, fault, np.nan, *_distances(sketch, runs[other].sketch)])

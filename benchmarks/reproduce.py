@@ -216,13 +216,11 @@ def _table_rows(folder: Path) -> Iterator[list[str]]:
 
 
 def compare_with_reported(reported: str, mean: float, note: str) -> str:
-    """Say whether the mean rounds to a reported value, or else by how many units of the last digit it differs."""
-    number = Decimal(reported)
-    unit = Decimal(1).scaleb(int(number.as_tuple().exponent))
-    off = int((Decimal(mean).quantize(unit) - number) / unit)
-    if not off:
+    """Say whether the mean, rounded like the reported value, equals it, or else by how much it differs."""
+    difference = Decimal(mean).quantize(Decimal(reported)) - Decimal(reported)
+    if not difference:
         return "every digit"
-    return f"{off:+d} in the last digit" + (f": {note}" if note else "")
+    return f"differs by {difference:+}" + (f": {note}" if note else "")
 
 
 if __name__ == "__main__":

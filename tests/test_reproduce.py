@@ -1,4 +1,4 @@
-"""The command that sets our numbers beside printed ones: one pair from frames to verdict, and the committed table."""
+"""The command that sets our numbers beside reported ones: one pair from frames to verdict, and the committed table."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,7 +10,7 @@ REPORTS = Path(__file__).parents[1] / "reports"
 
 
 @pytest.mark.slow
-def test_bicubic_on_vid4_has_every_printed_digit(shared: Callable[[str], Path], tmp_path: Path) -> None:
+def test_bicubic_on_vid4_has_every_reported_digit(shared: Callable[[str], Path], tmp_path: Path) -> None:
     gt = shared("data/testsets/vid4")
     assert reproduce.reproduce("bicubic", "vid4-bi", gt, "psnr@y", tmp_path, None, time=False) == 0
     table = (tmp_path / "reproduced.md").read_text(encoding="utf-8")
@@ -25,14 +25,14 @@ def test_the_committed_table_follows_from_the_committed_rows() -> None:
 
 
 @pytest.mark.parametrize(
-    ("printed", "mean", "said"),
+    ("reported", "mean", "expected"),
     [
         ("27.24", 27.2383, "every digit"),
         ("27.24", 27.2449, "every digit"),
-        ("27.24", 27.2451, "+1 in the last digit: why"),
-        ("0.8319", 0.83176, "-1 in the last digit: why"),
-        ("27.2694", 27.1, "-1694 in the last digit: why"),
+        ("27.24", 27.2451, "differs by +0.01: why"),
+        ("0.8319", 0.83176, "differs by -0.0001: why"),
+        ("27.2694", 27.1, "differs by -0.1694: why"),
     ],
 )
-def test_verdicts(printed: str, mean: float, said: str) -> None:
-    assert reproduce.compare_with_reported(printed, mean, "why") == said
+def test_verdicts(reported: str, mean: float, expected: str) -> None:
+    assert reproduce.compare_with_reported(reported, mean, "why") == expected

@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import statistics
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
@@ -12,7 +11,7 @@ import torch.nn.functional as F
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from oasis.routing import Pattern
-from oasis.runs.timing import TOTAL, device_clock
+from oasis.runs.timing import TOTAL, measure
 
 PLAIN = "sdpa"
 """On the CPU torch chooses the kernel itself."""
@@ -84,14 +83,13 @@ def fastest_backend(call: Callable[[], object], device: torch.device) -> str:
     seconds = {}
     for name in FUSED:
         with contextlib.suppress(RuntimeError), force_backend(name):
-            call()  # warms up, or shows that it cannot run
-            seconds[name] = statistics.median(_seconds_of_call(call, device) for _ in range(ROUNDS))
+            seconds[name] = _median_seconds(call, device)
     if not seconds:
         with force_backend(_MATH):
             call()
     return min(seconds, key=seconds.__getitem__) if seconds else _MATH
 
 
-def _seconds_of_call(function: Callable[[], object], device: torch.device) -> float:
+def _median_seconds(call: Callable[[], object], device: torch.device) -> float:
     with torch.cuda.device(device):
-        return device_clock(device)(function)[TOTAL]
+        return measure({"call": call}, ROUNDS, device=device)["call"][TOTAL].p50

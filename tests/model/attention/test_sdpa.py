@@ -86,13 +86,14 @@ def test_torch_fixes_the_order_of_its_kernels_before_one_is_preferred(monkeypatc
 def test_the_backend_with_the_least_median_wins_and_the_one_that_holds_all_scores_runs_last(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    clock = iter([5.0, 1, 4, 9, 1, 3, 9, 3.5, 3, 9, 8, 8, 8, 8, 8])  # flash, cudnn, efficient: medians 4, 3.5 and 8
+    # A warm-up and five rounds each of flash, cudnn and efficient: the medians are 4, 3.5 and 8.
+    seconds = iter([0.1, 5, 1, 4, 9, 1, 99, 3, 9, 3.5, 3, 9, 0.1, 8, 8, 8, 8, 8])
 
-    def seconds(call: Callable[[], None], _: torch.device) -> float:
+    def clock(call: Callable[[], None]) -> dict[str, float]:
         call()
-        return next(clock)
+        return {"total": next(seconds)}
 
-    monkeypatch.setattr(sdpa, "_seconds_of_call", seconds)
+    monkeypatch.setattr("oasis.runs.timing.rounds.device_clock", lambda device: clock)
     q, k, v = torch.randn(3, 1, 4, 512, 64, device="cuda", dtype=torch.bfloat16)
     assert sdpa.fastest_backend(lambda: F.scaled_dot_product_attention(q, k, v), q.device) == "sdpa-cudnn"
     with sdpa.prefer_backend("sdpa-flash"):  # a mask, which flash attention does not take
