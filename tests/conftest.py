@@ -1,6 +1,7 @@
 """Fixtures that every test may use, and how property tests draw their examples."""
 
 import atexit
+import collections
 import contextlib
 import fcntl
 import functools
@@ -85,6 +86,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
             super()._assign_work_unit(node)
 
     return Scheduling(config, log)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Mark all but every n-th slow case of a `sampled(n)` test as exhaustive."""
+    counts = collections.Counter()
+    for item in items:
+        if (sampled := item.get_closest_marker("sampled")) and item.get_closest_marker("slow"):
+            if counts[item.function] % sampled.args[0]:
+                item.add_marker("exhaustive")
+            counts[item.function] += 1
 
 
 @pytest.hookimpl(wrapper=True)

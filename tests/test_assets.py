@@ -120,10 +120,9 @@ def test_the_card_states_the_gains_of_its_scores(name: str) -> None:
             assert f"{row[baseline]:.4f} | {row[method]:.4f} | {gain}" in text
 
 
-@pytest.mark.parametrize(
-    ("name", "own"), [("tiny", "dense"), pytest.param("tiny-routed", "routed", marks=pytest.mark.slow)]
-)
-def test_a_held_out_clip_scores_as_in_the_file(name: str, own: str) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "row"), [("tiny", "dense"), ("tiny-routed", "routed")])
+def test_a_held_out_clip_scores_as_in_the_file(name: str, row: str) -> None:
     """One clip is upscaled and scored here and now, better than bicubic, and as the committed scores say."""
     clip = builtin.render_clip("flower-turn")
     pair = publish.HeldOutPair(
@@ -133,10 +132,10 @@ def test_a_held_out_clip_scores_as_in_the_file(name: str, own: str) -> None:
     methods = {
         "bicubic": publish.upscale_bicubically,
         "in-band": publish.remove_in_band_errors,
-        own: publish.upscaling_method(load_model(name).model),
+        row: publish.upscaling_method(load_model(name).model),
     }
     values = {method: pixel.psnr_y(give(pair), pair.hr) for method, give in methods.items()}
-    assert values["bicubic"] + 0.5 < values[own] < values["in-band"]
+    assert values["bicubic"] + 0.5 < values[row] < values["in-band"]
     for method, value in values.items():
         assert value == pytest.approx(scores[pair.name, method, "psnr_y"], abs=0.02)
 

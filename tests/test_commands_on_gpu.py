@@ -74,7 +74,9 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.usefixtures("undrawn")
 def test_redundancy_ranks_and_writes_its_page() -> None:
-    options = "--gt clips --clips 1 --frames 2 --crop 16x16 --workers 1 --budget 1 --size 16x16 --device cuda --out out"
+    video.write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
+    inputs = "--gt clips --calibration calibration.mkv --clips 1 --frames 2 --crop 16x16 --size 16x16"
+    options = f"{inputs} --seeds 1 --workers 1 --budget 1 --device cuda --out out"
     assert main(["redundancy", "--model", "net.py:Net", *options.split()]) == 0
     with open("out/importance.csv", encoding="utf-8") as file:
         assert {"precision", "channels"} <= {row[0] for row in csv.reader(file)}

@@ -127,15 +127,18 @@ def check(device: Callable[..., str], workspace: Path, commands: Sequence[str]) 
     assert not failed, "\n\n".join(f"{command}: {output}" for command, output in failed.items())
 
 
-def test_tests_that_need_a_gpu_pass(device: Callable[..., str]) -> None:
-    """All but those of profilers, which run above and take longer than all others."""
+@pytest.mark.parametrize("cases", ["not exhaustive", pytest.param("exhaustive", marks=pytest.mark.exhaustive)])
+def test_tests_that_need_a_gpu_pass(device: Callable[..., str], cases: str) -> None:
+    """All but those of the profilers, which the next test runs on smaller inputs."""
     files = [path.relative_to(ROOT) for path in sorted((ROOT / "tests").rglob("test_*.py")) if path != Path(__file__)]
-    holding = [
+    gpu_files = [
         path
         for path in files
         if "pytest.mark.gpu" in path.read_text(encoding="utf-8") and "benchmarks" not in path.parts
     ]
-    output = device("-m", "pytest", "-p", "standin", "-p", "no:cacheprovider", "-q", "-m", "gpu", *holding)
+    output = device(
+        "-m", "pytest", "-p", "standin", "-p", "no:cacheprovider", "-q", "-m", f"gpu and {cases}", *gpu_files
+    )
     assert " passed" in output and "failed" not in output
 
 

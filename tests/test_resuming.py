@@ -24,6 +24,7 @@ from oasis.studies.stability import conditions
 from oasis.train import publish, shards
 from oasis.train.dataset import ClipCrops, CropSize
 
+pytestmark = pytest.mark.slow
 HEADS = "--model little --frames 5 --crop 16x16 --device cpu --workers 1"
 
 
@@ -112,8 +113,7 @@ COMMANDS = {
         refusal="seed 0 1",
     ),
 }
-SLOW = ("compare", "frontier", "harm", "repair", "train")
-NAMES = [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in COMMANDS if name != "study"]
+NAMES = [name for name in COMMANDS if name != "study"]
 """test_study.py already stops, resumes and refuses a study, whose parts are harm and frontier."""
 each_command = pytest.mark.parametrize("name", NAMES)
 
@@ -259,7 +259,6 @@ def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, who
     assert ("error: " in capsys.readouterr().err) == run.command.alone
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["study"])
 def test_a_second_study_in_the_same_folder_is_refused(name: str, run: Run, capsys) -> None:
     statuses: list[int] = []

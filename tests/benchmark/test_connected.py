@@ -69,7 +69,7 @@ def run_tox(folder: Path, mirror: ThreadingHTTPServer, raw_scores: list[float]) 
     command = [sys.executable, "-m", "tox", "-e", "bench", f"--workdir={folder / 'tox'}", "--skip-pkg-install"]
     command += ["--no-list-dependencies", "-x", f"testenv:bench.set_env=PYTHONPATH={':'.join(map(str, packages))}"]
     command += ["--", f"--data={folder / 'clips'}", f"--methods=bicubic,{NETWORK}", f"--out={folder / 'out'}"]
-    command += [f"--work={folder / 'scratch'}", "--workers=1", "--device=cpu"]
+    command += [f"--work={folder / 'scratch'}", "--workers=1", "--device=cpu", "--no-timing"]
     environment = {
         **{name: os.environ[name] for name in ("PATH", "OMP_NUM_THREADS")},
         **{"VIRTUALENV_NO_SEED": "1", "PIP_NO_INDEX": "1", "HOME": str(folder), "OASIS_STAND_INS": str(folder)},

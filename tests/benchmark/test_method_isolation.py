@@ -182,7 +182,7 @@ def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Cl
         ["c=net.py:Net('t c h w', high=255, order=(2, 1, 0))", "--channels", "bgr"],
     ]
     arguments = [word for method in grid for word in ("--method", *method, "--weights", "net.pth")]
-    assert main(["bench", "--data", "data", "--metrics", "psnr@rgb", "--workers", "1", *arguments]) == 0
+    assert main(["bench", "--data", "data", "--metrics", "psnr@rgb", "--workers", "1", "--no-timing", *arguments]) == 0
     rows = [
         line for line in Path("runs/bench/table.md").read_text(encoding="utf-8").splitlines() if f"{psnr:.2f}" in line
     ]

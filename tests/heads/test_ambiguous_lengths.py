@@ -122,6 +122,7 @@ def check(model: nn.Module, inputs: Mapping[str, Any], size: Size, attends: str,
 GRID = list(itertools.product(NAMES, SIZES, TEXT_LENGTHS))
 
 
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("name", "size", "text_length"),
     [pytest.param(*case, marks=() if number % 7 == 0 else pytest.mark.slow) for number, case in enumerate(GRID)],

@@ -20,6 +20,7 @@ from oasis.model import tensors
 from oasis.networks.pipelines.cogvideox import rotary_positions
 from oasis.routing.grid import Grid
 
+pytestmark = pytest.mark.slow
 Folder = Callable[[str], Path]
 
 

@@ -49,7 +49,7 @@ def plant(model: torch.nn.Module) -> None:
                 projection.bias.data[rows] = constant
 
 
-@pytest.fixture(scope="module", params=["vace", "cogvideox-1.0"])
+@pytest.fixture(scope="module", params=[pytest.param("vace", marks=pytest.mark.exhaustive), "cogvideox-1.0"])
 def planted(
     request: pytest.FixtureRequest, quick: None, undrawn: None, tmp_path_factory: pytest.TempPathFactory
 ) -> Path:

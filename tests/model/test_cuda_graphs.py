@@ -120,8 +120,15 @@ def test_tables_are_held_for_as_long_as_a_graph_reads_them() -> None:
 
 @pytest.mark.gpu
 @needs_cuda
-@pytest.mark.parametrize("backend", ["folded", "masked"])
-@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+@pytest.mark.parametrize(
+    ("backend", "dtype"),
+    [
+        ("folded", torch.bfloat16),
+        ("masked", torch.float32),
+        pytest.param("folded", torch.float32, marks=pytest.mark.exhaustive),
+        pytest.param("masked", torch.bfloat16, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_replays_are_the_step_itself(backend: str, dtype: torch.dtype) -> None:
     model = routed_network().to("cuda", dtype)
     model.dit.backend = backend

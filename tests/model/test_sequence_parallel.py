@@ -25,6 +25,7 @@ from oasis.model.unshuffle import pad_clip
 from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
 from oasis.routing.grid import Grid
 
+pytestmark = pytest.mark.slow
 PATTERNS = {
     "G": GLOBAL,
     "F": FRAME,

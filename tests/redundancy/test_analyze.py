@@ -121,10 +121,11 @@ def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-def test_cuda_finds_what_the_cpu_finds(monkeypatch):
-    monkeypatch.setattr(precision, "has_kernels", lambda dtype, _: False)
+def test_cuda_finds_what_the_cpu_finds():
     model = planted.Net(dead_block=True)
-    on_cuda, on_cpu = (analyze(model, device=device, budget=1).importance for device in ("cuda", "cpu"))
+    on_cuda, on_cpu = (
+        analyze(model, device=device, axes="blocks,channels", budget=1).importance for device in ("cuda", "cpu")
+    )
     assert list(on_cuda["module"]) == list(on_cpu["module"])
     blocks = [list(item.query("axis == 'blocks'")["importance"]) for item in (on_cuda, on_cpu)]
     assert blocks[0] == pytest.approx(blocks[1], rel=0.1, abs=1e-9)

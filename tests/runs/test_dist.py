@@ -15,6 +15,8 @@ from messages import raises_about
 
 from oasis.runs import dist
 
+pytestmark = pytest.mark.slow
+
 
 def square(number: int) -> int:
     return number * number
@@ -141,21 +143,18 @@ def cluster() -> Iterator[None]:
         ray.shutdown()
 
 
-@pytest.mark.slow
 def test_ray_answers_every_job_although_one_of_two_workers_is_killed(tmp_path: Path, cluster: None) -> None:
     answers = dict(dist.run_jobs(die_once, [str(tmp_path)] * 4, workers=2, engine="ray"))
     assert answers == dict.fromkeys(range(4), "alive")
     assert (tmp_path / "died").exists()
 
 
-@pytest.mark.slow
 def test_ray_gives_up_on_a_job_that_always_kills_its_worker(cluster: None) -> None:
     answers = dict(dist.run_jobs(die, [0, 1], workers=2, engine="ray"))
     assert answers[0] == 0
     assert isinstance(answers[1], dist.LostJob)
 
 
-@pytest.mark.slow
 def test_ray_listens_on_this_machine_alone(cluster: None) -> None:
     import ray
 
@@ -228,7 +227,6 @@ def address_of_cluster_with_token() -> Iterator[str]:
         head.communicate()  # closes its input, and it ends
 
 
-@pytest.mark.slow
 def test_a_real_cluster_takes_its_token_and_asks_for_it(address_of_cluster_with_token: str) -> None:
     def join(variables: dict[str, str]) -> str:
         environment = os.environ | {"RAY_ADDRESS": address_of_cluster_with_token} | variables

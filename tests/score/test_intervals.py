@@ -14,6 +14,7 @@ from scipy import stats
 from oasis.score import intervals
 from oasis.studies.stability.comparisons import changed_share
 
+pytestmark = pytest.mark.slow
 REPETITIONS, RESAMPLES = 300, 200
 
 

@@ -23,6 +23,7 @@ from oasis.files.tables import Score
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 
+pytestmark = pytest.mark.slow
 Picture = np.ndarray
 Judge = Callable[[Picture, Picture], float]
 
@@ -113,13 +114,13 @@ def test_a_faulty_output_is_scored_rightly_or_refused(name: str, tmp_path: Path)
     assert not any(problems.values()), problems
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("repeat", [0, pytest.param(1, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("name", FAULTS)
-def test_every_fault_in_several_videos_with_all_metrics(name: str, tmp_path: Path) -> None:
+def test_every_fault_in_several_videos_with_all_metrics(name: str, repeat: int, tmp_path: Path) -> None:
     oracles = {metric: make() for metric, make in ALL.items()}
-    seeds = range(list(FAULTS).index(name) % 2, 4, 2)  # two of the four videos, alternating between faults
-    problems = {seed: problems_of(name, seed, oracles, tmp_path) for seed in seeds}
-    assert not any(any(item.values()) for item in problems.values()), json.dumps(problems, indent=1)
+    seed = (list(FAULTS).index(name) + 2 * repeat) % 4  # the faults take turns on four videos
+    problems = problems_of(name, seed, oracles, tmp_path)
+    assert not any(problems.values()), json.dumps(problems, indent=1)
 
 
 RUNS = ("dense", "again", "sparse")
@@ -147,9 +148,7 @@ def generated(names: str, folder: Path) -> dict[str, float]:
 
 
 @pytest.mark.filterwarnings("ignore:divide by zero")
-@pytest.mark.parametrize(
-    "names", [pytest.param(name, marks=() if "with times" in name else pytest.mark.slow) for name in NAMES]
-)
+@pytest.mark.parametrize("names", NAMES)
 def test_verify_compares_the_same_seeds_or_says_what_to_do(
     names: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

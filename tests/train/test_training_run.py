@@ -25,6 +25,7 @@ from oasis.train import dataset, state
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.run import TrainingSettings, read_run_record, run_training, warn_of_trained_videos
 
+pytestmark = pytest.mark.slow
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
 STAGE = {
     "name": "pixel",
@@ -316,7 +317,6 @@ def launch_training(request: TrainingSettings, out: Path, parallel: str, *launch
     return subprocess.Popen(command, env=os.environ | {"OMP_NUM_THREADS": "1"})
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
     request = TrainingSettings(
@@ -331,7 +331,6 @@ def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_
     assert any(not torch.equal(tensor, started[name]) for name, tensor in alone.items())
 
 
-@pytest.mark.slow
 def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tmp_path: Path, shards: Path) -> None:
     request = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, steps=12), start="tiny")
     run_training(request, tmp_path / "whole")

@@ -16,6 +16,7 @@ from oasis import cli, video
 from oasis.networks import dove
 from oasis.upscale.network import load_network
 
+pytestmark = pytest.mark.slow
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and
 # clips: the `sampled_pixels`, red, then green, then blue, in [0, 1]. Made with torch 2.15 and diffusers 0.42 on a
 # CPU.

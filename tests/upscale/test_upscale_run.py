@@ -317,7 +317,7 @@ def test_on_cuda_whole_frames_are_computed_in_bfloat16(tmp_path: Path) -> None:
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-@pytest.mark.parametrize("graph", [False, True])
+@pytest.mark.parametrize("graph", [pytest.param(False, marks=pytest.mark.exhaustive), True])
 def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(tmp_path: Path, graph: bool) -> None:
     wan = load_model(str(checkpoint(tmp_path / "wan", vae=WAN, layers=1)))
     wan.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)

@@ -21,6 +21,7 @@ from oasis.cli import main
 from oasis.upscale.job import FinishedSegments
 from oasis.video import ffmpeg
 
+pytestmark = pytest.mark.slow
 SUFFIXES = (".mp4", ".mkv", ".mov")
 CHANNELS = {
     "mono": 1,
@@ -48,7 +49,6 @@ AUDIO_FORMATS = [  # the container, the encoder, and layouts
     (".wmv", "wmav2", ("stereo",)),
 ]
 COMBINATIONS = [(*kind[:2], layout, suffix) for kind in AUDIO_FORMATS for layout in kind[2] for suffix in SUFFIXES]
-SAMPLE = [(".mkv", "flac", "7.1", ".mov"), (".mkv", "wavpack", "quad", ".mp4")]
 LINES = ("Hello", "Café one", "Café two")
 
 
@@ -81,10 +81,6 @@ def pitches(samples: np.ndarray) -> list[list[int]]:
     return [[tone for tone in (60, *range(300, 2000, 100)) if item[tone // 5] > 0.1 * power.max()] for item in power.T]
 
 
-def marked_slow(cases: list[tuple], quick: list[tuple]) -> list:
-    return [case if case in quick else pytest.param(*case, marks=pytest.mark.slow) for case in cases]
-
-
 @pytest.fixture(scope="module")
 def video_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str, str], tuple[Path, np.ndarray]]:
     """Return a function that gives a film and its sound, made once for all outputs."""
@@ -102,7 +98,8 @@ def video_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str,
     return make
 
 
-@pytest.mark.parametrize(("container", "codec", "layout", "suffix"), marked_slow(COMBINATIONS, SAMPLE))
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize(("container", "codec", "layout", "suffix"), COMBINATIONS)
 def test_every_channel_arrives_in_its_place(tmp_path: Path, video_with_tones, container, codec, layout, suffix) -> None:
     video_file, before = video_with_tones(container, codec, layout)
     after = sound(upscaled(video_file, tmp_path / f"o{suffix}"), CHANNELS[layout])
@@ -122,7 +119,7 @@ def broadcast(folder: Path, *parts: tuple[str, ...]) -> Path:
     return folder / "a.ts"
 
 
-@pytest.mark.parametrize("suffix", [".mp4", pytest.param(".mkv", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("suffix", [".mp4", ".mkv"])
 def test_audio_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suffix: str, capsys) -> None:
     samples = sound(upscaled(broadcast(tmp_path, ("aac", "stereo"), ("aac", "5.1")), tmp_path / f"o{suffix}"), 6)
     assert abs(len(samples) / 48000 - 2) < 0.1
@@ -164,7 +161,7 @@ DAMAGED = [
 ]
 
 
-@pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(DAMAGED, DAMAGED[:1]))
+@pytest.mark.parametrize(("container", "codec", "suffix"), DAMAGED)
 def test_damaged_audio_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
     video_file = write_with_ffmpeg(
@@ -202,7 +199,7 @@ TEXTS = [
 ]
 
 
-@pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(TEXTS, TEXTS[:1]))
+@pytest.mark.parametrize(("container", "codec", "suffix"), TEXTS)
 def test_all_lines_arrive_without_a_complaint(tmp_path: Path, container: str, codec: str, suffix: str, capsys) -> None:
     text = played(upscaled(subtitled(tmp_path, container, codec), tmp_path / f"o{suffix}"), "-f", "srt").decode()
     assert all(line in text for line in LINES)

@@ -66,6 +66,7 @@ def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(SHARDS)
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_all_kinds_agree(tmp_path: Path, loaded: LoadedWeights, shard: int) -> None:
     result = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))

@@ -13,6 +13,7 @@ from PIL.PngImagePlugin import PngInfo
 
 from oasis import video
 
+pytestmark = pytest.mark.slow
 DATE, LOCATION = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)
 
 

@@ -10,6 +10,8 @@ from odd import BROKEN, READ, REFUSED
 from oasis import video
 from oasis.cli import main
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -17,6 +17,8 @@ from oasis import video
 from oasis.cli import main
 from oasis.video import ffmpeg
 
+pytestmark = pytest.mark.slow
+
 
 def refusal(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
     assert main(["upscale", str(path), str(path.with_name("o.mp4")), "--model", "bicubic"]) == 2

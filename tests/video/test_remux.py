@@ -17,6 +17,8 @@ from oasis.video.remux import join_segments
 from oasis.video.source import Tags
 from oasis.video.target import choose_target, write_segment
 
+pytestmark = pytest.mark.slow
+
 
 def written(out, info, frames, *, cuts=(), times=None, streams="all", **more):
     """Write frames through segments that begin at the cuts, as an upscaling would."""

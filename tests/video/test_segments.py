@@ -12,6 +12,7 @@ from oasis.video import source
 from oasis.video.remux import join_segments
 from oasis.video.target import choose_target, write_segment
 
+pytestmark = pytest.mark.slow
 # Container, codec, bits; all lossless.
 LOSSLESS = [
     (".mkv", None, 8),

@@ -11,6 +11,7 @@ from made import repacked
 
 from oasis import video
 
+pytestmark = pytest.mark.slow
 MUTANTS = 160
 SOURCES = ("clip.png", "ffv1.mkv", "ffv1.avi", "h264.mkv", "h264.mp4", "h264.264")
 
@@ -98,7 +99,6 @@ def verdicts(tmp_path_factory):
     return result
 
 
-@pytest.mark.slow
 def test_a_damaged_file_is_refused_in_a_sentence_or_gives_frames_of_its_size(verdicts):
     assert sum(sum(counter.values()) for counter in verdicts.values()) == MUTANTS * len(SOURCES) >= 500
     output = set().union(*verdicts.values())

@@ -23,7 +23,6 @@ def install_stand_ins(folder: Path) -> None:
     import torch
 
     from oasis import files
-    from oasis.benchmark.request import BenchRequest
     from oasis.data.weights import WEIGHTS
     from oasis.score import registry
     from oasis.score.metrics import dover_network
@@ -47,7 +46,6 @@ def install_stand_ins(folder: Path) -> None:
         registry.METRICS[metric.name] = dataclasses.replace(metric, example=example)
     for name in ("vgg16", "realesr-general-x4v3"):  # the mirror lacks the first, and may have the second converted
         WEIGHTS[name] = dataclasses.replace(WEIGHTS[name], sources=())
-    BenchRequest.__init__.__kwdefaults__["timed"] = False  # timing takes minutes, and downloads nothing
 
 
 if __name__ == "sitecustomize" and sys.orig_argv[1:3] == ["-m", "oasis"]:

@@ -10,6 +10,7 @@ from drifting import draw_run
 from oasis import cli
 from oasis.extras.references import faults
 
+pytestmark = pytest.mark.slow
 VIDEO = draw_run(9)
 
 

@@ -8,6 +8,7 @@ import pandas as pd
 import pytest
 from noise_of_runs import CASES, FAULTS, FAULTY, Prompt
 
+pytestmark = pytest.mark.slow
 REPORTS = Path(__file__).parents[3] / "reports"
 FAINT = ("the same, 1 level", "a black corner")
 """Faults that the noise of some prompts hides."""

@@ -11,6 +11,8 @@ from numpy import ndarray
 from oasis.extras.references.regression import Finding, Report, SketchedPrompt, evaluate_prompts
 from oasis.extras.references.sketch import Sketch, sketch_frames
 
+pytestmark = pytest.mark.slow
+
 
 @functools.cache
 def sketch(seed: int, drift: float = 1.0, prompt: int = 0) -> Sketch:

@@ -12,6 +12,7 @@ from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED, S
 from oasis.extras.repair.run import plan_stretches
 from oasis.video import pixels
 
+pytestmark = pytest.mark.slow
 Frames = UInt8[ndarray, "t h w 3"]
 
 

@@ -13,6 +13,7 @@ from oasis.model.attention import attend
 from oasis.model.configs import TINY
 from oasis.model.loading import build
 
+pytestmark = pytest.mark.slow
 SIZE = (5, 16, 16)
 PATTERNS = ROUTINGS["one of each"]
 DENSE = 4 * D * len(PATTERNS) * GRID.tokens**2

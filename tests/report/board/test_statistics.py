@@ -11,6 +11,7 @@ from scipy import stats
 
 from oasis.report.board import rows, statistics
 
+pytestmark = pytest.mark.slow
 VALUES = st.lists(st.floats(20, 40).map(lambda one: round(one, 1)), min_size=3, max_size=3)
 BOARDS = st.dictionaries(st.sampled_from("abcdef"), VALUES, min_size=2)
 

@@ -25,6 +25,7 @@ from oasis.score.metrics.meter import Result
 from oasis.score.request import ScoreRequest, plan
 from oasis.video.ffmpeg import ffmpeg_with_pipe
 
+pytestmark = pytest.mark.slow
 Clip = tuple[np.ndarray, np.ndarray]
 WINDOW = dict(gaussian_weights=True, sigma=1.5, use_sample_covariance=False, data_range=255)
 

@@ -31,6 +31,7 @@ from oasis.data.weights import Packaged, PublishedTensors
 from oasis.score import fetch
 from oasis.score.fetch.packages import save_convolutions
 
+pytestmark = pytest.mark.slow
 Publish = Callable[..., None]
 CHANGES = {"files": {"/toy.pth": b"old" * len(TOY)}, "newer": {"/toy.pth": TOY}, "breaks": [5 << 16]}
 """A server whose file changes after the first answer, which ends too early."""
