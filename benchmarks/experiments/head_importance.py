@@ -24,7 +24,7 @@ from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axis import Removal, merge_units
 from oasis.redundancy.execution import Evaluator, build
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
 from oasis.redundancy.samples import Cropping, Sample, load_samples
 
@@ -46,7 +46,7 @@ def samples(model: Any, gt: Path) -> tuple[list[Sample], list[Sample]]:
 def against_ablation(model: Any, gt: Path) -> dict[str, object]:
     """Return the rank correlation of importance with ablation, and the CPU time of each."""
     calibration = samples(model, gt)[0][:ABLATED_CLIPS]
-    network = Network(model, calibration, Options(frames=len(calibration[0].lq)))
+    network = OriginalModel(model, calibration, Options(frames=len(calibration[0].lq)))
     axis, started = Heads(network), time.process_time()
     rank_by_gradients(network, [axis])
     ranked = time.process_time()
@@ -64,7 +64,7 @@ def against_ablation(model: Any, gt: Path) -> dict[str, object]:
 def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, object]:
     """Return the PSNR to the dense output on the held-out clips, by selection."""
     calibration, held_out = samples(model, gt)
-    network = Network(model, calibration, Options(frames=len(calibration[0].lq), seeds=RANDOM_SEEDS))
+    network = OriginalModel(model, calibration, Options(frames=len(calibration[0].lq), seeds=RANDOM_SEEDS))
     plan = plan_axes(network, ["heads"])["heads"]
     row: dict[str, object] = {"pattern": plan.settings["pattern"], "heads": len(plan.units)}
     half = [

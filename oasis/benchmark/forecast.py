@@ -79,9 +79,9 @@ class Forecast:
         """Return a method's seconds per frame, or None if unknown."""
         if method.name in self.measured or not method.gets_input:
             return self.measured.get(method.name, 0.0)
-        if not isinstance(method, NetworkMethod) or method.builtin.is_path or self.device != "cpu":
+        if not isinstance(method, NetworkMethod) or method.choice.is_path or self.device != "cpu":
             return None
-        known = (seconds for start, seconds in NETWORK_SECONDS.items() if method.builtin.model.startswith(start))
+        known = (seconds for start, seconds in NETWORK_SECONDS.items() if method.choice.model.startswith(start))
         on_two_cores = next(known, None)
         return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # sublinear speed-up
 

@@ -74,7 +74,7 @@ def profile_methods(methods: Sequence[Method], request: BenchRequest, results: R
     # A command can only be timed from file to file, and then the table shows that time for every method.
     has_command = any(method.gets_input and method.profiled is None for method in methods)
     is_timed = request.timed and not has_command
-    ours = [method for method in methods if isinstance(method, NetworkMethod) and method.builtin.ours]
+    ours = [method for method in methods if isinstance(method, NetworkMethod) and method.choice.ours]
     counts = _count_by_component(ours, work, full_size=request.studies_heads) if ours else []
     names = [method.name for method in methods]
     custom_names = [method.name for method in methods if not isinstance(method, NetworkMethod)]
@@ -196,11 +196,11 @@ def _count_settings() -> dict[str, Any]:
 def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
     network, size = method.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
-    tiled = cost.operations(network.config, size, method.builtin.table, tiling=network.tiling(*size[1:]))
+    tiled = cost.operations(network.config, size, method.choice.table, tiling=network.tiling(*size[1:]))
     yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=4)
     if not with_fvcore:
         return
-    untiled = cost.operations(network.config, SMALL, method.builtin.table)
+    untiled = cost.operations(network.config, SMALL, method.choice.table)
     yield from cost.cost_rows(untiled, subject=method.name, case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)

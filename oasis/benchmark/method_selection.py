@@ -25,7 +25,7 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
 
     Args:
         request: The methods and their options.
-        heads: See `network_choices.choose_builtin_methods`.
+        heads: See `network_choices.choose_networks`.
 
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
@@ -33,8 +33,8 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     names = () if request.methods is None and request.named else request.methods  # None selects the defaults
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
-    builtins = network_choices.choose_builtin_methods(builtin_names, request.model, heads)
-    methods: list[Method] = [NetworkMethod(method, request.device) for method in builtins]
+    choices = network_choices.choose_networks(builtin_names, request.model, heads)
+    methods: list[Method] = [NetworkMethod(choice, request.device) for choice in choices]
     for title, source in (*(("", name) for name in code), *request.named):
         methods += _resolve(title, source, request, heads)
     for method in methods:
@@ -85,8 +85,8 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
         title = title or Path(text).resolve().name
         return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
     if _is_network(source):
-        builtins = network_choices.choose_builtin_methods([text], request.model, heads)
-        return [NetworkMethod(builtin, request.device) for builtin in _renamed(builtins, title)]
+        choices = network_choices.choose_networks([text], request.model, heads)
+        return [NetworkMethod(choice, request.device) for choice in _renamed(choices, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
         return [CommandMethod(file_name(title), title, text)]
@@ -117,8 +117,8 @@ def _is_network(source: str | Path) -> bool:
     return network_choices.is_known(text) and not is_namesake
 
 
-def _renamed(builtins: list[network_choices.BuiltinMethod], title: str) -> list[network_choices.BuiltinMethod]:
+def _renamed(choices: list[network_choices.NetworkChoice], title: str) -> list[network_choices.NetworkChoice]:
     if not title:
-        return builtins
-    titles = [title] if len(builtins) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(method, name=file_name(label), title=label) for method, label in zip(builtins, titles, strict=True)]
+        return choices
+    titles = [title] if len(choices) == 1 else [f"{title}-dense", f"{title}-routed"]
+    return [replace(choice, name=file_name(label), title=label) for choice, label in zip(choices, titles, strict=True)]

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from oasis import files, runs, video
 from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
-from oasis.benchmark.network_choices import BuiltinMethod
+from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.request import Log
 from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data import clips, layout
@@ -107,20 +107,20 @@ class Method(ABC):
 class NetworkMethod(Method):
     """A network that `oasis upscale` runs."""
 
-    def __init__(self, builtin: BuiltinMethod, device: str) -> None:
-        super().__init__(builtin.name, builtin.title)
-        self.builtin, self.device = builtin, device
+    def __init__(self, choice: NetworkChoice, device: str) -> None:
+        super().__init__(choice.name, choice.title)
+        self.choice, self.device = choice, device
 
     @cached_property
     def loaded(self) -> LoadedModel:
         """The network, loaded once."""
-        return self.builtin.load(self.device)
+        return self.choice.load(self.device)
 
     @cached_property
     def identity(self) -> str:
         """A hash of its weights and its routing."""
-        recipe = Path(self.builtin.model, "reduced.json")
-        extra = self.builtin.routing or (recipe if self.builtin.is_path and recipe.is_file() else None)
+        recipe = Path(self.choice.model, "reduced.json")
+        extra = self.choice.routing or (recipe if self.choice.is_path and recipe.is_file() else None)
         routing = files.sha256(extra) if extra else ""
         return runs.hash_of_values(name=self.loaded.model.name, weights=self.loaded.weights_sha256, routing=routing)
 
@@ -131,13 +131,13 @@ class NetworkMethod(Method):
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Load a file or folder now, so that one that does not fit is rejected before any work."""
-        if self.builtin.is_path and self.builtin.routing is None:
+        if self.choice.is_path and self.choice.routing is None:
             yield from self.skip_other_scales(self.loaded.model.scale, sets, may_downscale=True)
             yield from self.loaded.assumed
 
     def card(self) -> MethodCard:
         """Return the method card."""
-        return self.builtin.card(self.loaded)
+        return self.choice.card(self.loaded)
 
     def output(self, clip: Clip, log: Log) -> Output:
         """Upscale a clip losslessly. A clip that is resumed from an earlier run has no run time."""

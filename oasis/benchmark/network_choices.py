@@ -41,7 +41,7 @@ PUBLICATIONS = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class BuiltinMethod:
+class NetworkChoice:
     """A network that OASIS loads itself: its row name, title, and `--model` and `--routing` for `oasis upscale`."""
 
     name: str
@@ -109,7 +109,7 @@ def count_parameters(network: Network) -> int:
     return sum(tensor.numel() for tensor in tensors)
 
 
-def choose_builtin_methods(requested: Sequence[str] | None, model: str, heads: Path) -> list[BuiltinMethod]:
+def choose_networks(requested: Sequence[str] | None, model: str, heads: Path) -> list[NetworkChoice]:
     """Resolve names of built-in methods.
 
     Args:
@@ -127,25 +127,25 @@ def choose_builtin_methods(requested: Sequence[str] | None, model: str, heads: P
             name for name in downloaded if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
         ]
         return [_published(networks.BICUBIC), *_oasis_methods(model, heads), *map(_published, real_world)]
-    methods: list[BuiltinMethod] = []
+    methods: list[NetworkChoice] = []
     for name in dict.fromkeys(requested):
         methods += _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
     names = file_names(method.name for method in methods)
     return [replace(method, name=names[method.name]) for method in methods]
 
 
-def _oasis_methods(model: str, heads: Path) -> list[BuiltinMethod]:
+def _oasis_methods(model: str, heads: Path) -> list[NetworkChoice]:
     """Return the dense and routed variants of an OASIS model. The routing is its own, or else the profiled one."""
     if model == "tiny":
-        return [BuiltinMethod(name=name, title=title, model=source) for source, (name, title) in OASIS_MODELS.items()]
+        return [NetworkChoice(name=name, title=title, model=source) for source, (name, title) in OASIS_MODELS.items()]
     name, stored = Path(model).resolve().name, Path(model) / "routing.json"
     routing = stored if stored.exists() else heads / "routing.json"
-    dense = BuiltinMethod(name=f"{name}-dense", title=f"{name}, dense", model=model)
-    return [dense, BuiltinMethod(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
+    dense = NetworkChoice(name=f"{name}-dense", title=f"{name}, dense", model=model)
+    return [dense, NetworkChoice(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
 
 
 def is_known(name: str) -> bool:
-    """Return whether `choose_builtin_methods` accepts a name: a known network, or the folder or file of a model."""
+    """Return whether `choose_networks` accepts a name: a known network, or the folder or file of a model."""
     path = Path(name)
     if name in ("oasis", *OASIS_MODELS, *networks.NAMES, *MODELS) or name.startswith(DIFFUSERS_PREFIX):
         return True
@@ -154,9 +154,9 @@ def is_known(name: str) -> bool:
     return any(os.path.exists(path / entry) for entry in ("model.safetensors", "transformer", "reduced.json"))
 
 
-def _method_by_name(name: str) -> BuiltinMethod:
+def _method_by_name(name: str) -> NetworkChoice:
     if name in OASIS_MODELS:
-        return BuiltinMethod(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
+        return NetworkChoice(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
     if name in networks.NAMES:
         return _published(name)
     if is_known(name) or Path(name).is_dir():
@@ -164,13 +164,13 @@ def _method_by_name(name: str) -> BuiltinMethod:
         builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
         is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
         title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
-        return BuiltinMethod(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
+        return NetworkChoice(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
     allowed = ", ".join(("oasis (dense and routed)", *OASIS_MODELS, *networks.NAMES))
     raise UserError(
         f"--methods includes the unknown method {name!r}; choose from {allowed}, or pass the folder or file of a model"
     )
 
 
-def _published(name: str) -> BuiltinMethod:
+def _published(name: str) -> NetworkChoice:
     title = "Bicubic (a = -0.5)" if name == networks.BICUBIC else weights.WEIGHTS[name].what.partition(":")[0]
-    return BuiltinMethod(name=name, title=title, model=name)
+    return NetworkChoice(name=name, title=title, model=name)

@@ -120,7 +120,7 @@ class Bench:
 
     def _download_weights(self) -> None:
         is_default = self.request.methods is None and not self.request.named
-        networks = RECOMMENDED if is_default else [network.builtin.model for network in self.networks]
+        networks = RECOMMENDED if is_default else [network.choice.model for network in self.networks]
         metrics = itertools.chain(*self.metrics.values())
         self.failed_downloads = required_weights.download_weights([*metrics, *networks], self.log)
         if is_default:
@@ -137,7 +137,7 @@ class Bench:
     def _select_available_and_log_plan(self) -> None:
         """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
         for method in self.networks:
-            if required_weights.missing_weights(model := method.builtin.model):
+            if required_weights.missing_weights(model := method.choice.model):
                 reason = required_weights.why_missing(model, model in self.failed_downloads)
                 if len(self.methods) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
@@ -198,7 +198,7 @@ class Bench:
         """Time the networks. If a network's routing comes from a head profile, that is computed first."""
         if not self.networks:
             return
-        if any(network.builtin.routing == self.heads / "routing.json" for network in self.networks):
+        if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
             self._profile_heads()
         if not self.request.timed:
             return

@@ -19,7 +19,7 @@ import torch
 import oasis
 from oasis import runs, upscale
 from oasis.benchmark.method_types import NetworkMethod
-from oasis.benchmark.network_choices import BuiltinMethod
+from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
@@ -217,7 +217,7 @@ def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *,
 
     `attention` also times one attention layer by pattern and clip length. Raises UserError if a network fails.
     """
-    networks = sorted(networks, key=lambda network: not network.builtin.ours)  # the first is the baseline
+    networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
 
     def write_rows(path: Path) -> None:
         calls: Calls = {}
@@ -241,7 +241,7 @@ def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *,
 def _cache_key(networks: Sequence[NetworkMethod], device: str, *, attention: bool) -> str:
     return runs.hash_of_values(
         weights=[network.identity for network in networks],
-        methods=[_with_absolute_paths(network.builtin) for network in networks],
+        methods=[_with_absolute_paths(network.choice) for network in networks],
         pieces=[
             {"subject": network.name, "size": size, "count": count}
             for network in networks
@@ -261,7 +261,7 @@ def _cache_key(networks: Sequence[NetworkMethod], device: str, *, attention: boo
     )
 
 
-def _with_absolute_paths(method: BuiltinMethod) -> dict[str, str | None]:
+def _with_absolute_paths(method: NetworkChoice) -> dict[str, str | None]:
     model = str(Path(method.model).absolute()) if method.is_path else method.model
     return {**vars(method), "model": model, "routing": str(method.routing.absolute()) if method.routing else None}
 

@@ -170,7 +170,7 @@ MODULES = {
 }
 """Current module by legacy module. An entry for a package also covers its submodules."""
 NAMES = {
-    "benchmark.network_choices": {"Method": "BuiltinMethod", "choose_methods": "choose_builtin_methods"},
+    "benchmark.network_choices": {"Method": "NetworkChoice", "choose_methods": "choose_networks"},
     "benchmark.command_method": {"ScriptEntrant": "CommandMethod"},
     "benchmark.datasets": {"BenchedSet": "Dataset", "find_sets": "find_datasets"},
     "benchmark.qualitative_regions": {"Place": "Region", "complete_place": "complete_region"},
@@ -278,6 +278,7 @@ NAMES = {
     "redundancy.axis": {"Cut": "Removal"},
     "redundancy.execution": {"Judge": "Evaluator"},
     "redundancy.head_importance": {"HeadProbe": "ImportanceProbe"},
+    "redundancy.original_model": {"Network": "OriginalModel"},
     "report.board.columns": {
         "measure_columns": "metric_columns",
         "measures_of_set": "dataset_metrics",

@@ -26,7 +26,7 @@ from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import NO_MEMORY, Batch, Evaluator, Result, run_batch
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
-from oasis.redundancy.original_model import Network, use_default_dtype
+from oasis.redundancy.original_model import OriginalModel, use_default_dtype
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples
@@ -97,7 +97,7 @@ def run_analysis(
     held_out = held_out if is_frame_wise(model) else _longest(held_out)
     frames = min(len(sample.lq) for sample in held_out)
     options, held_out = replace(options, frames=frames), [sample.part(slice(frames)) for sample in held_out]
-    network = Network(model, [sample.with_length(frames) for sample in calibration], options)
+    network = OriginalModel(model, [sample.with_length(frames) for sample in calibration], options)
     folds = find_folds(model, network.small_example)
     apply_folds(model, folds)
     if not any(network.selects(name) for name, _ in network.root.named_modules()):
@@ -170,12 +170,12 @@ def _longest(samples: Sequence[Sample]) -> list[Sample]:
     return [sample for sample in samples if len(sample.lq) == length]
 
 
-def _plans_and_parts(network: Network, profile: temporal.Profile) -> dict[str, Any]:
+def _plans_and_parts(network: OriginalModel, profile: temporal.Profile) -> dict[str, Any]:
     plans = plan_axes(network, network.options.axes, profile)
     return {"plans": {name: asdict(plan) for name, plan in plans.items()}, "parts": cost_by_part(network)}
 
 
-def _evaluator(network: Network, samples: Sequence[Sample]) -> Evaluator:
+def _evaluator(network: OriginalModel, samples: Sequence[Sample]) -> Evaluator:
     """Run the original on the held-out clips; those for which it returns NaN are left out."""
     device = network.options.device
     if "regions" not in network.options.axes:
@@ -194,7 +194,7 @@ def _evaluator(network: Network, samples: Sequence[Sample]) -> Evaluator:
     return Evaluator([samples[index] for index in finite], [outputs[index] for index in finite], device, with_lpips)
 
 
-def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict[str, Any]:
+def _record(loaded: LoadedModel, network: OriginalModel, evaluator: Evaluator) -> dict[str, Any]:
     """Return everything that decides the results."""
     outputs, black = map(quality.to_frames, evaluator.outputs), torch.zeros(1, 3, 1, 1)
     record = {
@@ -220,7 +220,7 @@ def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict
 
 
 def _execute(
-    network: Network, plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
+    network: OriginalModel, plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
 ) -> list[tuple[Variant, Result]]:
     """Return the result of every variant. Batches that the store lacks are executed now."""
     batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}

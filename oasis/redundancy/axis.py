@@ -13,7 +13,7 @@ from torch import nn
 
 from oasis.networks.reduced.steps import Step, is_static_int8
 from oasis.redundancy.gradients import Effects
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 Execution = Literal["real", "untimed", "hooked", "simulated", "upper bound"]
 """How a variant runs.
@@ -120,7 +120,7 @@ class Axis(ABC):
     passes = 1
     """Backward passes per calibration clip."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         self.network = network
         self.effects = Effects()
 
@@ -138,7 +138,7 @@ class Axis(ABC):
 
     @staticmethod
     @abstractmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Apply a step to a copy of the model, and return the result. `network` is the original, for refitting."""
 
     def unit(self, module: str, unit: int, importance: float, flops: float) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.axis_findings import strongest_within_tolerance
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3
@@ -30,7 +30,7 @@ REMOVABLE = {
 """Columns of costs.csv: the share of a part's FLOPs that one axis can remove, and that the reduced model lacks."""
 
 
-def cost_by_part(network: Network) -> list[dict[str, Any]]:
+def cost_by_part(network: OriginalModel) -> list[dict[str, Any]]:
     """Return rows with `part`, `flops_share` and `time_share`; what belongs to no listed part is "other"."""
     is_scripted = any(isinstance(module, torch.jit.ScriptModule) for module in network.root.modules())  # takes no hooks
     if is_scripted or not network.count.total:
@@ -60,7 +60,10 @@ def tolerated_removals(variants: Sequence[Variant], rows: pd.DataFrame) -> dict[
 
 
 def with_removable(
-    network: Network, parts: pd.DataFrame, importance: pd.DataFrame, removals: Mapping[str, Sequence[Sequence[Step]]]
+    network: OriginalModel,
+    parts: pd.DataFrame,
+    importance: pd.DataFrame,
+    removals: Mapping[str, Sequence[Sequence[Step]]],
 ) -> pd.DataFrame:
     """Return the rows of `cost_by_part` with the columns of `REMOVABLE`.
 
@@ -84,7 +87,7 @@ def with_removable(
     return table
 
 
-def _removed_by_module(network: Network, importance: pd.DataFrame, steps: Sequence[Step]) -> dict[str, float]:
+def _removed_by_module(network: OriginalModel, importance: pd.DataFrame, steps: Sequence[Step]) -> dict[str, float]:
     """Return the FLOPs that steps remove, by the outermost module that they change."""
     units = {step.axis: step.units for step in steps}
     remaining: dict[str, float] = {}
@@ -100,7 +103,7 @@ def _removed_by_module(network: Network, importance: pd.DataFrame, steps: Sequen
     return removed | {name: network.flops[name] for name in blocks}
 
 
-def _removed_by_part(network: Network, parts: Sequence[str], removed: Mapping[str, float]) -> list[float]:
+def _removed_by_part(network: OriginalModel, parts: Sequence[str], removed: Mapping[str, float]) -> list[float]:
     """Return the removed FLOPs of each part, and last those of everything else."""
     gone = [name for name, flops in removed.items() if flops == network.flops.get(name)]
     by_part = [
@@ -112,7 +115,7 @@ def _removed_by_part(network: Network, parts: Sequence[str], removed: Mapping[st
     return [*by_part, sum(removed.values()) - sum(by_part)]
 
 
-def _parts(network: Network) -> list[str]:
+def _parts(network: OriginalModel) -> list[str]:
     flops, total = network.flops, network.count.total
 
     def children(parent: str) -> list[str]:
@@ -127,7 +130,7 @@ def _parts(network: Network) -> list[str]:
         parts[parts.index(name) : parts.index(name) + 1] = children(name)
 
 
-def _self_seconds(network: Network) -> tuple[dict[str, float], float]:
+def _self_seconds(network: OriginalModel) -> tuple[dict[str, float], float]:
     """Return the time spent in each module outside its children during one pass, and that of the whole pass."""
     seconds: Any = Counter()
     stack, last = [""], time.perf_counter()

@@ -9,14 +9,14 @@ from tqdm import tqdm
 from oasis.networks.inference import forward_clip
 from oasis.networks.state import seeded
 from oasis.redundancy.gradients import NoGradient
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 LEARNING_RATE = 2e-3
 """As a share of each tensor's root mean square, because published networks scale their layers very differently."""
 SIDE, FRAMES = 32, 3
 
 
-def distil(network: Network, student: nn.Module, steps: int) -> None:
+def distil(network: OriginalModel, student: nn.Module, steps: int) -> None:
     """Train `student` in place, on flipped crops; its weights stay as they were if that does not lower its error.
 
     Raises:

@@ -17,7 +17,7 @@ from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
 from oasis.runs.timing.rounds import TOTAL, wall_clock
@@ -42,7 +42,7 @@ class Evaluator:
         """Where LPIPS is computed; None if it is not."""
         return self.device if self.with_lpips else None
 
-    def score(self, network: Network, variant: Variant, model: nn.Module) -> Result:
+    def score(self, network: OriginalModel, variant: Variant, model: nn.Module) -> Result:
         """Count a variant's FLOPs, and score it on every clip. A failure costs this variant, not the analysis."""
         try:
             with network.scoring_deployment.installed(model):
@@ -50,7 +50,7 @@ class Evaluator:
         except _FAILURES as error:
             return _failure(error)
 
-    def _score(self, network: Network, model: nn.Module, flops_ratio: float | None) -> Result:
+    def _score(self, network: OriginalModel, model: nn.Module, flops_ratio: float | None) -> Result:
         frames, clips = slice(None) if isinstance(model, Composite) else network.frame_slice, []
         for whole_sample, whole_output in zip(self.samples, self.outputs, strict=True):
             sample, original = whole_sample.part(frames), whole_output[:, :, frames]
@@ -77,7 +77,7 @@ class Evaluator:
         return {}
 
 
-def _run_and_count(network: Network, model: nn.Module, lq: Tensor) -> tuple[Tensor, float]:
+def _run_and_count(network: OriginalModel, model: nn.Module, lq: Tensor) -> tuple[Tensor, float]:
     """Return a variant's output and its share of the original's FLOPs; from one pass if the clip has the usual size."""
     outputs = list[Tensor]()
     is_usual = lq.shape == network.example.shape
@@ -100,7 +100,7 @@ def seconds_of(function: Callable[[], object], device: str) -> float:
     return wall_clock(device)(function)[TOTAL]
 
 
-def build(network: Network, variant: Variant) -> nn.Module:
+def build(network: OriginalModel, variant: Variant) -> nn.Module:
     """Return a variant of the network, refitted on its calibration clips."""
     only_wraps = all(step.axis in ("frames", "regions") for step in variant.steps)
     return apply_steps(network.model if only_wraps and variant.steps else network.copy(), variant.steps, network)
@@ -116,7 +116,7 @@ class Batch:
     statistics: Mapping[tuple[str, ...], InputStatistics] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, network: Network, variants: Sequence[Variant], evaluator: Evaluator) -> "Batch":
+    def of(cls, network: OriginalModel, variants: Sequence[Variant], evaluator: Evaluator) -> "Batch":
         """Return a batch with the calibration that its variants need."""
         axes = {step.axis for variant in variants for step in variant.steps}
         int8 = static_int8.parameters_of_original(network) if any(variant.has_int8 for variant in variants) else None
@@ -124,7 +124,7 @@ class Batch:
         return cls(variants, evaluator, int8, statistics)
 
 
-def run_batch(network: Network, batch: Batch) -> list[Result]:
+def run_batch(network: OriginalModel, batch: Batch) -> list[Result]:
     """Execute one variant at a time, and return the results as JSON values."""
     network.cached_statistics |= batch.statistics
     if batch.int8 is not None:
@@ -132,7 +132,7 @@ def run_batch(network: Network, batch: Batch) -> list[Result]:
     return [_execute(network, batch.evaluator, variant) for variant in batch.variants]
 
 
-def _execute(network: Network, evaluator: Evaluator, variant: Variant) -> Result:
+def _execute(network: OriginalModel, evaluator: Evaluator, variant: Variant) -> Result:
     try:
         return evaluator.score(network, variant, build(network, variant))
     except _FAILURES as error:

@@ -24,7 +24,7 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
 """Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.
@@ -66,7 +66,7 @@ class ExportPlan:
         return cls(**{**stored, "parts": [Part(**part) for part in stored["parts"]]})
 
 
-def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> ExportPlan:
+def plan_export(network: OriginalModel, model: nn.Module, *, with_parts: bool) -> ExportPlan:
     """Find out how a float model on the CPU exports, by checking its graphs at several sizes and lengths."""
     if any(map(is_external, model.modules())):
         return ExportPlan(reason=ALREADY_ONNX)
@@ -91,7 +91,7 @@ def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> Expo
         return ExportPlan(reason=reason)
 
 
-def deploy(network: Network, model: nn.Module, plan: ExportPlan) -> Deployment:
+def deploy(network: OriginalModel, model: nn.Module, plan: ExportPlan) -> Deployment:
     """Export a variant, with its int8 layers if it has any.
 
     Raises:
@@ -138,7 +138,9 @@ def check_destination(path: Path) -> None:
         raise UserError(f"{path} exists and was not exported by OASIS; name another file")
 
 
-def _frame_call(network: Network, model: nn.Module, size: tuple[int, int, int]) -> tuple[list[Tensor], list[Tensor]]:
+def _frame_call(
+    network: OriginalModel, model: nn.Module, size: tuple[int, int, int]
+) -> tuple[list[Tensor], list[Tensor]]:
     """Return an input of `export_frame`'s graph, and the output that the model itself gives for it."""
     window, _ = _frame_function(model)
     clip = _probe(network, (window, *size[1:]))
@@ -179,18 +181,18 @@ def _environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
     return model.running() if isinstance(model, CustomNetwork) else contextlib.nullcontext()
 
 
-def _probe(network: Network, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
+def _probe(network: OriginalModel, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
     """Return a clip of some size, whose frames differ even if the calibration clips have only one."""
     frames, height, width = size
     scene = F.interpolate(network.example[0, :, :1].transpose(0, 1).cpu(), (height, width + frames), mode="bilinear")
     return torch.stack([scene[..., shift : shift + width] for shift in range(frames)], dim=2)
 
 
-def _probes(network: Network, model: nn.Module) -> list[Callable[[], Tensor]]:
+def _probes(network: OriginalModel, model: nn.Module) -> list[Callable[[], Tensor]]:
     return [functools.partial(forward_clip, model, _probe(network, size)) for size in PROBES]
 
 
-def _keeps_the_output(network: Network, model: nn.Module, plan: ExportPlan) -> bool:
+def _keeps_the_output(network: OriginalModel, model: nn.Module, plan: ExportPlan) -> bool:
     """Return whether the parts work together: a graph lacks the side effects of its method."""
     probe = _probes(network, model)[1]  # not the size that was traced
     expected = probe()

@@ -18,7 +18,7 @@ from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.panels import COLOURS
 from oasis.redundancy.temporal import Profile
 from oasis.report import charts
@@ -92,7 +92,7 @@ def draw(
     return figure
 
 
-def describe_original(network: Network, rows: pd.DataFrame) -> str:
+def describe_original(network: OriginalModel, rows: pd.DataFrame) -> str:
     """Return the PSNR, parameters and FLOPs of the original model, as far as they are known."""
     count, (frames, height, width), facts = network.count, network.example.shape[2:], []
     if len(psnr := rows["psnr_original"].dropna()):

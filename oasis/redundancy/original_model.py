@@ -64,7 +64,7 @@ def _cast_input(model: Any, args: tuple[Tensor, ...]) -> tuple[Tensor, ...]:
     return args[0].to(model.dtype), *args[1:]
 
 
-class Network:
+class OriginalModel:
     """A loaded model and the clips on which its units are ranked and refitted.
 
     Attributes:

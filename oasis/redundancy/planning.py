@@ -25,7 +25,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.temporal import Profile
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
@@ -34,7 +34,7 @@ _FAILURES = (NotApplicable, NoGradient, RuntimeError, ValueError, IndexError, *O
 """Such a failure in the user's model costs one axis, not the analysis."""
 
 
-def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> dict[str, Plan]:
+def plan_axes(network: OriginalModel, names: Sequence[str], profile: Profile = ()) -> dict[str, Plan]:
     """Return the plan of every axis. One that cannot be analysed has no variants, and a note that says why.
 
     The temporal `profile` becomes part of the plan of the frames axis.
@@ -72,7 +72,7 @@ def _plan(axis: Axis, failure: str | None) -> Plan:
     return plan if failure is None else replace(plan, note="; ".join(filter(None, (plan.note, failure))))
 
 
-def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor, "steps"]:
+def ablate(network: OriginalModel, steps: Sequence[Step], clips: int) -> Float[Tensor, "steps"]:
     """Return the mean squared error of the output, in 0..1, that each step causes on the first calibration clips."""
     inputs = network.inputs(clips)
     originals = [forward_clip(network.model, lq) for lq in inputs]
@@ -107,7 +107,7 @@ def _describe_failure(error: BaseException) -> str:
     return f"the model cannot be differentiated or traced ({reason})"
 
 
-def rank_by_gradients(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
+def rank_by_gradients(network: OriginalModel, axes: Sequence[Axis]) -> dict[str, str]:
     """Backpropagate through every calibration clip for some axes; return why it failed, by axis."""
     shrink = 1.0
     label = "ranking " + ", ".join(axis.name for axis in axes)
@@ -120,7 +120,7 @@ def rank_by_gradients(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
     return {}
 
 
-def _backward(network: Network, axes: Sequence[Axis], lq: Tensor, seed: int) -> None:
+def _backward(network: OriginalModel, axes: Sequence[Axis], lq: Tensor, seed: int) -> None:
     with contextlib.ExitStack() as stack, seeded(), torch.enable_grad():
         for axis in axes:
             stack.enter_context(axis.probing())

@@ -36,7 +36,7 @@ from oasis.redundancy.distillation import distil
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.quality import is_within
 from oasis.redundancy.removable_modules import flops_in_graph
 from oasis.redundancy.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
@@ -82,7 +82,7 @@ class Reducer:
     """Builds, times, saves and verifies models. All results are cached in `store`, so another tolerance reuses them."""
 
     loaded: LoadedModel
-    network: Network
+    network: OriginalModel
     folds: Mapping[str, Any]
     plans: Mapping[str, Plan]
     held_out: Evaluator

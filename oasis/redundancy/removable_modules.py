@@ -29,7 +29,7 @@ from oasis.networks.reduced.stand_ins import (
 )
 from oasis.profiling.flops import count_flops
 from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.refit import InputStatistics
 from oasis.runs.precision import exact_float32
 
@@ -46,7 +46,7 @@ class Removable:
     is_block: bool
 
 
-def find_removable(network: Network) -> dict[str, Removable]:
+def find_removable(network: OriginalModel) -> dict[str, Removable]:
     """Return the blocks and branches that run on the calibration clips, in execution order."""
     traced = trace_usage(network.root, functools.partial(forward_clip, network.model), network.probes)
     usage = {name: use for name, use in traced.items() if _has_one_signature(use)}
@@ -95,7 +95,7 @@ def _duplicates_block(name: str, use: Usage, blocks: Sequence[str], flops: Mappi
     return block is not None and (len(use.layers) < 2 or flops[name] >= _WHOLE_BLOCK * flops[block])
 
 
-def _gains_without_weights(network: Network, names: Sequence[str]) -> dict[str, float | None]:
+def _gains_without_weights(network: OriginalModel, names: Sequence[str]) -> dict[str, float | None]:
     """Return the factor by which each composite module multiplies its input if its weights are zero, if any."""
     model = network.copy()
     modules = {name: module for name in names if any((module := root_of(model).get_submodule(name)).children())}
@@ -211,7 +211,7 @@ def _size_rule(dim: int, source: Sequence[int], observed: Sequence[int]) -> list
     return rules[0] if len(rules) == 1 else None
 
 
-def _verified(network: Network, removable: Mapping[str, Removable]) -> dict[str, Removable]:
+def _verified(network: OriginalModel, removable: Mapping[str, Removable]) -> dict[str, Removable]:
     """Return the modules without which the model still runs; a parent may read their attributes."""
 
     def runs_without(names: Sequence[str]) -> bool:
@@ -240,7 +240,7 @@ def filter_by_bisection(items: list[Any], test: Callable[[list[Any]], bool]) -> 
     return filter_by_bisection(items[:half], test) + filter_by_bisection(items[half:], test) if half else []
 
 
-def flops_in_graph(network: Network, model: nn.Module) -> int:
+def flops_in_graph(network: OriginalModel, model: nn.Module) -> int:
     """Return the FLOPs of a variant without the modules that only feed removed branches.
 
     A stand-in reads only the shape of their result. PyTorch still runs them, but a graph that is compiled for one input

@@ -27,7 +27,7 @@ from oasis.redundancy.axes.precision import STATIC_INT8
 from oasis.redundancy.axis import Plan, Removal, Variant, merge_units
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Sample
 
 PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
@@ -89,7 +89,7 @@ class Search:
         rejected_times: By family, the expected time of a proposal that failed; only milder ones are proposed.
     """
 
-    network: Network
+    network: OriginalModel
     plans: Mapping[str, Plan]
     held_out: Evaluator
     store: runs.Store

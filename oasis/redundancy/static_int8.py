@@ -13,16 +13,16 @@ from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy import generated_clips, quality
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Cropping, Sample
 
 TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5
 """Mean squared errors in 0..1: that assumed without ground truth (30 dB), and the least that counts (45 dB)."""
 GENERATED_FRAMES = 3
-_clips = WeakKeyDictionary[Network, list[tuple[Sample, float]]]()
+_clips = WeakKeyDictionary[OriginalModel, list[tuple[Sample, float]]]()
 
 
-def generated_cropping(network: Network) -> Cropping:
+def generated_cropping(network: OriginalModel) -> Cropping:
     """Return the size, length and degradation of the generated clips that calibrate."""
     frames, height, width = network.example.shape[2:]
     return Cropping(
@@ -34,7 +34,7 @@ def generated_cropping(network: Network) -> Cropping:
     )
 
 
-def parameters_of_original(network: Network) -> Mapping[str, Int8Parameters]:
+def parameters_of_original(network: OriginalModel) -> Mapping[str, Int8Parameters]:
     """Return the int8 parameters of all layers of the original that can be quantised; they are cached."""
     if network.int8_parameters is None:
         modules = network.root.named_modules()
@@ -43,7 +43,7 @@ def parameters_of_original(network: Network) -> Mapping[str, Int8Parameters]:
     return network.int8_parameters
 
 
-def attach_int8(network: Network, model: nn.Module, names: Iterable[str]) -> None:
+def attach_int8(network: OriginalModel, model: nn.Module, names: Iterable[str]) -> None:
     """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again."""
     names = list(names)
     is_pruned = not _is_copy(model, network.model)
@@ -65,7 +65,7 @@ def _is_copy(model: nn.Module, original: nn.Module) -> bool:
     return state.keys() == expected.keys() and all(torch.equal(state[name], expected[name]) for name in state)
 
 
-def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict[str, Int8Parameters]:
+def _calibrate(network: OriginalModel, model: nn.Module, names: Sequence[str]) -> dict[str, Int8Parameters]:
     modules = dict(root_of(model).named_modules())  # some layers may have gone with a removed block
     layers = {name: modules[name] for name in names if name in modules and not quantization.exclusion(modules[name])}
     passes = [
@@ -77,7 +77,7 @@ def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict
     return {name: quantization.quantize(layers[name], statistics.pop(name)) for name in list(statistics)}
 
 
-def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
+def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float]]:
     """Return the calibration clips, with smooth and drawn ones, and the weight of each.
 
     The loss in decibels is the added error divided by the original's own, so the weight is the inverse of that.

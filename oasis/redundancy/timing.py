@@ -28,7 +28,7 @@ from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import Workload
-from oasis.redundancy.original_model import Network, has_convolutions, is_lossless
+from oasis.redundancy.original_model import OriginalModel, has_convolutions, is_lossless
 from oasis.runs.timing.rounds import measure
 from oasis.runs.user_code import describe_error
 
@@ -63,7 +63,9 @@ class Timer:
         frame_size: The size of the held-out clips.
     """
 
-    def __init__(self, network: Network, store: runs.Store, workload: Workload, frame_size: tuple[int, int]) -> None:
+    def __init__(
+        self, network: OriginalModel, store: runs.Store, workload: Workload, frame_size: tuple[int, int]
+    ) -> None:
         self.network, self.store, self.workload, self.frame_size = network, store, workload, frame_size
         self.threads = torch.get_num_threads()
         machine = {"threads": self.threads, "openvino": runtime.unavailable_reason() or runtime.version()}

@@ -17,7 +17,7 @@ from oasis.redundancy import fresh_process, generated_clips, quality, samples
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import MAX_SIDE, Tolerance
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
 from oasis.runs.user_code import describe_error
@@ -67,7 +67,7 @@ class HeldOut:
 class Verifier:
     """Chooses clips within the budget, and compares a model's outputs for them with the original's."""
 
-    network: Network
+    network: OriginalModel
     held_out: HeldOut
     timer: Timer
     store: runs.Store

@@ -13,13 +13,13 @@ from oasis.networks import loader
 from oasis.networks.reduced.folding import apply_folds
 from oasis.redundancy.execution import Batch, Result, run_batch
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import Network, use_default_dtype
+from oasis.redundancy.original_model import OriginalModel, use_default_dtype
 from oasis.redundancy.samples import Sample
 from oasis.runs import dist
 from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 
-_networks: dict[str, Network] = {}
+_networks: dict[str, OriginalModel] = {}
 """A worker's copy, by the key of the analysis."""
 
 
@@ -46,7 +46,9 @@ class Workers:
             return False
         return self.engine != "local" or (device == "cpu" and min(self.count, batch_count) > 1)
 
-    def run(self, network: Network, batches: Sequence[Batch]) -> Iterator[tuple[int, list[Result] | dist.LostJob]]:
+    def run(
+        self, network: OriginalModel, batches: Sequence[Batch]
+    ) -> Iterator[tuple[int, list[Result] | dist.LostJob]]:
         """Yield the index and the results of every batch as it finishes; `LostJob` if its worker kept dying."""
         release_memory()
         count = max(1, min(self.count, len(batches)))
@@ -60,7 +62,7 @@ class Workers:
 
 @dataclass(frozen=True)
 class _Job:
-    """A batch, and what a worker needs to build the same `Network`."""
+    """A batch, and what a worker needs to build the same `OriginalModel`."""
 
     workers: Workers
     calibration: Sequence[Sample]
@@ -91,6 +93,6 @@ def _run_job(job: _Job) -> list[Result]:
         remove_graphs(model)
         apply_folds(model, job.workers.folds)
         use_default_dtype(model, device)
-        _networks[key] = Network(model, job.calibration, job.options)
+        _networks[key] = OriginalModel(model, job.calibration, job.options)
         _networks[key].scoring_deployment = job.scoring_deployment
     return run_batch(_networks[key], job.batch)

@@ -6,7 +6,7 @@ from torch import nn
 
 from oasis.networks import loader
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Cropping, read_samples
 
 WIDTH = 8
@@ -163,7 +163,7 @@ def network(module, frames=3, side=16, **options):
     model = loader.load(module, stateful=False, **convention).model
     cropping = Cropping(frames=frames, crop=(side, side), scale=2, max_clips=2, degradation="bicubic")
     samples = read_samples(None, clips(2, frames, side=2 * side + 16, seed=1), cropping)
-    return Network(model, samples, Options(frames=frames, **options))
+    return OriginalModel(model, samples, Options(frames=frames, **options))
 
 
 class Window(nn.Module):

@@ -15,7 +15,7 @@ from oasis.deploy.deployment import Deployment
 from oasis.networks import loader
 from oasis.redundancy import execution, fresh_process, timing, verification
 from oasis.redundancy.options import Options, Workload
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Cropping, Sample
 from oasis.redundancy.timing import Runnable, Timer
 
@@ -56,7 +56,7 @@ class GlobalAttention(nn.Module):
 def timer_of(module, folder, frame_size, budget):
     model = loader.load(module, layout="bchw", value_range="0..1", stateful=False).model
     sample = Sample("clip", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), None)
-    network = Network(model, [sample], Options(device="cpu", runtime="torch"))
+    network = OriginalModel(model, [sample], Options(device="cpu", runtime="torch"))
     return Timer(network, runs.Store(folder), Workload(budget=budget), frame_size)
 
 

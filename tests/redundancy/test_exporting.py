@@ -10,7 +10,7 @@ from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.redundancy import exporting
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Sample
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -27,7 +27,7 @@ def upscaler(channels):
 
 def planned(module, **convention):
     model = loader.load(module, **KNOWN | convention).model
-    network = Network(model, [Sample("clip", (255 * planted.clips(1)[0]).byte(), None)], Options())
+    network = OriginalModel(model, [Sample("clip", (255 * planted.clips(1)[0]).byte(), None)], Options())
     return network, exporting.plan_export(network, model, with_parts=True)
 
 

@@ -9,7 +9,7 @@ from oasis.networks.reduced.steps import Step
 from oasis.redundancy import breakdown
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import merge_units
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.planning import plan_axes
 
 
@@ -21,7 +21,7 @@ def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():
         Step("blocks", {"flow": [], "gate.attention": []}, plans["blocks"].settings),
     ]
     names = ["flow.fine", "trunk", "gate", "fusion", "tail"]
-    reduced = Network(apply_steps(network.copy(), steps, network), network.calibration, network.options)
+    reduced = OriginalModel(apply_steps(network.copy(), steps, network), network.calibration, network.options)
     before, after = ([model.flops.get(name, 0) for name in names] for model in (network, reduced))
     before.append(network.count.total - sum(before))
     after.append(reduced.count.total - sum(after))

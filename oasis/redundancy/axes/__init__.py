@@ -20,14 +20,14 @@ from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axes.precision import Precision
 from oasis.redundancy.axes.regions import Regions
 from oasis.redundancy.axis import Axis
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 _IN_BUILD_ORDER: tuple[type[Axis], ...] = (Channels, Blocks, Heads, Precision, Frames, Regions)
 AXES = {axis.name: axis for axis in _IN_BUILD_ORDER}
 """Axes by name. Those that change layers come before those that wrap the model."""
 
 
-def apply_steps(model: nn.Module, steps: Iterable[Step], network: Network) -> nn.Module:
+def apply_steps(model: nn.Module, steps: Iterable[Step], network: OriginalModel) -> nn.Module:
     """Apply steps to a copy of a model, which they change in place, and return the result.
 
     Args:

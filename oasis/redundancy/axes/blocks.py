@@ -22,7 +22,7 @@ from oasis.redundancy.axis import (
 )
 from oasis.redundancy.dataflow import returned_values
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.removable_modules import find_removable, fit_stand_ins, refit_readers
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
@@ -42,7 +42,7 @@ class Blocks(Axis):
     name, verb = "blocks", "removed"
     needs_gradients = True
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
         self._removable = find_removable(network)
         self.units = {name: unit for name, unit in self._removable.items() if network.selects(name)}
@@ -153,7 +153,7 @@ class Blocks(Axis):
         return min(1.0, reached / total), describe_unreached(reasons, total)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Replace the modules by fitted stand-ins."""
         descriptions = describe_stand_ins(step)
         stand_ins = make_stand_ins(root_of(model), descriptions)
@@ -163,7 +163,10 @@ class Blocks(Axis):
 
 
 def _calibrate(
-    model: nn.Module, stand_ins: Mapping[str, nn.Module], descriptions: Mapping[str, Description], original: Network
+    model: nn.Module,
+    stand_ins: Mapping[str, nn.Module],
+    descriptions: Mapping[str, Description],
+    original: OriginalModel,
 ) -> None:
     """Fit the stand-ins and the layers behind them to a model that may have lost channels already."""
     kinds = {name: description["outputs"][0]["kind"] for name, description in descriptions.items()}
@@ -175,7 +178,7 @@ def _calibrate(
         refit_readers(model, branches, original.inputs(FITTING_CLIPS), original.small_example)
 
 
-def _is_narrowed(model: nn.Module, original: Network, name: str) -> bool:
+def _is_narrowed(model: nn.Module, original: OriginalModel, name: str) -> bool:
     shapes = [
         [weight.shape for weight in root.get_submodule(name).parameters()] for root in (root_of(model), original.root)
     ]

@@ -29,7 +29,7 @@ from oasis.redundancy.axis import (
 from oasis.redundancy.channel_order import elimination_order
 from oasis.redundancy.coupling import Group, Member, trace_coupling
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.removable_modules import filter_by_bisection
 from oasis.runs.precision import exact_float32
 
@@ -47,7 +47,7 @@ class Channels(Axis):
     name, verb = "channels", "removed"
     needs_gradients = True
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
         coupling = trace_coupling(
             network.root, [functools.partial(forward_clip, network.model, lq) for lq in network.probes]
@@ -209,7 +209,7 @@ class Channels(Axis):
         return torch.stack(norms).sum(0).argsort().tolist() if norms else list(range(group.width))
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Refit the layers that read the channels, and then remove them."""
         statistics = network.input_statistics(step.settings["readers"])
         for key, channels in step.units.items():

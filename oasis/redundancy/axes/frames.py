@@ -6,7 +6,7 @@ from torch import Tensor, nn
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axis import Axis, NotApplicable, Plan, Variant
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 
 class Chunked(nn.Module):
@@ -26,7 +26,7 @@ class Frames(Axis):
 
     name = "frames"
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
         if is_frame_wise(network.model):
             raise NotApplicable("the model upscales every frame on its own")
@@ -52,6 +52,6 @@ class Frames(Axis):
         return Plan(batches=[batch], reach=1.0)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Wrap the model."""
         return Chunked(model, step.settings["frames"])

@@ -24,7 +24,7 @@ from oasis.redundancy.axis import (
     ranked_batches,
 )
 from oasis.redundancy.head_importance import PASSES, ImportanceProbe, Site, flops_saved_per_head
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 
@@ -63,7 +63,7 @@ class Heads(Axis):
     needs_own_pass = True  # the hook finds the token grid by following tensors
     passes = PASSES
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
         model, calls = network.model, list[AttentionCall]()
         if isinstance(model, Oasis) and {pattern for layer in model.dit.patterns for pattern in layer} != {GLOBAL}:
@@ -153,7 +153,7 @@ class Heads(Axis):
         return sums
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Give the heads their pattern."""
         if isinstance(model, Oasis):
             return restrict_heads(model, step)

@@ -14,7 +14,7 @@ from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_stati
 from oasis.redundancy import static_int8
 from oasis.redundancy.axis import IMPORTANCE, Axis, Plan, Removal, Variant, ranked_batches
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
 """Shares of the units to change, and whether the controls also run at each."""
@@ -27,7 +27,7 @@ class Precision(Axis):
 
     name = "precision"
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
         self.layers = {
             name: layer
@@ -124,7 +124,7 @@ class Precision(Axis):
         )
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Quantise layers, or change the type in which the model computes."""
         if is_static_int8(step):
             static_int8.attach_int8(network, model, step.units)

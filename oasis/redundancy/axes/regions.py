@@ -7,7 +7,7 @@ from torch import Tensor, nn
 
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axis import IMPORTANCE, RANDOM, Axis, Plan, Variant
-from oasis.redundancy.original_model import Network
+from oasis.redundancy.original_model import OriginalModel
 
 TILE = 8
 """Side of a tile in LQ pixels."""
@@ -82,6 +82,6 @@ class Regions(Axis):
         return Plan(batches=batches, reach=1.0)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Wrap the model."""
         return Composite(model, **step.settings)
