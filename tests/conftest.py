@@ -234,7 +234,7 @@ def file_size_limit() -> Callable[[int], contextlib.AbstractContextManager[None]
 
 @pytest.fixture(scope="module")
 def undrawn() -> Iterator[None]:
-    """Leave the pictures of chapters empty: to draw them takes most of the time."""
+    """Leave the figures of sections empty: to draw them takes most of the time."""
     from oasis.report import charts
 
     with pytest.MonkeyPatch.context() as patch:

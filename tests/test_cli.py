@@ -101,7 +101,7 @@ def refused(world, before, capsys):
 
 @pytest.fixture
 def no_page(monkeypatch):
-    """Leave out the pictures, which take most of the time."""
+    """Leave out the figures, which take most of the time."""
     monkeypatch.setattr(profiling.page, "write_page", lambda folder: [])
 
 
@@ -456,7 +456,7 @@ def test_lists_in_a_help_text_keep_their_lines():
     assert "- slow, which takes long" in lines and "- runs/fast-and-furious-way" in lines
 
 
-def test_margins_in_the_help_are_those_of_the_measures():
+def test_margins_in_the_help_are_those_of_the_metrics():
     for name, margin in verdict.parse_margins(DEFAULT_MARGINS).items():
         assert registry.find(registry.parse_names(name)[0]).margin == margin
 

@@ -29,15 +29,15 @@ PAGES = [
 ]
 FILES = sorted(path.relative_to(ROOT) for folder in ("analysis", "benchmarks") for path in (ROOT / folder).glob("*.py"))
 SCRIPTS = [path for path in FILES if "__main__" in (ROOT / path).read_text(encoding="utf-8")]
-DOORS = SCRIPTS + [path for path in FILES if path.name.startswith("test_")]
+ENTRY_POINTS = SCRIPTS + [path for path in FILES if path.name.startswith("test_")]
 HELP = """
 import contextlib, io, pathlib, runpy, sys
-for door in sys.argv[1:]:
-    sys.argv = [door, "--help"]
-    sys.path[0] = str(pathlib.Path(door).parent)
-    with contextlib.redirect_stdout(io.StringIO()) as said, contextlib.suppress(SystemExit):
-        runpy.run_path(door, run_name="__main__")
-    print(door, said.getvalue().startswith("usage:"), "torch" in sys.modules)
+for script in sys.argv[1:]:
+    sys.argv = [script, "--help"]
+    sys.path[0] = str(pathlib.Path(script).parent)
+    with contextlib.redirect_stdout(io.StringIO()) as output, contextlib.suppress(SystemExit):
+        runpy.run_path(script, run_name="__main__")
+    print(script, output.getvalue().startswith("usage:"), "torch" in sys.modules)
 """
 TORCH_FREE = [
     "cli.heads",
@@ -106,15 +106,17 @@ def test_every_dependency_is_listed_with_its_licence() -> None:
 
 
 @pytest.mark.slow
-def test_every_door_prints_help_and_those_to_analyses_need_no_torch_for_it() -> None:
-    analysis = [door for door in SCRIPTS if door.parts[0] == "analysis"]
-    benchmarks = [door for door in SCRIPTS if door not in analysis]  # these are about torch
+def test_every_script_prints_help_and_those_to_analyses_need_no_torch_for_it() -> None:
+    analysis = [script for script in SCRIPTS if script.parts[0] == "analysis"]
+    benchmarks = [script for script in SCRIPTS if script not in analysis]  # these are about torch
     output = [line.split() for line in _python("-c", HELP, *map(str, analysis + benchmarks)).splitlines()]
-    assert [(door, usage) for door, usage, _ in output] == [(str(door), "True") for door in analysis + benchmarks]
+    assert [(script, usage) for script, usage, _ in output] == [
+        (str(script), "True") for script in analysis + benchmarks
+    ]
     assert {torch for _, _, torch in output[: len(analysis)]} == {"False"}
 
 
-def test_no_door_hides_a_standard_module() -> None:
+def test_no_script_hides_a_standard_module() -> None:
     assert SCRIPTS
     assert [path for path in FILES if path.stem in sys.stdlib_module_names] == []
 
@@ -127,7 +129,7 @@ def test_deciding_and_reporting_need_no_torch() -> None:
 
 def test_the_manual_names_every_script_and_command() -> None:
     text = "".join((ROOT / page).read_text(encoding="utf-8") for page in [*MANUAL, "reports/README.md"])
-    expected = [f"`{door.as_posix()}`" for door in DOORS] + [
+    expected = [f"`{script.as_posix()}`" for script in ENTRY_POINTS] + [
         f"`oasis {command}`" for command in cli._MainParser().commands
     ]
     assert [name for name in expected if name not in text] == []

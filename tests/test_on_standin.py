@@ -160,7 +160,7 @@ def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
     )
 
 
-def test_training_stops_and_goes_on(device: Callable[..., str], workspace: Path) -> None:
+def test_training_stops_and_resumes(device: Callable[..., str], workspace: Path) -> None:
     check(device, workspace, ["stopped @trained --start tiny --shards @shards --stages @plan.json --device cuda"])
 
 

@@ -120,7 +120,7 @@ each_command = pytest.mark.parametrize("name", NAMES)
 
 @pytest.fixture(scope="module")
 def workspace(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """Yield a folder with a model, a film, and clips with their truth."""
+    """Yield a folder with a model, a video, and clips with their truth."""
     folder = tmp_path_factory.mktemp("workspace")
     checkpoint(folder / "little")
     video.write_clip(folder / "film.mkv", moving(30, 14, 20), 24)

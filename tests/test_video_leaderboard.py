@@ -13,7 +13,7 @@ def test_the_committed_page_follows_from_the_committed_rows():
     assert page == (REPORTS / "films.md").read_text(encoding="utf-8")
 
 
-def test_the_nearest_to_the_truth_comes_first_and_others_are_compared_with_ours():
+def test_the_nearest_to_the_ground_truth_comes_first_and_others_are_compared_with_ours():
     values = {"tiny": (0.3, 25.0), "far": (0.9, 20.0), "near": (0.1, 24.0)}
     rows = pd.DataFrame(
         {

@@ -27,7 +27,7 @@ def read(name):
 
 
 @pytest.mark.slow
-def test_the_chapter_is_what_its_rows_give(tmp_path):
+def test_the_section_is_what_its_rows_give(tmp_path):
     worth_of_wins.write_chapter(tmp_path, derive=False, file=None)
     for name in ("wins.md", "wins/leads.csv"):
         committed = (REPORTS / name).read_text(encoding="utf-8")
@@ -35,12 +35,12 @@ def test_the_chapter_is_what_its_rows_give(tmp_path):
     assert (tmp_path / "wins" / "leads.png").stat().st_size > 10_000
 
 
-def test_plans_take_the_spreads_of_the_chapter():
+def test_plans_take_the_spreads_of_the_section():
     pairs = files.read_csv(REPORTS / "wins" / "spreads.csv")
     assert SPREADS_FILE.read_text(encoding="utf-8") == spreads.package_file(pairs)
 
 
-def test_the_picture_has_every_lead_on_its_side_of_the_line():
+def test_the_figure_has_every_lead_on_its_side_of_the_line():
     leads = files.read_csv(REPORTS / "wins" / "leads.csv")
     figure = picture.draw_leads(leads)
     positions = np.concatenate([dots.get_offsets()[:, 0] for dots in figure.axes[0].collections])

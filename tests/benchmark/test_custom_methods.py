@@ -172,7 +172,7 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
 
 
 @pytest.mark.slow
-def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder: None) -> None:
+def test_a_provisional_table_comes_first_and_a_stopped_run_resumes(empty_folder: None) -> None:
     gt = clip(16)
     save(Path("SETS/REDS4/GT/011"), gt)
     stop = Path("stop")
@@ -258,7 +258,7 @@ def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypat
     assert "file I/O" in Path("runs/bench/table.md").read_text(encoding="utf-8")
 
 
-def test_a_film_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:
+def test_a_video_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:
     save(Path("frames"), clip(3))
     subprocess.run(
         [imageio_ffmpeg.get_ffmpeg_exe(), "-i", "frames/%08d.png", "-pix_fmt", "yuv420p", "a.mp4"], check=True

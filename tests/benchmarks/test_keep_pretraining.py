@@ -1,4 +1,4 @@
-"""The chapter on pretraining says what its rows give, and its starts are what they are called."""
+"""The section on pretraining says what its rows give, and its starts are what they are called."""
 
 from pathlib import Path
 

@@ -104,7 +104,7 @@ def test_what_is_not_there_is_named_at_once(tmp_path):
 
 
 def held(root: Path, *names: str) -> Path:
-    """Make videos and animations by their suffixes, and pictures, text and folders by theirs."""
+    """Make videos and animations by their suffixes, and images, text and folders by theirs."""
     noise = [Image.effect_noise((32, 24), 50 + number).convert("RGB") for number in range(3)]
     for name in names:
         path = root / name

@@ -30,7 +30,7 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def held(*names: str, camera: bool = False) -> None:
-    """Make videos and pictures that are told by their names; what a name has behind a "|" is the picture's size."""
+    """Make videos and images that are told by their names; what a name has behind a "|" is the image's size."""
     for text in names:
         name, _, size = text.partition("|")
         path = Path(name)
@@ -161,7 +161,7 @@ def test_only_what_was_made_of_this_clip_is_replaced() -> None:
     held("a/film.mp4", "b/film.mp4", "c.mp4")
     make(assign_output_paths([Path("a/film.mp4"), Path("out.mp4")], MAKING))
     assert found("a/film.mp4", "out.mp4") == {"a/film.mp4": "out.mp4"}
-    Path("a/film.mp4").write_text("cut anew")  # the same film, by its place
+    Path("a/film.mp4").write_text("cut anew")  # the same video, by its place
     assert found("a/film.mp4", "out.mp4") == {"a/film.mp4": "out.mp4"}
     with raises_about("out.mp4 already --overwrite"):
         found("b/film.mp4", "out.mp4")

@@ -20,7 +20,7 @@ def save_clip(folder: Path, frames: int = 3) -> Path:
 
 @pytest.mark.parametrize("missing", ["city.mp4", "city/00000001.png", "a/b/city/00000002.png"])
 def test_what_git_lfs_never_fetched_is_called_that(missing: str, tmp_path: Path) -> None:
-    """A film, or some frames of a clip."""
+    """A video, or some frames of a clip."""
     path = tmp_path / missing
     if path.suffix == ".png":
         save_clip(path.parent)

@@ -2,6 +2,6 @@
 
 import functools
 
-from user_files import film
+from user_files import write_video
 
-FILES = {"clip.mp4": functools.partial(film, count=24)}
+FILES = {"clip.mp4": functools.partial(write_video, count=24)}

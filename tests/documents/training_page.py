@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from user_files import film
+from user_files import write_video
 
 
 def other_videos(folder: Path) -> None:
     """Write a video that is none of those for training."""
-    film(folder / "held-out.mkv", 2, 168, 168, seed=9)
+    write_video(folder / "held-out.mkv", 2, 168, 168, seed=9)
 
 
 FILES = {"OTHER": other_videos}

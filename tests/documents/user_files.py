@@ -31,7 +31,7 @@ CLIPS = ("a", "b", "c")
 
 
 def frames(count: int = 5, height: int = 64, width: int = 64, *, seed: int = 0, noise: int = 0) -> torch.Tensor:
-    """Return a moving picture, uint8 "t 3 h w"; `noise` is the seed of a little noise on it, 0 for none."""
+    """Return a moving image, uint8 "t 3 h w"; `noise` is the seed of a little noise on it, 0 for none."""
     clean = moving(count, height, width, seed=seed)
     if not noise:
         return clean
@@ -39,7 +39,7 @@ def frames(count: int = 5, height: int = 64, width: int = 64, *, seed: int = 0, 
     return (clean + torch.from_numpy(grain)).round().clamp(0, 255).to(torch.uint8)
 
 
-def film(path: Path, count: int = 9, height: int = 32, width: int = 48, **look: int) -> None:
+def write_video(path: Path, count: int = 9, height: int = 32, width: int = 48, **look: int) -> None:
     """Write a video, or without a suffix a folder of PNG."""
     path.parent.mkdir(parents=True, exist_ok=True)
     video.write_clip(path, frames(count, height, width, **look), 25)
@@ -48,7 +48,7 @@ def film(path: Path, count: int = 9, height: int = 32, width: int = 48, **look: 
 def clips(folder: Path, names: Sequence[str] = CLIPS, *, count: int = 5, size: int = 64, noise: int = 0) -> None:
     """Write a folder of lossless clips; all such folders show the same, with their own `noise`."""
     for seed, name in enumerate(names):
-        film(folder / f"{name}.mkv", count, size, size, seed=seed, noise=noise)
+        write_video(folder / f"{name}.mkv", count, size, size, seed=seed, noise=noise)
 
 
 def reduced_clips(folder: Path, names: Sequence[str] = CLIPS, *, count: int = 5, size: int = 64) -> None:
@@ -72,12 +72,12 @@ def copy_of_set(name: str, *, noise: int = 0) -> Callable[[Path], None]:
 def good_runs(folder: Path) -> None:
     """Write three runs of a prompt."""
     for run in (1, 2, 3):
-        film(folder / "hiker" / f"{run}.mkv", noise=run)
+        write_video(folder / "hiker" / f"{run}.mkv", noise=run)
 
 
 def new_run(folder: Path) -> None:
     """Write another run of the prompt of `good_runs`."""
-    film(folder / "hiker.mkv", noise=4)
+    write_video(folder / "hiker.mkv", noise=4)
 
 
 def from_the_clone(path: Path) -> None:
@@ -106,7 +106,7 @@ def wan_pipeline() -> Any:
 
 FILES: dict[str, Callable[[Path], object]] = {
     **dict.fromkeys(("analysis", "benchmarks", "reports"), from_the_clone),
-    **dict.fromkeys(("video.mp4", "video.mkv", "clip.mp4", "in.mp4"), film),
+    **dict.fromkeys(("video.mp4", "video.mkv", "clip.mp4", "in.mp4"), write_video),
     **dict.fromkeys(("truth", "clean", "clips", "FOLDER"), clips),
     "TRUTH": scored_clips,
     **dict.fromkeys(("OUTPUTS", "SLOW", "FAST"), functools.partial(scored_clips, noise=1)),

@@ -33,7 +33,7 @@ def clips(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def no_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Leave out the pictures of `oasis profile`, which take most of the time."""
+    """Leave out the figures of `oasis profile`, which take most of the time."""
     monkeypatch.setattr(profiling.page, "write_page", lambda folder: [])
 
 

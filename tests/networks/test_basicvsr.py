@@ -55,7 +55,7 @@ def test_pixels_are_those_of_the_official_code(loaded: LoadedWeights) -> None:
 
 
 class RampFlow(nn.Module):
-    """The flow between pictures whose values rise by 1 with every column."""
+    """The flow between images whose values rise by 1 with every column."""
 
     def forward(self, first: Tensor, second: Tensor) -> Tensor:
         return torch.cat([(first - second)[:, :1], torch.zeros_like(first[:, :1])], dim=1)

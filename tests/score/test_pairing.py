@@ -24,7 +24,7 @@ def clip(folder: Path, numbers: list[int], name: str = "{:08d}.png") -> Path:
         ([4], range(1, 8), [(4, 4)]),  # Vimeo-90K's im4.png
         (range(1, 13), range(12), None),  # in order
         ([0, 5, 10], [1, 6, 11], None),
-        (range(3), range(12), None),  # cut short, or begun later: the pictures tell
+        (range(3), range(12), None),  # cut short, or begun later: the images tell
     ],
 )
 def test_frames_pair_by_the_numbers_in_their_names(tmp_path: Path, output: list, gt: list, pairs: list | None) -> None:

@@ -32,7 +32,7 @@ def gt_frames() -> np.ndarray:
 
 
 def write(name: str, gt_frames: np.ndarray, noise: int) -> None:
-    """Write a picture or a folder of frames in which every value is off by `noise`."""
+    """Write an image or a folder of frames in which every value is off by `noise`."""
     frames = (gt_frames + np.random.default_rng(0).choice([-noise, noise], gt_frames.shape)).astype(np.uint8)
     paths = [Path(name)] if name.endswith(".png") else [Path(name, f"{number}.png") for number in range(len(frames))]
     for path, frame in zip(paths, frames, strict=False):

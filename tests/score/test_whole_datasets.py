@@ -1,4 +1,4 @@
-"""Whole sets, as people have them: clips of several sizes and lengths, several methods, single pictures, any names."""
+"""Whole sets, as people have them: clips of several sizes and lengths, several methods, single images, any names."""
 
 import functools
 import os

@@ -1,4 +1,4 @@
-"""One tiny study, made once: all chapters on one page, numbers that a whole forward gives, nothing made twice."""
+"""One tiny study, made once: all sections on one page, numbers that a whole forward gives, nothing made twice."""
 
 import dataclasses
 import functools
@@ -83,7 +83,7 @@ def studied(quick: None, undrawn: None, tmp_path_factory: pytest.TempPathFactory
 
 
 def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
-    """Return what each chapter found, after a look at the page, the chapters of these studies, and their files."""
+    """Return what each section found, after a look at the page, the sections of these studies, and their files."""
     page, findings = (report / "index.html").read_text(encoding="utf-8"), {}
     for path in report.rglob(SECTION_FILE):
         name, section = path.parent.relative_to(report).as_posix(), read_section(path.parent)
@@ -97,7 +97,7 @@ def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
     return findings
 
 
-def test_every_chapter_is_there_and_on_the_page(studied: Studied) -> None:
+def test_every_section_is_there_and_on_the_page(studied: Studied) -> None:
     findings = findings_of_report(studied.report, set(run.find_studies()))
     assert "KL" in findings["harm"] and "KL" in findings["frontier"]
     assert not any(read_section(studied.report / name).trained for name in findings)
@@ -109,7 +109,7 @@ def test_every_chapter_is_there_and_on_the_page(studied: Studied) -> None:
             assert (path.parent / link).exists(), (path, link)
 
 
-def test_chapters_of_other_clips_join_the_page_and_the_most_clips_answer(studied: Studied, tmp_path: Path) -> None:
+def test_sections_of_other_clips_join_the_page_and_the_most_clips_answer(studied: Studied, tmp_path: Path) -> None:
     report = Path(shutil.copytree(studied.report, tmp_path / "report"))
     for name in ("harm", "frontier"):
         for path in Path(shutil.copytree(report / name, report / f"{name}-mine")).glob("*.csv"):
@@ -138,7 +138,7 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
             studied.again(data=data)
 
 
-def test_a_study_that_an_earlier_version_began_goes_on(studied: Studied) -> None:
+def test_a_study_that_an_earlier_version_began_resumes(studied: Studied) -> None:
     for path in (studied.report / "study.json", studied.work / "run.json"):
         path.write_text(re.sub(r'"oasis": "[^"]+"', '"oasis": "0.0.1"', path.read_text(encoding="utf-8")))
     assert studied.again() == []
@@ -204,7 +204,7 @@ def test_a_frontier_executes_what_load_model_routes_on_held_out_clips(studied: S
     assert timed[0].subject == "dense" and timed[0].ratio == 1 and len(timed) >= 4
 
 
-def test_the_chapters_of_redundancy_have_a_row_for_all_that_is_compared_and_repeat_themselves(
+def test_the_sections_of_redundancy_have_a_row_for_all_that_is_compared_and_repeat_themselves(
     studied: Studied, tmp_path: Path
 ) -> None:
     redundancy.run(studied.request, tmp_path / "again", studied.report / "profile")
@@ -280,7 +280,7 @@ main(sys.argv[1:])
 
 
 @pytest.mark.usefixtures("warm_processes")
-def test_a_run_that_was_killed_goes_on_in_several_processes_to_the_bytes_of_one(tmp_path: Path) -> None:
+def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(tmp_path: Path) -> None:
     model, clips = checkpoint(tmp_path / "little"), tmp_path / "clips"
     clips.mkdir()
     for seed, name in enumerate(("a.mkv", "b.mkv")):

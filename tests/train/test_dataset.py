@@ -314,7 +314,7 @@ def test_crops_are_the_same_whether_memory_holds_their_videos_or_not(
     for name, source in (("held", held), ("few", few)):
         decoded = corpus_module.first_frames.cache_info().misses
         shards.write_shards(tmp_path / name, source, [size], 12, seed=0)
-        assert corpus_module.first_frames.cache_info().misses - decoded <= 2  # each film once
+        assert corpus_module.first_frames.cache_info().misses - decoded <= 2  # each video once
     for path in (tmp_path / "held").iterdir():
         assert path.read_bytes() == (tmp_path / "few" / path.name).read_bytes()
 

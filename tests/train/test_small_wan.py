@@ -165,7 +165,7 @@ def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
 
 
 @pytest.mark.slow
-def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pretraining_that_is_stopped_resumes_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()
     video.write_clip(Path("videos/moving.mkv"), moving(17, 160, 160), 25)

@@ -1,4 +1,4 @@
-"""Scene cuts: another picture is one, the same picture in another quality is none."""
+"""Scene cuts: another image is one, the same image in another quality is none."""
 
 import numpy as np
 import pytest

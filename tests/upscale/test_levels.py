@@ -1,4 +1,4 @@
-"""Levels in and out of the network, and what is no picture."""
+"""Levels in and out of the network, and what is no image."""
 
 from pathlib import Path
 
@@ -48,4 +48,4 @@ def test_a_degenerate_frame_is_rejected_with_its_number() -> None:
         check_output(black, lq, Path("a.mp4"), range(10, 14))
     check_output(
         black, torch.zeros_like(lq), Path("a.mp4"), range(10, 14)
-    )  # of a black picture nothing else is to be expected
+    )  # of a black image nothing else is to be expected

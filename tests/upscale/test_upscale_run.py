@@ -118,7 +118,7 @@ def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded:
     assert upscale_clip(loaded, job(source, tmp_path / "out.mkv")).new  # type: ignore[union-attr]
 
 
-def test_of_a_film_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWeights, tmp_path: Path) -> None:
     whole = clip(tmp_path / "whole.mkv", moving(23, 14, 20)).read_bytes()
     source, output = tmp_path / "now.mkv", list[str]()
     source.write_bytes(whole[: len(whole) // 2])
@@ -136,7 +136,7 @@ def test_of_a_film_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWei
     assert (tmp_path / "later.mkv").read_bytes() == (tmp_path / "at once.mkv").read_bytes()
 
 
-def test_a_film_that_shrinks_meanwhile_is_refused(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_video_that_shrinks_meanwhile_is_refused(loaded: LoadedWeights, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(23, 14, 20))
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(source.read_bytes()[: source.stat().st_size // 2])
@@ -175,7 +175,7 @@ def segments_begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return numbers
 
 
-def test_a_stopped_run_goes_on_and_ends_alike(
+def test_a_stopped_run_resumes_and_ends_alike(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = clip(tmp_path / "in.mkv", two_scenes(13, 14))
@@ -268,7 +268,7 @@ def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> N
     assert torch.equal(pixels(tmp_path / "out.mkv"), torch.stack(list(upscale(wan.model, frames, TILING))))
 
 
-def test_a_run_that_goes_on_keeps_the_dense_backends_that_made_its_first_segments(
+def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, used, preferring = clip(tmp_path / "in.mkv", moving(20, 8, 8)), [], sdpa.prefer_backend
@@ -318,7 +318,7 @@ def test_on_cuda_whole_frames_are_computed_in_bfloat16(tmp_path: Path) -> None:
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
 @pytest.mark.parametrize("graph", [pytest.param(False, marks=pytest.mark.exhaustive), True])
-def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(tmp_path: Path, graph: bool) -> None:
+def test_on_cuda_a_stopped_run_resumes_with_the_kernels_and_graphs_of_its_start(tmp_path: Path, graph: bool) -> None:
     wan = load_model(str(checkpoint(tmp_path / "wan", vae=WAN, layers=1)))
     wan.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)
     if graph:
@@ -422,7 +422,7 @@ def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkey
     assert torch.equal(pixels(tmp_path / "out.mkv"), pixels(tmp_path / "plain.mkv"))
 
 
-def test_what_is_no_picture_ends_the_run_and_loses_nothing(
+def test_what_is_no_image_ends_the_run_and_loses_nothing(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = clip(tmp_path / "in.mkv", moving(20, 8, 8))

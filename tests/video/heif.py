@@ -1,4 +1,4 @@
-"""Photographs as phones store them: HEIC and AVIF whose picture is a grid of tiles (ISO/IEC 23008-12, 6.6.2.3)."""
+"""Photographs as phones store them: HEIC and AVIF whose image is a grid of tiles (ISO/IEC 23008-12, 6.6.2.3)."""
 
 import struct
 from pathlib import Path

@@ -160,7 +160,7 @@ def packets(path, kind):
 
 
 def beside(path):
-    """Return kind and codec of the sound, text and files beside the video, in order."""
+    """Return kind and codec of the audio, text and files beside the video, in order."""
     with av.open(str(path)) as container:
         streams = [stream for stream in container.streams if stream.type in ("audio", "subtitle", "attachment")]
         return [(stream.type, stream.codec_context and stream.codec_context.codec.canonical_name) for stream in streams]

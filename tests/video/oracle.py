@@ -1,6 +1,6 @@
-"""Films of all kinds, as ffmpeg writes them, and what ffmpeg itself shows of a film: frames, times, colours, marks.
+"""Videos of all kinds, as ffmpeg writes them, and what ffmpeg itself shows of a video: frames, times, colours, marks.
 
-A line in `FORMATS` or `MARKS` adds a kind of film. The conversion of chroma is that of zscale, the formulas from there
+A line in `FORMATS` or `MARKS` adds a kind of video. The conversion of chroma is that of zscale, the formulas from there
 to RGB are those of H.273, so nothing is shared with the product, which uses swscale.
 """
 
@@ -59,7 +59,7 @@ FORMATS: dict[str, tuple[str, str, tuple[str, ...]]] = {
 
 
 class Mark(NamedTuple):
-    """What makes a film special: filters and options where it is encoded, options where it is copied, before or after
+    """What makes a video special: filters and options where it is encoded, options where it is copied, before or after
     the input; and a word of the sentence that may refuse it."""
 
     filters: str = ""
@@ -104,7 +104,7 @@ MARKS: dict[str, list[Mark]] = {
 
 @dataclass(frozen=True)
 class Kind:
-    """A kind of film: a format, a pixel format, and a mark of every sort."""
+    """A kind of video: a format, a pixel format, and a mark of every sort."""
 
     format: str
     pixels: str
@@ -124,7 +124,7 @@ class Kind:
 
 
 def kinds(count: int, seed: int = 0) -> list[Kind]:
-    """Return kinds of films: every format and pixel format in turn, with marks by chance, of which some are none."""
+    """Return kinds of videos: every format and pixel format in turn, with marks by chance, of which some are none."""
     generator = np.random.default_rng(seed)
     formats = [(name, pixels) for name, (_, _, all_pixels) in FORMATS.items() for pixels in all_pixels]
     chosen = itertools.islice(itertools.cycle(formats), count)
@@ -142,7 +142,7 @@ def pattern_frames(moving_down: bool) -> ndarray:
 
 
 def write_video(kind: Kind, path: Path) -> Path | None:
-    """Write a film of a kind as `path` with the suffix of its format; None if ffmpeg cannot."""
+    """Write a video of a kind as `path` with the suffix of its format; None if ffmpeg cannot."""
     suffix, codec, _ = FORMATS[kind.format]
     video_file, whole = path.with_suffix(suffix), path.with_suffix(f".whole{suffix}")
     filters = [mark.filters for mark in kind.marks if mark.filters]
@@ -154,7 +154,7 @@ def write_video(kind: Kind, path: Path) -> Path | None:
     options = ["-c:v", *codec.split(), "-fps_mode", "passthrough"]
     options += ["-flags", "+ilme+ildct"] if fields and "libx264" in codec else []
     copies = [mark.copy for mark in kind.marks if mark.copy]
-    if copies and suffix == ".avif":  # a copy takes the still that stands for the moving picture, or both out of step
+    if copies and suffix == ".avif":  # a copy takes the still that stands for the moving image, or both out of step
         return None
     raw = ["-f", "rawvideo", "-pix_fmt", "rgb24", "-video_size", f"{SIZE[1]}x{SIZE[0]}", "-r", str(RATE), "-i", "-"]
     # Fields have chroma of their own, which zscale does not know: then colours are the same from top to bottom.
@@ -175,7 +175,7 @@ def _ffmpeg(arguments: Sequence[str], content: bytes = b"") -> tuple[bytes, str]
 
 
 class Decoded(NamedTuple):
-    """What ffmpeg shows of a film: RGB frames from 0 to 255, not rounded, their times in seconds, and their marks.
+    """What ffmpeg shows of a video: RGB frames from 0 to 255, not rounded, their times in seconds, and their marks.
 
     There are no frames if the colour matrix is none that a formula here has.
     """
@@ -198,7 +198,7 @@ _FACT = re.compile(r"\b(pts_time|fmt|cl|sar|s|i|color_range|color_space|color_pr
 
 
 def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Decoded | None:
-    """Return what ffmpeg shows of a film; None if it does not read it. The kind says how it is turned."""
+    """Return what ffmpeg shows of a video; None if it does not read it. The kind says how it is turned."""
     # ffmpeg turns chroma before it is enlarged, and forgets the range of grey: both are done here.
     deep = "format=gray|gray12le|gray16le" if grey else f"{_CHROMA},format=yuv444p16le|gbrp16le|gray16le"
     filters = f"showinfo=checksum=0,{deep},showinfo=checksum=0"
@@ -254,7 +254,7 @@ def _to_rgb(levels: ndarray, bits: int, pixels: str, stored: dict[str, str]) -> 
 
 
 def videos(chosen: Sequence[Kind], folder: Path) -> Iterator[tuple[Kind, Path]]:
-    """Write films of these kinds, and yield those that ffmpeg can write and read."""
+    """Write videos of these kinds, and yield those that ffmpeg can write and read."""
     for number, kind in enumerate(chosen):
         path = write_video(kind, folder / f"{number:04d}")
         if path is not None:

@@ -1,6 +1,6 @@
-"""Sound and subtitles reach the larger film whole, or what they lack is named; ffmpeg's program says what is there.
+"""Audio and subtitles reach the larger video whole, or what they lack is named; ffmpeg's program says what is there.
 
-Every channel of the sound holds a tone of its own, so that mixing shows.
+Every channel of the audio holds a tone of its own, so that mixing shows.
 """
 
 import functools
@@ -83,7 +83,7 @@ def pitches(samples: np.ndarray) -> list[list[int]]:
 
 @pytest.fixture(scope="module")
 def video_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str, str], tuple[Path, np.ndarray]]:
-    """Return a function that gives a film and its sound, made once for all outputs."""
+    """Return a function that gives a video and its audio, made once for all outputs."""
 
     @functools.cache
     def make(container: str, codec: str, layout: str) -> tuple[Path, np.ndarray]:
@@ -180,7 +180,7 @@ def test_damaged_audio_costs_no_more_than_its_moment(tmp_path: Path, container: 
 
 
 def subtitled(folder: Path, container: str, codec: str, starts: tuple[int, ...] = (0, 1, 2)) -> Path:
-    """Write a film with `LINES`, each of 0.8 s."""
+    """Write a video with `LINES`, each of 0.8 s."""
     times = (f"00:00:0{start},100 --> 00:00:0{start},900" for start in starts)
     text = "".join(
         f"{number}\n{time}\n{line}\n\n" for number, time, line in zip(itertools.count(1), times, LINES, strict=False)

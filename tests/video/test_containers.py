@@ -1,4 +1,4 @@
-"""Films of many containers: cropped, trimmed without encoding, cut off, joined from parts; made here by ffmpeg."""
+"""Videos of many containers: cropped, trimmed without encoding, cut off, joined from parts; made here by ffmpeg."""
 
 import struct
 from pathlib import Path
@@ -31,7 +31,7 @@ def test_tags_in_other_encodings_are_carried(tmp_path: Path) -> None:
 def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
     video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, "-pix_fmt", "yuv420p", "-c:v", "libx264")
     whole = [*source.upright_frames(video_file)]
-    # The clean aperture: 48 columns, 40 rows, its centre 4 to the right and 2 above that of the picture; pairs of a
+    # The clean aperture: 48 columns, 40 rows, its centre 4 to the right and 2 above that of the image; pairs of a
     # fraction.
     boxed(video_file, b"clap", struct.pack(">IIIIiIiI", 48, 1, 40, 1, 4, 1, -2, 1))
     for path in (video_file, write_with_ffmpeg(tmp_path / "a.mkv", "-i", str(video_file), "-c", "copy")):

@@ -1,6 +1,6 @@
-"""Films of all kinds are read as ffmpeg shows them, and so are their outputs; or they are refused for a reason.
+"""Videos of all kinds are read as ffmpeg shows them, and so are their outputs; or they are refused for a reason.
 
-`oracle` writes the films, and knows the answer.
+`oracle` writes the videos, and knows the answer.
 """
 
 import itertools
@@ -21,7 +21,7 @@ from oasis.video.source import Source, describe_source, upright_frames
 from oasis.video.target import choose_target
 
 ALL, AT_LEAST, SHARDS = 336, 300, 4
-"""Films that are tried, those that ffmpeg must be able to write, and tests that share them."""
+"""Videos that are tried, those that ffmpeg must be able to write, and tests that share them."""
 OUTPUTS = (
     "repaired.mkv",
     "larger.mkv",
@@ -74,7 +74,7 @@ def test_all_kinds_agree(tmp_path: Path, loaded: LoadedWeights, shard: int) -> N
 
 
 def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[tuple[str, str]]:
-    """Yield every kind of film that ffmpeg can write, and in words what is wrong, "" if nothing is."""
+    """Yield every kind of video that ffmpeg can write, and in words what is wrong, "" if nothing is."""
     for number, (kind, output) in enumerate(zip(chosen, itertools.cycle(OUTPUTS), strict=False)):
         case_folder = folder / f"{number:03d}"
         case_folder.mkdir()
@@ -85,7 +85,7 @@ def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[t
 
 
 def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedWeights) -> str:
-    """Return what differs between a film, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
+    """Return what differs between a video, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
     gt = show(video_file, kind)
     try:
         source = describe_source(video_file)
@@ -98,9 +98,9 @@ def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedWe
     if gt is None or gt.frames is None:
         return "read, though ffmpeg does not read it"
     if wrong := difference(frames, gt.frames, *(FIELDS if gt.marks["i"] != "P" else ROUNDING)):
-        return f"the film is read with {wrong}"
+        return f"the video is read with {wrong}"
     if wrong := other_times(source, gt):
-        return f"the film is read with {wrong}"
+        return f"the video is read with {wrong}"
     if isinstance(out, str):
         return ""
     if out.stem == "repaired":
@@ -112,7 +112,7 @@ def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedWe
 
 
 def wrong_output(source: Source, frames: ndarray, gt: Decoded, out: Path) -> str:
-    """Return what differs between a film and its output."""
+    """Return what differs between a video and its output."""
     result = describe_source(out)
     ours = read(result)
     theirs = show(out) if out.suffix else None

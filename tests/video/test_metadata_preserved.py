@@ -1,4 +1,4 @@
-"""What pictures and films carry beside their pixels reaches the larger one, or is named as lost."""
+"""What images and videos carry beside their pixels reaches the larger one, or is named as lost."""
 
 import json
 import struct
@@ -81,7 +81,7 @@ def test_frames_of_a_dvd_stay_as_wide_as_they_were(tmp_path: Path, suffix: str) 
 
 
 def spherical(path: Path, *encoder: str) -> Path:
-    """Write a film whose picture is a part of a sphere."""
+    """Write a video whose image is a part of a sphere."""
     angles, bounds = bytes(12), struct.pack(">4I", 0, 0, 1 << 30, 1 << 30)
     parts = [
         box(b"svhd", b"\0", version=0),

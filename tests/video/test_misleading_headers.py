@@ -62,7 +62,7 @@ def test_frames_of_a_moving_png_last_as_long_as_it_says(tmp_path: Path) -> None:
 
 def test_of_a_raw_photograph_no_small_copy_is_taken(tmp_path: Path) -> None:
     small = Image.new("RGB", (4, 3))
-    small.save(tmp_path / "raw.nef", "TIFF", tiffinfo={254: 1})  # NewSubfileType: a smaller version of another picture
+    small.save(tmp_path / "raw.nef", "TIFF", tiffinfo={254: 1})  # NewSubfileType: a smaller version of another image
     small.save(tmp_path / "canon.tif")
     content = (tmp_path / "canon.tif").read_bytes()
     offset = int.from_bytes(content[4:8], "little") + 4

@@ -1,4 +1,4 @@
-"""All pictures of a folder have a say: in its depth and colours, in what they are, and in their order."""
+"""All images of a folder have a say: in its depth and colours, in what they are, and in their order."""
 
 import datetime
 import itertools
@@ -34,7 +34,7 @@ PAIRS = [
 
 @pytest.fixture(scope="module")
 def images_by_kind(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[Path, np.ndarray]]:
-    """A picture of each kind, and what ffmpeg shows of it, from 0 to 255."""
+    """An image of each kind, and what ffmpeg shows of it, from 0 to 255."""
     folder, images = tmp_path_factory.mktemp("pictures"), {}
     ramp = ["-f", "lavfi", "-i", "color=size=32x24,format=gbrp16le,geq=r=9000+999*X+7*Y:g=50000-900*Y-X:b=20000"]
     for name, (codec, pixels) in KINDS.items():

@@ -26,7 +26,7 @@ def test_what_is_read_is_upscaled_exactly(tmp_path: Path, name: str) -> None:
     assert len(after.times) == len(READ[name].get("images", GREY))
     assert (after.height, after.width, after.bits) == (4 * before.height, 4 * before.width, before.bits)
     assert len(beside(out)) == len(beside(path))
-    # The clocks of some start anywhere; what comes first, sound or picture, then starts at 0.
+    # The clocks of some start anywhere; what comes first, audio or image, then starts at 0.
     shift = seconds(path)[0] - seconds(out)[0] if path.suffix in (".ts", ".mpg") else 0
     for old, new in zip(seconds(path), seconds(out), strict=True):
         assert abs(new - (old - shift)) <= 0.0005  # Matroska's are whole milliseconds

@@ -1,4 +1,4 @@
-"""People's own files by the command: recordings, phones, films with all that they carry; made here by ffmpeg."""
+"""People's own files by the command: recordings, phones, videos with all that they carry; made here by ffmpeg."""
 
 import itertools
 import os
@@ -108,7 +108,7 @@ def test_a_recording_begins_with_its_first_whole_frame(tmp_path: Path, capsys: p
     frames = [*source.upright_frames(whole)]
     result = [*source.upright_frames(tmp_path / "cut.ts")]
     assert len(result) == 5 and all((a == b).all() for a, b in zip(result, frames[5:], strict=True))
-    # Sound and picture lie as they did.
+    # Audio and image lie as they did.
     apart = [
         packets(path, "video")[-1][0] - packets(path, "audio")[-1][0]
         for path in (tmp_path / "cut.ts", tmp_path / "o.mkv")
@@ -343,7 +343,7 @@ def captioned(path: Path) -> Path:
     start, *units = path.with_suffix(".264").read_bytes().split(b"\0\0\1")
     frame = 0
     for number, unit in enumerate(units):
-        if unit[0] & 31 in (1, 5) and unit[1] & 128:  # the first slice of a picture
+        if unit[0] & 31 in (1, 5) and unit[1] & 128:  # the first slice of an image
             pair = bytes(byte | 128 * (byte.bit_count() % 2 == 0) for byte in output.get(frame, b"\0\0"))
             text = b"\xb5\0\x31GA94\3\x41\xff\xfc" + pair + b"\xff"
             units[number] = bytes([6, 4, len(text)]) + text + b"\x80\0\0\1" + unit

@@ -155,7 +155,7 @@ def test_a_clock_that_starts_anywhere_starts_at_0(tmp_path, name, codec, audio, 
     old, new = packets(tmp_path / name, "audio"), packets(tmp_path / "o.mp4", "audio")
     assert len(new) == len(old)
     assert old[0][0] > 4321
-    # The clock starts at the sound; the video follows, an hour later in one of them, as it did.
+    # The clock starts at the audio; the video follows, an hour later in one of them, as it did.
     apart = info.times[0][0] * info.time_base
     assert abs(start - old[0][0] - apart) < 1e-4
     assert apart > Fraction(late, 25) - Fraction(1, 10)
@@ -354,7 +354,7 @@ class Resident(threading.Thread):
 
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
 def test_memory_does_not_grow_with_the_number_of_frames(tmp_path, name):
-    # Sound that ends at once: the muxer would hold 10 s of video back to see whether more comes.
+    # Audio that ends at once: the muxer would hold 10 s of video back to see whether more comes.
     audio = encode(tmp_path / "short.mkv", np.stack(smooth(4, 16, 16)), audio="flac")
     info = plain(audio, 64, 64, fps=Fraction(1000))
     target = choose_target(tmp_path / name, info, scale=1)

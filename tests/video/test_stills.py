@@ -1,4 +1,4 @@
-"""Pictures as phones, scanners and editors store them: the picture that viewers show, or one clear refusal."""
+"""Images as phones, scanners and editors store them: the image that viewers show, or one clear refusal."""
 
 import struct
 from pathlib import Path
@@ -16,14 +16,14 @@ from oasis.video.target import choose_target, write_segment
 
 
 def scene(height: int, width: int) -> np.ndarray:
-    """Return a picture that is other when turned, mirrored, cut or taken by another matrix."""
+    """Return an image that is other when turned, mirrored, cut or taken by another matrix."""
     down, right = np.mgrid[0:height, 0:width]
     colours = [40 + right * 180 // width, 40 + down * 180 // height, 220 - (right + down) * 180 // (height + width)]
     return np.stack(colours, -1).astype(np.uint8)
 
 
 def shown(path: Path) -> np.ndarray:
-    """Return the only frame of a picture in 8 bits."""
+    """Return the only frame of an image in 8 bits."""
     (frame,) = source.upright_frames(path)
     return frame if frame.dtype == np.uint8 else (frame // 257).astype(np.uint8)
 

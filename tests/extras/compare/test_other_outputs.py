@@ -1,4 +1,4 @@
-"""`oasis compare --with`: outputs of other programs are found in the film, whatever they did to its size and start."""
+"""`oasis compare --with`: outputs of other programs are found in the video, whatever they did to its size and start."""
 
 import html
 import json

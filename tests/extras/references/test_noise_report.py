@@ -1,4 +1,4 @@
-"""The chapter on noise is what its rows give, and the gate keeps its promises on them."""
+"""The section on noise is what its rows give, and the gate keeps its promises on them."""
 
 import itertools
 from pathlib import Path

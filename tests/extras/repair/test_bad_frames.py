@@ -1,4 +1,4 @@
-"""Bad frames are found by what those around them show; films that are meant to be so have none."""
+"""Bad frames are found by what those around them show; videos that are meant to be so have none."""
 
 from collections.abc import Callable
 

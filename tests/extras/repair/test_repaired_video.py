@@ -1,4 +1,4 @@
-"""A repaired film: bad frames are made anew, all others have the samples that they had, and nothing else changes."""
+"""A repaired video: bad frames are made anew, all others have the samples that they had, and nothing else changes."""
 
 import json
 import re
@@ -33,7 +33,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture
 def input_video(tmp_path: Path) -> Path:
-    """A film with sound, in H.264 with 4:2:0, in which two frames lost their details."""
+    """A video with sound, in H.264 with 4:2:0, in which two frames lost their details."""
     frames = moving(24, 48, 64)
     frames[BAD] = torch.nn.functional.avg_pool2d(frames[BAD].float(), 15, 1, 7, count_include_pad=False).byte()
     video.write_clip(tmp_path / "silent.mp4", frames, 24)

@@ -73,7 +73,7 @@ def test_new_protocols_are_what_the_scripts_compute() -> None:
 
 
 def test_ssim_over_the_border_is_that_of_torch_packages() -> None:
-    """As torchmetrics (mirrored) and pytorch-ssim (black) filter: the whole padded picture in float64."""
+    """As torchmetrics (mirrored) and pytorch-ssim (black) filter: the whole padded image in float64."""
     import torch
     from torch.nn import functional
 

@@ -179,7 +179,7 @@ def test_the_smallest_frames_are_measured(folder: Path, shared: Shared) -> None:
 
 
 def save_nrqm(path: Path) -> None:
-    """Write three forests of one tree each, which say 7, 2 and 4 of any picture, and a regression on them to 7.5."""
+    """Write three forests of one tree each, which say 7, 2 and 4 of any image, and a regression on them to 7.5."""
 
     def forest(prediction: float) -> dict[str, Any]:
         leaf = np.zeros((1, 1))

@@ -328,7 +328,7 @@ theirs = cache(lambda: pyiqa.create_metric("ms_ssim"))
 
 
 def scene(height: int, width: int, noise: float, seed: int = 0) -> Frame:
-    """A smooth picture, noise on its right half only, so that contrast differs from place to place."""
+    """A smooth image, noise on its right half only, so that contrast differs from place to place."""
     random = np.random.default_rng(seed)
     coarse = ndimage.zoom(random.uniform(0, 255, (height // 8 + 2, width // 8 + 2, 3)), (8, 8, 1), order=3)[
         :height, :width
@@ -367,7 +367,7 @@ def test_opposite_contrast_counts_as_none() -> None:
     assert ms_ssim(inverse, output) == pytest.approx(float(theirs()(inverse.tensor, output.tensor)), abs=1e-5)
 
 
-VALUES = {  # the vectors of protocol.md, section 9: pictures made by formula, values by pyiqa 0.1.16 and plain NumPy
+VALUES = {  # the vectors of protocol.md, section 9: images made by formula, values by pyiqa 0.1.16 and plain NumPy
     "psnr@rgb": 34.061329,
     "psnr@pyiqa": 34.061218,
     "psnr@rgb-crop4": 34.061753,

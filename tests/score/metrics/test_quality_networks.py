@@ -120,7 +120,7 @@ def swin_block(net, name, x, shifted):
     )
     offset = (rows[:, None] - rows + WINDOW - 1) * (2 * WINDOW - 1) + columns[:, None] - columns + WINDOW - 1
     bias = rearrange(net.state[f"{name}.attn.relative_position_bias_table"][offset], "n m heads -> heads n m")
-    # Tokens that the shift brought to the other side of the picture are no neighbours.
+    # Tokens that the shift brought to the other side of the image are no neighbours.
     wrapped = (position < SHIFT).int() if shifted else torch.zeros(GRID, dtype=torch.int32)
     side = rearrange(2 * wrapped[:, None, None] + wrapped[None, :, None], windows, h=WINDOW, w=WINDOW)[..., 0]
     apart = -100.0 * (side[:, :, None] != side[:, None])

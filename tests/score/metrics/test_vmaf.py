@@ -14,7 +14,7 @@ from imageio_ffmpeg import get_ffmpeg_exe
 from oasis.score.metrics import vmaf
 from oasis.score.metrics.meter import Frame, Meter, Setting
 
-# Scores a pair by the mean absolute difference of the two halves of each picture's first plane, and writes libvmaf's
+# Scores a pair by the mean absolute difference of the two halves of each image's first plane, and writes libvmaf's
 # log.
 PROGRAM = f"""#!{sys.executable}
 import json, sys
