@@ -46,7 +46,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         patch.setattr(builtin, "render_clip", functools.cache(short))
         patch.setattr("oasis.train.initialisation.FIT_BATCHES", 24)
         oasis("convert wan-small --out runs/wan --device cpu")
-        crops = "--crops 9x160x160=16,5x80x80=2"
+        crops = "--crops 9x160x160=8,5x80x80=2"
         oasis(f"shards --out runs/crops --preset wan-small --encoder wan-small {crops} --device cpu")
         yield Path.cwd()
 
