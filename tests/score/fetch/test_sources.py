@@ -7,6 +7,7 @@ import os
 import pickle
 import re
 import shutil
+import subprocess
 import sys
 import tarfile
 import threading
@@ -255,11 +256,23 @@ def installed(folder: Path, name: str, script: str, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
 
 
+def test_looking_for_pip_leaves_setuptools_importable(tmp_path: Path) -> None:
+    """torch.compile imports setuptools. It needs a new process, in which nothing has imported it yet."""
+    program = """
+import pathlib, types
+from oasis.score.fetch.packages import _pip_command
+
+assert "pip" in _pip_command(types.SimpleNamespace(package="toy", sha256="0"), pathlib.Path("toy"))
+import setuptools
+"""
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+
+
 def test_where_pip_is_missing_uv_brings_it(
     publish: Publish, folder: Path, wheel: Packaged, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(sources=(wheel,))
-    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
+    monkeypatch.setattr("oasis.score.fetch.packages.PathFinder", mock.Mock(find_spec=lambda name: None))
     with monkeypatch.context() as bare, raises_about("pip uv installed"):
         bare.setenv("PATH", str(tmp_path))
         list(fetch.download(["toy"]))
