@@ -129,7 +129,7 @@ def check(device: Callable[..., str], workspace: Path, commands: Sequence[str]) 
 
 @pytest.mark.parametrize("cases", ["not exhaustive", pytest.param("exhaustive", marks=pytest.mark.exhaustive)])
 def test_tests_that_need_a_gpu_pass(device: Callable[..., str], cases: str) -> None:
-    """All but those of the profilers, which the next test runs on smaller inputs."""
+    """All but those of the profilers, which the next two tests run on smaller inputs."""
     files = [path.relative_to(ROOT) for path in sorted((ROOT / "tests").rglob("test_*.py")) if path != Path(__file__)]
     gpu_files = [
         path
@@ -153,11 +153,15 @@ def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
             f"profiler profile_model {common} --model random-tiny --layers 1 --clip 5x16x24 --fp8 --graph "
             "--csv @model.csv",
             f"profiler profile_decoder {common} --latents 2x3x4 --width 2 --tile 3x3 --overlap 1 --graph",
-            f"profiler profile_peers {common} --small --size 1x8x8",
             f"profiler profile_pipeline {common} --clip @clip.mkv --model random-tiny --layers 1 --tile 5x16x24",
             "profiler profile_fp8 --device cuda --model @model --frames 1",
         ],
     )
+
+
+@pytest.mark.exhaustive
+def test_peers_are_profiled(device: Callable[..., str], workspace: Path) -> None:
+    check(device, workspace, ["profiler profile_peers --device cuda --rounds 1 --small --size 1x8x8"])
 
 
 def test_training_stops_and_resumes(device: Callable[..., str], workspace: Path) -> None:

@@ -335,7 +335,7 @@ def test_models_give_the_answer_of_a_plain_run_or_say_why_not(name: str, mode: s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mode", ["plain", "written out"])
+@pytest.mark.parametrize("mode", ["plain", pytest.param("written out", marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("name", [name for name in MODELS if MODELS[name].real])
 def test_published_weights_give_the_answer_of_a_plain_run(name: str, mode: str) -> None:
     try:

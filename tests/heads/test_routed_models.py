@@ -160,6 +160,7 @@ def test_a_routed_model_is_exported(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["wan", "cogvideox-1.0", "dinov2", "llama"])
+@pytest.mark.sampled(2)
 def test_a_routed_model_compiles_as_one_graph(name: str) -> None:
     model, inputs, table, options = case(name)
     torch.compiler.reset()

@@ -162,6 +162,7 @@ DAMAGED = [
 
 
 @pytest.mark.parametrize(("container", "codec", "suffix"), DAMAGED)
+@pytest.mark.sampled(2)
 def test_damaged_audio_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
     video_file = write_with_ffmpeg(
