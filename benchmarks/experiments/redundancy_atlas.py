@@ -97,7 +97,7 @@ def draw(rows: pd.DataFrame, records: dict[str, dict]) -> Figure:
     grid = page.subplots(lines, 4, sharex=True, sharey=True, squeeze=False).flatten()
     for axes, name in zip(grid, records, strict=False):
         figure.draw_curves(axes, rows[rows["network"] == name], "flops_ratio", Tolerance())
-        axes.set(title=NETWORKS[name].title, xlabel="", ylabel="", ylim=(-12, 2), xlim=(-0.03, 0.8))
+        axes.set(title=NETWORKS[name].title, xlabel="", ylabel="", ylim=(-12, 2), xlim=(-0.03, 1))
         axes.title.set_fontsize(8.5)
     for axes in grid[len(records) :]:
         axes.set_visible(False)
