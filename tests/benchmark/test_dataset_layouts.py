@@ -145,7 +145,6 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "downloads", [[download] for download in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda item: str(item[-1])
 )
