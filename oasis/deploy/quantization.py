@@ -8,7 +8,7 @@ A quantised layer keeps its float weights. It computes the int8 result in floati
 QuantizeLinear and DequantizeLinear nodes that runtimes fuse into an int8 kernel.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
@@ -21,6 +21,10 @@ from oasis.deploy.calibration import TRANSPOSED, LayerStatistics, channel_blocks
 
 MAX_WEIGHT = 63
 """Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
+MAX_SYMMETRIC_WEIGHT = 127
+"""TensorRT's kernels add in 32 bits, so its weights have 8."""
+SYMMETRIC_PROPERTY = "oasis.symmetric_int8"
+"""Marks an ONNX file with such weights. On a CPU it is exact only without int8 kernels."""
 MAX_LEVEL = 255
 SYMMETRIC = 128
 """The zero point of inputs that are exported as signed integers."""
@@ -35,7 +39,7 @@ _BLOCK = 64
 
 @dataclass(frozen=True)
 class Int8Parameters:
-    """What a layer needs to run in int8.
+    """What a layer needs to run in int8. The tensors are on the CPU, wherever the layer is.
 
     Attributes:
         gain: Multiplies each input channel, so that one level is 1.
@@ -43,6 +47,7 @@ class Int8Parameters:
         weight: int8, in the shape of the layer's weight.
         scale: The value of one weight level, for each filter.
         bias: float32.
+        symmetric: Whether they follow TensorRT's rules.
     """
 
     gain: Tensor
@@ -50,6 +55,7 @@ class Int8Parameters:
     weight: Tensor
     scale: Tensor
     bias: Tensor
+    symmetric: bool = False
 
 
 def exclusion(layer: Any) -> str | None:
@@ -72,14 +78,20 @@ def always_gains(layer: Any) -> bool:
 
 
 @torch.no_grad()
-def quantize(layer: Any, statistics: LayerStatistics) -> Int8Parameters:
-    """Return the int8 parameters of a convolution or a linear layer, given the statistics of its input."""
+def quantize(layer: Any, statistics: LayerStatistics, *, symmetric: bool = False) -> Int8Parameters:
+    """Return the int8 parameters of a convolution or a linear layer, given the statistics of its input.
+
+    They suit OpenVINO's kernels on any CPU, or with `symmetric` TensorRT's: signed inputs, and weights of 8 bits.
+    """
     filters = _as_filters(layer)
-    steps, zero_point = _input_steps(layer, filters, statistics)
+    steps, zero_point = _input_steps(layer, filters, statistics, symmetric=symmetric)
+    # Without VNNI, OpenVINO's kernel for signed inputs of transposed layers loses the last bit of the weights.
+    spacing = 2 if isinstance(layer, TRANSPOSED) and zero_point == SYMMETRIC and not symmetric else 1
+    largest = (MAX_SYMMETRIC_WEIGHT if symmetric else MAX_WEIGHT) // spacing
     groups, taps = len(filters), taps_of(layer)
     filters = filters * steps.view(groups, 1, -1, 1)
     means = (statistics.sums.cpu() / statistics.weight / steps[:, None]).view(groups, -1, taps)
-    scale = _filter_scales(layer, filters)
+    scale = (_largest_weights(layer, filters) / largest).clamp(min=1e-20)
     levels = torch.empty_like(filters)
     for block, gram in zip(channel_blocks(layer), statistics.grams, strict=True):
         group, start = divmod(block.start, filters.shape[2])
@@ -87,9 +99,10 @@ def quantize(layer: Any, statistics: LayerStatistics) -> Int8Parameters:
         divisor, mean = steps[block].repeat_interleave(taps).double(), means[group, channels].flatten().double()
         covariance = gram.cpu().double() / statistics.weight / divisor / divisor[:, None] - torch.outer(mean, mean)
         target = filters[group, :, channels].flatten(1) / scale[group, :, None]
-        levels[group, :, channels] = _round_with_feedback(target, covariance).unflatten(1, (-1, taps))
+        levels[group, :, channels] = _round_with_feedback(target, covariance, largest).unflatten(1, (-1, taps))
     error = torch.einsum("goct,gct->go", filters - levels * scale[..., None, None], means)
-    return _in_layout_of(layer, 1 / steps, zero_point, levels, scale, error)
+    parameters = _in_layout_of(layer, 1 / steps, zero_point, levels * spacing, scale / spacing, error)
+    return replace(parameters, symmetric=symmetric)
 
 
 def _as_filters(layer: Any) -> Float[Tensor, "groups filters channels taps"]:
@@ -99,12 +112,12 @@ def _as_filters(layer: Any) -> Float[Tensor, "groups filters channels taps"]:
     return rearrange(weight, "(g o) c ... -> g o c (...)", g=groups)
 
 
-def _filter_scales(layer: Any, filters: Tensor) -> Float[Tensor, "groups filters"]:
+def _largest_weights(layer: Any, filters: Tensor) -> Float[Tensor, "groups filters"]:
     largest = filters.abs().amax((2, 3))
     if isinstance(layer, TRANSPOSED):  # one scale for all taps of an output channel
         taps = layer.weight.shape[2:].numel()
         largest = repeat(largest.view(-1, taps).amax(1), "o -> 1 (o k)", k=taps)
-    return (largest / MAX_WEIGHT).clamp(min=1e-20)
+    return largest
 
 
 def _in_layout_of(
@@ -116,18 +129,19 @@ def _in_layout_of(
         error = error.view(-1, taps).sum(1) / torch.Size(layer.stride).numel()
     bias = error.flatten() + (0 if layer.bias is None else layer.bias.detach().float().cpu())
     weight = levels.reshape(layer.weight.shape).to(torch.int8)
-    device = layer.weight.device
-    return Int8Parameters(gain.to(device), zero_point, weight.to(device), scale.flatten().to(device), bias.to(device))
+    return Int8Parameters(gain, zero_point, weight, scale.flatten(), bias)
 
 
-def _input_steps(layer: Any, filters: Tensor, statistics: LayerStatistics) -> tuple[Float[Tensor, "c"], int]:
+def _input_steps(
+    layer: Any, filters: Tensor, statistics: LayerStatistics, *, symmetric: bool
+) -> tuple[Float[Tensor, "c"], int]:
     """Return the step of each channel, and the zero point that they share, with the least noise in the output."""
     low, high = statistics.low.cpu().clamp(max=0), statistics.high.cpu().clamp(min=0)
     smallest = (MIN_RANGE * (high - low).mean() / MAX_LEVEL).clamp(min=1e-12)
-    if not low.any():
+    if not low.any() and not symmetric:
         return (high / MAX_LEVEL).clamp(min=smallest), 0
     # OpenVINO has no fast kernel with a zero point for these layers.
-    is_symmetric = isinstance(layer, (nn.Linear, *TRANSPOSED)) or layer.padding_mode == "circular"
+    is_symmetric = symmetric or isinstance(layer, (nn.Linear, *TRANSPOSED)) or layer.padding_mode == "circular"
     candidates = [SYMMETRIC] if is_symmetric else [level for level in range(1, MAX_LEVEL) if level != SYMMETRIC]
     zero_points = torch.tensor(candidates)[:, None]
     steps = torch.maximum(high / (MAX_LEVEL - zero_points), -low / zero_points).clamp(min=smallest)
@@ -135,7 +149,7 @@ def _input_steps(layer: Any, filters: Tensor, statistics: LayerStatistics) -> tu
     return steps[best], int(zero_points[best])
 
 
-def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[Tensor, "d d"]) -> Tensor:
+def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[Tensor, "d d"], largest: int) -> Tensor:
     """Round weights to integers one input at a time, and let the later inputs make up for each error.
 
     The covariance is in squared levels of the input, so rounding the input adds 1/12 to its diagonal.
@@ -155,7 +169,7 @@ def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[
         errors = columns[start:stop].copy()
         for index in range(start, stop):
             exact = columns[index] - feedback[start:index, index] @ errors[: index - start]
-            columns[index] = exact.round().clip(-MAX_WEIGHT, MAX_WEIGHT)
+            columns[index] = exact.round().clip(-largest, largest)
             errors[index - start] = exact - columns[index]
         columns[stop:] -= feedback[start:stop, stop:].T @ errors
     return torch.from_numpy(columns).T[:, order.argsort()]
@@ -181,11 +195,11 @@ class Int8Forward:
     def __call__(self, input: Tensor, output_size: Any = None) -> Tensor:
         """Return what the int8 kernel computes; the arguments are those of the layer's own `forward`."""
         layer, parameters = self.layer, self.parameters
+        weight = _Dequantize.apply(parameters.weight, parameters.scale, int(isinstance(layer, TRANSPOSED)))
+        weight, bias = weight.to(input.device), parameters.bias.to(input.device)
         if isinstance(layer, nn.Linear):
-            weight = _Dequantize.apply(parameters.weight, parameters.scale, 0)
-            return (self._rounded(input) @ weight.T + parameters.bias).to(input.dtype)
+            return (self._rounded(input) @ weight.T + bias).to(input.dtype)
         dims = len(layer.kernel_size)
-        weight = _Dequantize.apply(parameters.weight, parameters.scale, int(layer.transposed))
         if layer.transposed:
             geometry = (layer.stride, layer.padding, layer.kernel_size, dims, layer.dilation)
             output_padding = layer._output_padding(input, output_size, *geometry)
@@ -195,11 +209,18 @@ class Int8Forward:
             input, padding = _padded(layer, input)
             options = (padding, layer.dilation, layer.groups)
             convolve = getattr(F, f"conv{dims}d")
-        return convolve(self._rounded(input), weight, parameters.bias, layer.stride, *options).to(input.dtype)
+        return convolve(self._rounded(input), weight, bias, layer.stride, *options).to(input.dtype)
 
     def _rounded(self, values: Tensor) -> Tensor:
-        gain = self.parameters.gain.view(-1, *[1] * (self.parameters.weight.ndim - 2))
+        gain = self.parameters.gain.to(values.device).view(-1, *[1] * (self.parameters.weight.ndim - 2))
         return _RoundInput.apply(values * gain, self.parameters.zero_point)
+
+
+def file_properties(model: nn.Module) -> dict[str, str]:
+    """Return what the ONNX file of a model must say about its int8 layers."""
+    forwards = (vars(layer).get("forward") for layer in model.modules())
+    is_symmetric = any(isinstance(forward, Int8Forward) and forward.parameters.symmetric for forward in forwards)
+    return {SYMMETRIC_PROPERTY: "true"} if is_symmetric else {}
 
 
 def _padded(layer: Any, values: Tensor) -> tuple[Tensor, list[int]]:

@@ -123,13 +123,12 @@ class CustomNetwork(PublishedNetwork):
         The results of a cell are returned as one tensor, ``(t, c, h, w)``.
         """
         convention = self.convention
-        low, high = RANGES[convention.value_range or "0..1"]
         frames = _bicubic(frames.to(self.device), convention.pre_upsample or 1)
         if convention.channels == "y":
             frames = luma(frames)
         elif convention.channels == "bgr":
-            frames = frames.flip(1)
-        scaled = frames * (high - low) + low  # always a copy: some models modify their input
+            frames = _reversed_channels(frames)
+        scaled = _from_unit_range(frames, convention.value_range or "0..1")
         step = getattr(self.network, self.method) if self.method else self.network
         if convention.cell:
             return _run_cell(step, scaled.to(self.dtype), convention)
@@ -154,12 +153,17 @@ class CustomNetwork(PublishedNetwork):
                 "--size-multiple, --frame-multiple or --max-frames"
             )
         output = to_unit_range(output, convention.output_range or convention.value_range or "0..1")
-        output = output[..., : self.scale * height, : self.scale * width].to(self.device)
+        output = output if padded is frames else output[..., : self.scale * height, : self.scale * width]
+        return self._to_rgb(output.to(self.device), frames)
+
+    def _to_rgb(self, output: Float[Tensor, "n c y x"], frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "n 3 y x"]:
+        """Put the output's channels in order; luma gets its colours from the enlarged input."""
+        convention = self.convention
         if convention.channels == "y":
-            colour = _bicubic(frames if count == len(frames) else frames[convention.target_index][None], self.scale)
-            colour = colour.to(self.device)
+            targets = frames if len(output) == len(frames) else frames[convention.target_index][None]
+            colour = _bicubic(targets, self.scale).to(self.device)
             return colour + (output - luma(colour)) / sum(_LUMA)
-        return output.flip(1) if convention.channels == "bgr" else output
+        return _reversed_channels(output) if convention.channels == "bgr" else output
 
     def tiling(self, height: int, width: int) -> Tiling:
         """Return whole frames, in chunks that overlap if the model looks at neighbouring frames."""
@@ -257,10 +261,10 @@ def from_layout(tensor: Tensor, layout: str) -> Tensor | None:
     """Return a tensor with the given axes as ``(t, c, h, w)``; None if it cannot have these axes."""
     if tensor.ndim != len(layout) or (layout.startswith("b") and len(tensor) != 1):
         return None
-    if layout.startswith("b"):
-        tensor, layout = tensor[0], layout[1:]
     if "t" not in layout:
-        tensor, layout = tensor[None], "t" + layout
+        tensor, layout = tensor if layout.startswith("b") else tensor[None], "t" + layout.removeprefix("b")
+    elif layout.startswith("b"):
+        tensor, layout = tensor[0], layout[1:]
     return tensor.permute([layout.index(axis) for axis in "tchw"])
 
 
@@ -268,7 +272,20 @@ def to_unit_range(frames: Tensor, value_range: str) -> Tensor:
     """Map frames from one of `RANGES` to 0..1, in at least float32."""
     low, high = RANGES[value_range]
     frames = frames.to(torch.promote_types(frames.dtype, torch.float32))
-    return frames if value_range == "0..1" else (frames - low) / (high - low)
+    frames = frames - low if low else frames
+    return frames if high - low == 1 else frames / (high - low)
+
+
+def _from_unit_range(frames: Tensor, value_range: str) -> Tensor:
+    """Return a copy, because some models modify their input. Needless arithmetic would end up in exported graphs."""
+    low, high = RANGES[value_range]
+    frames = frames.clone() if high - low == 1 else frames * (high - low)
+    return frames + low if low else frames
+
+
+def _reversed_channels(frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t 3 h w"]:
+    """Swap red and blue. `flip` would export as a slice with a negative step, which not all runtimes have."""
+    return torch.cat(frames.split([1, 1, 1], dim=1)[::-1], dim=1)
 
 
 def luma(frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t 1 h w"]:
@@ -277,11 +294,11 @@ def luma(frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t 1 h w"]:
 
 
 def _to_layout(frames: Tensor, layout: str) -> Tensor:
-    axes = "tchw"
-    if "t" not in layout:
-        frames, axes = frames.flatten(0, 1), "chw"
-    frames = frames.permute([axes.index(axis) for axis in layout.removeprefix("b")])
-    return frames[None] if layout.startswith("b") else frames
+    order = ["tchw".index(axis) for axis in layout.removeprefix("b")]
+    if "t" in layout:
+        return frames.permute(order)[None] if layout.startswith("b") else frames.permute(order)
+    stack = frames if len(frames) == 1 else torch.cat(frames.split([1] * len(frames)), dim=1)
+    return stack.permute(0, *order) if layout.startswith("b") else stack.permute(0, *order)[0]
 
 
 def _pad(frames: Tensor, rows: int, columns: int) -> Tensor:

@@ -13,6 +13,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.deploy import export
 from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
 from oasis.deploy.parts import Part, export_parts, find_parts
@@ -67,15 +68,22 @@ class ExportPlan:
 
 
 def plan_export(network: OriginalModel, model: nn.Module, *, with_parts: bool) -> ExportPlan:
-    """Find out how a float model on the CPU exports, by checking its graphs at several sizes and lengths."""
+    """Find out how a float model on the CPU exports, by checking its graphs at several sizes and lengths.
+
+    Raises:
+        MemoryError: If memory runs out, or `torch.OutOfMemoryError`. That says nothing about the model.
+    """
     if any(map(is_external, model.modules())):
         return ExportPlan(reason=ALREADY_ONNX)
     if network.count.stored_parameters > MAX_PARAMETERS:
         return ExportPlan(reason=f"it has more than {MAX_PARAMETERS // 10**6} M parameters")
+    if unavailable := export.unavailable_reason():
+        return ExportPlan(reason=unavailable)
     try:
-        check_graph(export_frame(model), [_frame_call(network, model, size) for size in PROBES])
+        check_graph(export_frame(model), [frame_call(network, model, size) for size in PROBES])
         return ExportPlan(whole=True, modules=[""], share=1.0)
     except (RuntimeError, ValueError) as error:
+        export.raise_if_out_of_memory(error)
         reason = one_line(error, 160)
     if not with_parts or not network.count.total:
         return ExportPlan(reason=reason)
@@ -87,7 +95,8 @@ def plan_export(network: OriginalModel, model: nn.Module, *, with_parts: bool) -
         share = min(1.0, sum(shares[name] for name in modules))
         plan = ExportPlan(parts=parts, modules=modules, share=share, reason=reason)
         return plan if parts and _keeps_the_output(network, model, plan) else ExportPlan(reason=reason)
-    except (RuntimeError, ValueError):  # the model takes only certain sizes
+    except (RuntimeError, ValueError) as error:  # the model takes only certain sizes
+        export.raise_if_out_of_memory(error)
         return ExportPlan(reason=reason)
 
 
@@ -122,9 +131,15 @@ def export_clip(model: nn.Module, example: Float[Tensor, "1 t 3 h w"]) -> bytes:
     """Return the graph that upscales clips of exactly the example's length and size, RGB in 0..1."""
 
     def restore(clip: Tensor) -> Tensor:
-        return (model(clip.transpose(1, 2) * 2 - 1).transpose(1, 2) + 1) / 2
+        if isinstance(model, CustomNetwork):
+            pieces = list(model.upscale_frames(clip[0]))
+        elif isinstance(model, SingleImage):
+            pieces = list(map(_frame_function(model)[1], clip.unbind(1)))
+        else:  # the network itself takes [-1, 1]
+            return (model(clip.transpose(1, 2) * 2 - 1).transpose(1, 2) + 1) / 2
+        return (pieces[0] if len(pieces) == 1 else torch.cat(pieces))[None]
 
-    with seeded():
+    with seeded(), _environment(model):
         return export_graph(
             restore, model, [example], {"input": {}}, {"output": {}}, {_PROPERTY: json.dumps({"scale": model.scale})}
         )
@@ -138,7 +153,7 @@ def check_destination(path: Path) -> None:
         raise UserError(f"{path} exists and was not exported by OASIS; name another file")
 
 
-def _frame_call(
+def frame_call(
     network: OriginalModel, model: nn.Module, size: tuple[int, int, int]
 ) -> tuple[list[Tensor], list[Tensor]]:
     """Return an input of `export_frame`'s graph, and the output that the model itself gives for it."""
@@ -159,20 +174,25 @@ def _frame_function(model: Any) -> tuple[int, Callable[[Tensor], Tensor]]:
         raise ExportError("it takes whole clips")
     if model.convention.stateful:
         raise ExportError("it keeps state between frames")
-    window = model.convention.window or 1
-    return window, lambda stack: model._restore(stack.reshape(window, 3, *stack.shape[2:]) if window > 1 else stack, 1)
+    convention = model.convention
+    window = convention.window or 1
+    is_plain = convention.channels not in ("y", "bgr") and (convention.pre_upsample or 1) == 1
+    if window == 1 or (is_plain and "t" not in (convention.layout or "t")):  # the model takes the stack as it is
+        return window, lambda stack: model._restore(stack, 1)
+    return window, lambda stack: model._restore(torch.cat(stack.split([3] * window, dim=1)), 1)
 
 
 def _call_spandrel(descriptor: Any, image: Tensor) -> Tensor:
     """Call a spandrel model. Its own padding branches on the size, so a trace of it would hold for one size only."""
     sizes, rules = image.shape[2:], descriptor.size_requirements
-    if rules.multiple_of > 1 or rules.square:
-        padded: list[Any] = [torch.as_tensor(side).clamp(min=rules.minimum) for side in sizes]
-        padded = [(side + rules.multiple_of - 1) // rules.multiple_of * rules.multiple_of for side in padded]
-        padded = [torch.maximum(*padded)] * 2 if rules.square else padded
-        for dim, side in enumerate(padded):
-            last, positions = sizes[dim] - 1, torch.arange(side)
-            image = image.index_select(dim + 2, (last - (positions - last).abs()).clamp(min=0))  # reflects
+    if rules.multiple_of <= 1 and not rules.square:
+        return descriptor._call_fn(descriptor.model, image).clamp(0, 1)
+    padded: list[Any] = [torch.as_tensor(side).clamp(min=rules.minimum) for side in sizes]
+    padded = [(side + rules.multiple_of - 1) // rules.multiple_of * rules.multiple_of for side in padded]
+    padded = [torch.maximum(*padded)] * 2 if rules.square else padded
+    for dim, side in enumerate(padded):
+        last, positions = sizes[dim] - 1, torch.arange(side)
+        image = image.index_select(dim + 2, (last - (positions - last).abs()).clamp(min=0))  # reflects
     output = descriptor._call_fn(descriptor.model, image).clamp(0, 1)
     return output[..., : descriptor.scale * sizes[0], : descriptor.scale * sizes[1]]
 

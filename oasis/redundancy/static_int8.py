@@ -43,11 +43,18 @@ def parameters_of_original(network: OriginalModel) -> Mapping[str, Int8Parameter
     return network.int8_parameters
 
 
-def attach_int8(network: OriginalModel, model: nn.Module, names: Iterable[str]) -> None:
-    """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again."""
+def attach_int8(network: OriginalModel, model: nn.Module, names: Iterable[str], *, symmetric: bool = False) -> None:
+    """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again.
+
+    With `symmetric`, the variant is calibrated for TensorRT's rules, and loses any int8 layers that it had.
+    """
     names = list(names)
-    is_pruned = not _is_copy(model, network.model)
-    parameters = _calibrate(network, model, names) if is_pruned else parameters_of_original(network)
+    if symmetric:
+        detach_int8(model)
+    if symmetric or not _is_copy(model, network.model):
+        parameters: Mapping[str, Int8Parameters] = _calibrate(network, model, names, symmetric=symmetric)
+    else:
+        parameters = parameters_of_original(network)
     for name in parameters.keys() & names:
         layer = root_of(model).get_submodule(name)
         vars(layer)["forward"] = Int8Forward(layer, parameters[name])
@@ -65,16 +72,24 @@ def _is_copy(model: nn.Module, original: nn.Module) -> bool:
     return state.keys() == expected.keys() and all(torch.equal(state[name], expected[name]) for name in state)
 
 
-def _calibrate(network: OriginalModel, model: nn.Module, names: Sequence[str]) -> dict[str, Int8Parameters]:
+def _calibrate(
+    network: OriginalModel, model: nn.Module, names: Sequence[str], *, symmetric: bool = False
+) -> dict[str, Int8Parameters]:
     modules = dict(root_of(model).named_modules())  # some layers may have gone with a removed block
     layers = {name: modules[name] for name in names if name in modules and not quantization.exclusion(modules[name])}
+    if not layers:
+        return {}
+    device = str(next(iter(layers.values())).weight.device)
     passes = [
-        Pass(functools.partial(forward_clip, model, sample.input(network.options.device)), len(sample.lq), weight)
-        for sample, weight in (_weighted_clips(network) if layers else ())
+        Pass(functools.partial(forward_clip, model, sample.input(device)), len(sample.lq), weight)
+        for sample, weight in _weighted_clips(network)
     ]
     with network.scoring_deployment.installed(model):
         statistics = collect_statistics(layers, passes)
-    return {name: quantization.quantize(layers[name], statistics.pop(name)) for name in list(statistics)}
+    return {
+        name: quantization.quantize(layers[name], statistics.pop(name), symmetric=symmetric)
+        for name in list(statistics)
+    }
 
 
 def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float]]:
