@@ -1,9 +1,11 @@
 """Run ONNX graphs on the CPU with OpenVINO, in this process and without telemetry."""
 
+import contextlib
 import functools
 import importlib
+import math
 import sys
-from collections import OrderedDict
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
@@ -16,7 +18,8 @@ from torch import Tensor
 _CONVERTER = "openvino.tools.ovc"
 """OpenVINO's model converter, which reports its own import to Intel. Running a graph does not need it."""
 MAX_COMPILED_SHAPES = 4
-"""Compiled graphs that a session caches; tiles at the borders of a frame can have four sizes."""
+"""Input shapes that get a compiled graph of their own; tiles at the borders of a frame can have four sizes."""
+_MUCH_LARGER, _FREE = 1.5, -1
 Shapes = tuple[tuple[int, ...], ...]
 
 
@@ -35,7 +38,7 @@ def import_openvino() -> ModuleType:
     try:
         openvino = importlib.import_module("openvino")
     finally:
-        del sys.modules[_CONVERTER]
+        sys.modules.pop(_CONVERTER, None)
     vars(openvino).setdefault("__getattr__", _converter_attribute)
     return openvino
 
@@ -66,9 +69,10 @@ def version() -> str:
 
 
 class Session:
-    """An ONNX graph that is called with tensors. It is compiled for each input shape, which makes it faster.
+    """An ONNX graph that is called with tensors, at any size. Calls from several threads take turns.
 
-    Float layers run in float32 on every CPU, with as many threads as torch uses.
+    Only the first call at a size can compile. Float layers run in float32 on every CPU, with as many threads as torch
+    uses.
 
     Args:
         model: The serialised graph, or the path of its file.
@@ -76,7 +80,8 @@ class Session:
 
     def __init__(self, model: bytes | Path) -> None:
         self.model = model
-        self._requests = OrderedDict[tuple[Shapes, int], Any]()
+        self._by_threads: dict[int, _CompiledGraphs] = {}
+        self._lock = threading.Lock()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Copy and pickle the graph, but not what was compiled from it."""
@@ -88,39 +93,68 @@ class Session:
         Raises:
             GraphError: If the graph is damaged, or does not take these inputs.
         """
-        openvino = import_openvino()
         arrays = [tensor.numpy(force=True) for tensor in inputs]
         try:
-            request = self._request(tuple(array.shape for array in arrays))
-            for index, (port, array) in enumerate(zip(request.model_inputs, arrays, strict=True)):
-                array = np.require(array, port.get_element_type().to_dtype(), ["C", "W"])
-                request.set_input_tensor(index, openvino.Tensor(array, shared_memory=True))
-                arrays[index] = array  # must stay alive during the call
-            outputs = [_bind_output(request, index) for index in range(len(request.model_outputs))]
-            request.infer(share_outputs=True)
+            with self._lock:
+                return _infer(self._request(tuple(array.shape for array in arrays)), arrays)
         except RuntimeError as error:
             raise GraphError(f"OpenVINO cannot run the graph: {_last_line(error)}") from error
-        return [
-            torch.from_numpy(request.get_output_tensor(index).data.copy()) if output is None else output
-            for index, output in enumerate(outputs)
-        ]
 
     def kernels(self, shapes: Sequence[Sequence[int]]) -> list[dict[str, str]]:
         """Return the kernels that run for some input shapes: `layerType`, `runtimePrecision`, `originalLayersNames`."""
-        graph = self._request(tuple(map(tuple, shapes))).get_compiled_model().get_runtime_model()
+        with self._lock:
+            graph = self._request(tuple(map(tuple, shapes))).get_compiled_model().get_runtime_model()
         keys = ("layerType", "runtimePrecision", "originalLayersNames", "primitiveType")
         return [{key: str(node.get_rt_info()[key].value) for key in keys} for node in graph.get_ordered_ops()]
 
     def _request(self, shapes: Shapes) -> Any:
-        key = shapes, torch.get_num_threads()
-        if key not in self._requests:
-            if len(self._requests) >= MAX_COMPILED_SHAPES:
-                self._requests.popitem(last=False)
-            self._requests[key] = self._compile(*key).create_infer_request()
-        self._requests.move_to_end(key)
-        return self._requests[key]
+        threads = torch.get_num_threads()
+        if threads not in self._by_threads:
+            self._by_threads[threads] = _CompiledGraphs(self.model, threads)
+        return self._by_threads[threads].request(shapes)
 
-    def _compile(self, shapes: Shapes, threads: int) -> Any:
+
+class _CompiledGraphs:
+    """One graph for each of a few input shapes, which is fastest, and one with free dimensions for all others.
+
+    The first shapes get a graph of their own. A later one replaces the smallest only if it is much larger than all.
+    """
+
+    def __init__(self, model: bytes | Path, threads: int) -> None:
+        self.model, self.threads = model, threads
+        self.fixed: dict[Shapes, Any] = {}
+        self.flexible: dict[Shapes, Any] = {}  # at most one
+
+    def request(self, shapes: Shapes) -> Any:
+        """Return an inference request that takes these shapes."""
+        if shapes in self.fixed:
+            return self.fixed[shapes]
+        if len(self.fixed) >= MAX_COMPILED_SHAPES:
+            flexible = self._flexible_request(shapes)  # it also takes over the shape that may be replaced
+            if flexible is not None and _elements(shapes) < _MUCH_LARGER * max(map(_elements, self.fixed)):
+                return flexible
+        request = self._compile(shapes)
+        if len(self.fixed) >= MAX_COMPILED_SHAPES:
+            del self.fixed[min(self.fixed, key=_elements)]
+        self.fixed[shapes] = request
+        return request
+
+    def _flexible_request(self, shapes: Shapes) -> Any:
+        """Return a request for these shapes and all earlier ones; None if the graph needs fixed sizes."""
+        try:
+            inputs = zip(shapes, *self.fixed, *self.flexible, strict=True)
+            common = tuple(
+                tuple(sizes[0] if len(set(sizes)) == 1 else _FREE for sizes in zip(*seen, strict=True))
+                for seen in inputs
+            )
+        except ValueError:  # another number of inputs or dimensions
+            return None
+        if common not in self.flexible:
+            with contextlib.suppress(RuntimeError):
+                self.flexible = {common: self._compile(common)}
+        return self.flexible.get(common)
+
+    def _compile(self, shapes: Shapes) -> Any:
         graph = _core().read_model(self.model)
         if len(shapes) != len(graph.inputs):
             raise RuntimeError(f"it has {len(graph.inputs)} inputs, but got {len(shapes)}")
@@ -129,14 +163,30 @@ class Session:
             "PERFORMANCE_HINT": "LATENCY",
             "INFERENCE_PRECISION_HINT": "f32",  # the default is bfloat16 where the CPU has it
             "DYNAMIC_QUANTIZATION_GROUP_SIZE": "0",
-            "INFERENCE_NUM_THREADS": threads,
+            "INFERENCE_NUM_THREADS": self.threads,
             "ENABLE_CPU_PINNING": False,  # several processes would all take the first core
         }
-        return _core().compile_model(graph, "CPU", settings)
+        return _core().compile_model(graph, "CPU", settings).create_infer_request()
+
+
+def _elements(shapes: Shapes) -> int:
+    return sum(map(math.prod, shapes))
+
+
+def _infer(request: Any, arrays: list[Any]) -> list[Tensor]:
+    for index, (port, array) in enumerate(zip(request.model_inputs, arrays, strict=True)):
+        arrays[index] = np.require(array, port.get_element_type().to_dtype(), ["C", "W"])  # alive during the call
+        request.set_input_tensor(index, import_openvino().Tensor(arrays[index], shared_memory=True))
+    outputs = [_bind_output(request, index) for index in range(len(request.model_outputs))]
+    request.infer(share_outputs=True)
+    return [
+        torch.from_numpy(request.get_output_tensor(index).data.copy()) if output is None else output
+        for index, output in enumerate(outputs)
+    ]
 
 
 def _bind_output(request: Any, index: int) -> Tensor | None:
-    """Let an output be written into a new tensor; None if its shape depends on the values of the input."""
+    """Let an output be written into a new tensor; None if its shape is not known before the call."""
     port = request.model_outputs[index]
     if port.get_partial_shape().is_dynamic:
         return None

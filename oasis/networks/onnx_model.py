@@ -1,5 +1,6 @@
 """Load an ``.onnx`` file as a model. It runs on the CPU in OpenVINO, and its FLOPs are counted from the graph."""
 
+import copy
 import hashlib
 import itertools
 import json
@@ -136,6 +137,7 @@ def load_onnx(
         problems = []
     else:
         problems = _detect(model, path)
+    upscaler.graph.session = copy.copy(upscaler.graph.session)  # forgets the sizes of the trial
     tiles = [upscaler.dims[axis] for axis in upscaler.spatial_axes]
     how = f", in tiles of its fixed size {_format_dims(tiles)}" if any(tiles) else ""
     line = f"{model.name}: {describe(model.convention, declared)}; runs on the CPU in OpenVINO{how}"

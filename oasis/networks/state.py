@@ -4,6 +4,7 @@ import contextlib
 import copy
 import random
 import sys
+import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -18,6 +19,9 @@ from oasis.runs.user_code import ImportScope
 
 _Module = TypeVar("_Module", bound=nn.Module)
 _TORCH_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers", "_modules"}
+_patching, _stateful_call = threading.RLock(), threading.RLock()
+_patches: dict[tuple[int, str], dict[object, Any]] = {}
+"""For each patched attribute its original value, and then that of each block that has not ended."""
 
 
 @contextlib.contextmanager
@@ -38,15 +42,22 @@ def seeded(seed: int = 0) -> Iterator[None]:
 
 @contextlib.contextmanager
 def patched(owner: object, replacements: Mapping[str, Any]) -> Iterator[None]:
-    """Replace attributes of an object for a block."""
-    originals = {name: getattr(owner, name) for name in replacements}
+    """Replace attributes of an object for a block. The blocks of several threads may end in any order."""
+    token = object()
     try:
-        for name, value in replacements.items():
-            setattr(owner, name, value)
+        with _patching:
+            for name, value in replacements.items():
+                _patches.setdefault((id(owner), name), {None: getattr(owner, name)})[token] = value
+                setattr(owner, name, value)
         yield
     finally:
-        for name, value in originals.items():
-            setattr(owner, name, value)
+        with _patching:
+            for name in replacements:
+                if values := _patches.get((id(owner), name)):
+                    values.pop(token, None)
+                    setattr(owner, name, next(reversed(values.values())))
+                    if len(values) == 1:
+                        del _patches[id(owner), name]
 
 
 def eager_mode() -> contextlib.AbstractContextManager[Any]:
@@ -68,7 +79,17 @@ def copy_module(module: _Module) -> _Module:
 
 @contextlib.contextmanager
 def preserved_state(root: object) -> Iterator[None]:
-    """Undo what a block does to the attributes, containers and buffers that are reachable from `root`."""
+    """Undo what a block does to the attributes, containers and buffers that are reachable from `root`.
+
+    The blocks of several threads take turns, or each would see the state of the other.
+    """
+    with _stateful_call, contextlib.ExitStack() as stack:
+        for action in reversed(_restoring_actions(root)):
+            stack.callback(action)
+        yield
+
+
+def _restoring_actions(root: object) -> list[Callable[[], object]]:
     restore: list[Callable[[], object]] = []
     visited: set[int] = set()
     todo = [root]
@@ -77,11 +98,7 @@ def preserved_state(root: object) -> Iterator[None]:
         if id(value) not in visited:
             visited.add(id(value))
             todo += _snapshot(value, restore)
-    try:
-        yield
-    finally:
-        for action in restore:
-            action()
+    return restore
 
 
 def _snapshot(value: Any, restore: list[Callable[[], object]]) -> list[Any]:

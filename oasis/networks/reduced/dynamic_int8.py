@@ -15,6 +15,8 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.utils.weak import WeakIdKeyDictionary
 
+from oasis.deploy.dispatch import checksum
+
 MAX_WEIGHT = 63
 """Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
 STEPS = 254
@@ -141,8 +143,7 @@ def _on_onednn(
 
 def _pack(weight: Tensor, layout: tuple[Any, ...]) -> tuple[Tensor, Tensor, Tensor]:
     """Return the packed weight, its scales and its zero points; they are cached until the weight changes."""
-    # The sum notices writes through `.data`, which the version counter misses.
-    version = (weight.data_ptr(), 0 if weight.is_inference() else weight._version, float(weight.detach().sum()), layout)
+    version = checksum([weight]), layout
     if _packed.get(weight, (None,))[0] != version:
         steps = _weight_steps(weight.detach())
         levels = (weight.detach() / steps).round().to(torch.int8).contiguous()
