@@ -1,6 +1,7 @@
 """A reduced folder holds its own architecture, and its recipe can name nothing else."""
 
 import json
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -208,4 +209,29 @@ def test_format_1_follows_its_path_but_prefers_a_copy() -> None:
     with pytest.warns(UserWarning, match="differs"):
         assert torch.equal(output(folder), expected)
     Path("net.py").unlink()
+    assert torch.equal(output(folder), expected)
+
+
+def test_format_1_calls_a_library_after_the_opt_in_that_the_message_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    write({"site-packages/upscalers.py": PLAIN})
+    monkeypatch.syspath_prepend(Path("site-packages").resolve())
+    folder, expected = save("upscalers:build()")
+    spec = loader.load("upscalers:build()").spec.to_json()
+    edit_recipe(folder, format=1, original=spec)
+    with pytest.raises(UserError, match="upscalers:build") as refusal:
+        loader.load(folder)
+    monkeypatch.setenv(*re.search(r"(OASIS_\w+)=(\w+)", str(refusal.value)).groups())
+    assert torch.equal(output(folder), expected)
+    edit_recipe(folder, original=spec | {"source": "upscalers:mkdir('called')"})
+    with pytest.raises(UserError, match="OASIS_TRUST_RECIPE"):
+        loader.load(folder)
+    assert not Path("called").exists()
+    del sys.modules["upscalers"]
+
+
+def test_a_folder_that_was_made_on_cuda_runs_its_cuda_calls_on_a_cpu() -> None:
+    write({"net.py": PLAIN.replace("self.conv(x)", "self.conv(x.cuda())")})
+    folder, expected = save("net.py:Net")
+    spec = json.loads((folder / "reduced.json").read_text())["original"] | {"redirect_cuda": None}
+    edit_recipe(folder, original=spec, runtime={"mode": "eager PyTorch", "device": "cuda"})
     assert torch.equal(output(folder), expected)

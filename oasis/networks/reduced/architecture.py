@@ -60,6 +60,8 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> 
     if spec.source in networks.NAMES:
         return networks.build(spec.source).eval().requires_grad_(False)
     if split_reference(spec.source) and not (is_legacy and os.path.exists(spec.source)):
+        if spec.redirect_cuda is None and recipe.get("runtime", {}).get("device") == "cuda":
+            spec = replace(spec, redirect_cuda=True)  # its code may never have run elsewhere
         try:
             return load_code(folder, spec, None if is_legacy else recipe["code"])
         except UserError:

@@ -30,6 +30,8 @@ from oasis.networks.user_models import load_user_code
 from oasis.runs import user_code
 
 CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"
+TRUST_VARIABLE = "OASIS_TRUST_RECIPE"
+"""Comma-separated hashes of the calls that recipes of format 1 may make, although they are no architectures."""
 _REMEDY = "restore it, or run `oasis redundancy` again"
 
 
@@ -64,9 +66,10 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
 def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
     """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
     module, expression = user_code.split_reference(spec.source) or ("", "")
-    root = None
+    root, is_trusted, call_hash = None, False, files.sha256_of_text(spec.source)[:24]
     if entry is None:
         module = _legacy_file(folder, module)
+        is_trusted = call_hash in os.environ.get(TRUST_VARIABLE, "").replace(",", " ").split()
     elif "external" in entry:
         _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
         if module.endswith(".py") and os.path.realpath(module) not in map(os.path.realpath, entry["external"]):
@@ -77,16 +80,24 @@ def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) ->
         expression = _with_absolute_arguments(expression, root)
     origin = f" from {str(folder / CODE)!r}" if root and root.is_dir() else ""
     sys.stderr.write(f"{folder}: importing {module!r}{origin} for the architecture {expression!r}\n")
-    source = UserCode(module, expression, root=root, deferred=(entry or {}).get("deferred", ()), is_restricted=True)
+    deferred = (entry or {}).get("deferred", ())
+    source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=not is_trusted)
     try:
         model = load_user_code(replace(spec, source=f"{module}:{expression}"), source).model
     except UserError as error:
-        raise UserError(f"{folder}: {error}") from error
-    current = _layer_hashes(model)
-    for name, digest in (entry or {}).get("installed", {}).items():
-        if current.get(name, digest) != digest:
-            warnings.warn(f"{name} has changed since {folder} was made, so its output may differ", stacklevel=2)
+        advice = ""
+        if entry is None and isinstance(error.__cause__, NotAnArchitectureError):
+            advice = f". If you trust this call, set the environment variable {TRUST_VARIABLE}={call_hash} to allow it"
+        raise UserError(f"{folder}: {error}{advice}") from error
+    _warn_of_changes(folder, model, (entry or {}).get("installed", {}))
     return model
+
+
+def _warn_of_changes(folder: Path, model: nn.Module, installed: Mapping[str, str]) -> None:
+    current = _layer_hashes(model)
+    for name, digest in installed.items():
+        if current.get(name, digest) != digest:
+            warnings.warn(f"{name} has changed since {folder} was made, so its output may differ", stacklevel=3)
 
 
 def _path_of(module: str, original: Path) -> Path:
@@ -110,7 +121,7 @@ def _working_source(root: Path, scope: user_code.ImportScope, expression: str) -
         _try_building(root, scope, scope.entry, _with_absolute_arguments(relative, root))
     except NotAnArchitectureError:  # such as a factory function of a library, which only code may call
         name = next(node.id for node in ast.walk(ast.parse(expression)) if isinstance(node, ast.Name))
-        builder = f"from {scope.entry} import {name}\n\n\ndef build():\n    return {expression}\n"
+        builder = f"def build():\n    from {scope.entry} import {name}\n\n    return {expression}\n"
         _write(root / f"{_BUILDER}.py", builder.encode())
         _try_building(root, scope, _BUILDER, "build()")
         return f"{_BUILDER}:build()"
