@@ -62,7 +62,6 @@ class Usage:
         merges: The ways in which its output meets other features.
         is_essential: Whether its output reaches a layer with weights, or leaves its parent, without a merge; or whether
             it is all that the network adds to the interpolated input.
-        reaches_output: Whether the network's output depends on the values that it returns.
         adds_input: Whether its own code adds its first argument to something.
         warps: Whether it samples features at computed positions.
         layers: The output widths of the dense layers that run inside it, in the order of their first call.
@@ -72,7 +71,6 @@ class Usage:
     calls: list[Call] = field(default_factory=list)
     merges: set[str] = field(default_factory=set)
     is_essential: bool = False
-    reaches_output: bool = False
     adds_input: bool = False
     warps: bool = False
     layers: dict[str, int] = field(default_factory=dict)
@@ -89,8 +87,6 @@ class _Origin(NamedTuple):
     """Modules whose output has been added to the plain input, with no weights since."""
     channels: tuple[tuple[str, range], ...] = ()
     """Where modules wrote to, if the tensor is a concatenation along the second dimension."""
-    upstream: frozenset[str] = frozenset()
-    """All modules on whose output it depends."""
 
 
 def trace_usage(root: nn.Module, run: Callable[[Tensor], Tensor], inputs: Sequence[Tensor]) -> dict[str, Usage]:
@@ -158,14 +154,11 @@ class _Tracer(TorchFunctionMode):
             origin = self.origins.get(tensor, _Origin())
             inner = frozenset(other for other in origin.modules if other.startswith(f"{name}."))
             self._mark_essential(inner)
-            modules, upstream = origin.modules - inner | {name}, origin.upstream | {name}
-            self.origins[tensor] = origin._replace(modules=modules, is_learned=True, upstream=upstream)
+            self.origins[tensor] = origin._replace(modules=origin.modules - inner | {name}, is_learned=True)
 
     def end_pass(self, output: Tensor) -> None:
         origin = self.origins.get(output, _Origin())
         self._mark_essential(origin.modules | origin.residuals)
-        for name in origin.upstream:
-            self._usage[name].reaches_output = True
 
     def _mark_essential(self, names: frozenset[str]) -> None:
         for name in names:
@@ -201,20 +194,19 @@ class _Tracer(TorchFunctionMode):
         """Return the origin of a function's result."""
         origins = [self.origins[operand] for operand in operands if operand in self.origins]
         modules = frozenset[str]().union(*(origin.modules for origin in origins))
-        upstream = frozenset[str]().union(*(origin.upstream for origin in origins))
         if function in _SAMPLERS:
             modules = self._sample(operands[0], modules)
         is_fixed_filter = len(origins) == 1 and not self._has_weights(operands)  # such as bicubic upsampling
         if function in _PRODUCTS and not is_fixed_filter:
             self._mark_essential(modules)
-            return _Origin(is_learned=True, upstream=upstream)
+            return _Origin(is_learned=True)
         residuals = frozenset[str]().union(*(origin.residuals for origin in origins))
         if function in _MERGES:
             merged = self._merge(_MERGES[function], operands, modules)
             modules -= merged
             if _MERGES[function] == ADDED and not all(origin.is_learned for origin in origins):
                 residuals |= merged
-        return _Origin(modules, any(origin.is_learned for origin in origins), residuals, upstream=upstream)
+        return _Origin(modules, any(origin.is_learned for origin in origins), residuals)
 
     def _sample(self, features: Tensor, modules: frozenset[str]) -> frozenset[str]:
         """Note a warp, and return the modules whose output is warped. Offsets count as added to a regular grid."""

@@ -27,8 +27,8 @@ from oasis.networks.reduced.stand_ins import (
     outermost,
     replace_modules,
 )
-from oasis.profiling.flops import count_flops
 from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
+from oasis.redundancy.op_graph import OperatorGraph
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.refit import InputStatistics
 from oasis.runs.precision import exact_float32
@@ -139,6 +139,11 @@ def _describe_branch(use: Usage, gain: float | None) -> Description | None:
     return None
 
 
+def describe_zeros(use: Usage) -> Description | None:
+    """Return a stand-in that gives zeros in the shapes of a module's results, if these follow from its arguments."""
+    return _describe(use, "zeros", "zeros") if _has_one_signature(use) else None
+
+
 def _describe(use: Usage, first_kind: str, other_kind: str) -> Description | None:
     """Return the description of a stand-in, or None if the shape of a result does not follow from the arguments."""
     call = use.calls[0]
@@ -241,22 +246,13 @@ def filter_by_bisection(items: list[Any], test: Callable[[list[Any]], bool]) -> 
 
 
 def flops_in_graph(network: OriginalModel, model: nn.Module) -> int:
-    """Return the FLOPs of a variant without the modules that only feed removed branches.
+    """Return the FLOPs of a variant that its output needs, without the layers that only feed removed branches.
 
     A stand-in reads only the shape of their result. PyTorch still runs them, but a graph that is compiled for one input
     size does not.
     """
-    root, count = root_of(model), count_flops(model, network.example)
-    unused = _unused_modules(model, network.example) - _unused_modules(network.model, network.example)
-    dropped = [root.get_submodule(name) for name in outermost(unused)]
-    return count.total - sum(count.by_module[name] for name, module in model.named_modules() if module in dropped)
-
-
-def _unused_modules(model: nn.Module, lq: Tensor) -> set[str]:
-    """Return the modules that run although the output depends on nothing inside them."""
-    usage = trace_usage(root_of(model), functools.partial(forward_clip, model), [lq])
-    used = [name for name, use in usage.items() if use.reaches_output]
-    return {name for name in usage if name not in used and not _contains(name, used)}
+    graph = OperatorGraph(model, network.example)
+    return graph.total - graph.flops(graph.unused)
 
 
 def fit_stand_ins(model: nn.Module, stand_ins: Mapping[str, nn.Module], inputs: Sequence[Tensor]) -> None:

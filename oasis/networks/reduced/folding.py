@@ -6,6 +6,11 @@ are three kinds of fold:
 - ``parametrization``: ``weight_norm``, ``spectral_norm``, ``prune`` and ``parametrize`` are removed from a layer.
 - ``layer``: a module that amounts to one convolution or linear layer, such as SPAN's Conv3XC, is replaced by it.
 - ``mode``: a module whose ``train()`` or ``eval()`` rewrites weights gets the methods of `nn.Module` back.
+
+Two more kinds, which `oasis.redundancy.exact` finds, list the ``modules`` that they replace:
+
+- ``unused``: a module whose result never reaches the output gives way to a stand-in.
+- ``merged``: modules that together compute one convolution are replaced by it.
 """
 
 import contextlib
@@ -13,7 +18,7 @@ import functools
 import gc
 import warnings
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import torch
@@ -25,9 +30,11 @@ from torch.nn.utils.weight_norm import WeightNorm
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip, root_of
+from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
-from oasis.networks.reduced.stand_ins import replace_modules
+from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules
 from oasis.networks.state import copy_module, seeded
+from oasis.runs.failures import is_out_of_memory
 
 Folds = dict[str, dict[str, Any]]
 _PROBE_SIDE = 16
@@ -73,15 +80,21 @@ def apply_folds(model: nn.Module, folds: Mapping[str, Mapping[str, Any]]) -> Non
     root = root_of(model)
     for name, fold in folds.items():
         try:
-            with _environment(model):
+            with environment(model):
                 _apply_fold(root, name, fold)
-        except (AttributeError, KeyError, TypeError, ValueError) as error:
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
             raise UserError(f"{name!r} cannot be folded ({error}); run `oasis redundancy` again") from error
 
 
 def _apply_fold(root: nn.Module, name: str, fold: Mapping[str, Any]) -> None:
-    module = root.get_submodule(name)
-    if fold["kind"] == "parametrization":
+    names = fold.get("modules", [name])
+    module = root.get_submodule(names[0])
+    if fold["kind"] == "unused":
+        replace_modules(root, make_stand_ins(root, dict.fromkeys(names, fold["stand_in"])))
+    elif fold["kind"] == "merged":
+        merged = merge([root.get_submodule(name) for name in names], fold["convolution"], fold["scale"])
+        replace_modules(root, {name: nn.Identity().eval() for name in names} | {names[0]: merged})
+    elif fold["kind"] == "parametrization":
         _remove_parametrizations(module)
     elif fold["kind"] == "mode":
         vars(module)["train"] = functools.partial(nn.Module.train, module)
@@ -95,7 +108,8 @@ def _apply_fold(root: nn.Module, name: str, fold: Mapping[str, Any]) -> None:
         raise ValueError(f"unknown kind {fold['kind']!r}")
 
 
-def _environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
+def environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
+    """Return the context in which the modules of a loaded model can be called on their own."""
     return model.environment() if isinstance(model, CustomNetwork) else contextlib.nullcontext()
 
 
@@ -147,7 +161,7 @@ def _find_candidates(model: nn.Module, example: Tensor) -> tuple[Folds, list[str
     for name, module in list(root.named_modules()):
         if module in replaced:
             continue
-        with _environment(trial):
+        with environment(trial):
             probe_shape = _probe_shape(module, shapes.get(module), name, rewritten)
         if probe_shape:
             folds[name] = {"kind": "layer", "input_shape": probe_shape}
@@ -182,7 +196,7 @@ def _rewritten_parameters(trial: nn.Module, example: Tensor) -> list[str]:
             if parameter.is_floating_point():
                 parameter.data.mul_(0.8 + 0.1 * float(torch.rand(())))
     before = checksums()
-    with _environment(trial), contextlib.suppress(NotImplementedError):  # exported modules have no modes
+    with environment(trial), contextlib.suppress(NotImplementedError):  # exported modules have no modes
         root.train()
         root.eval()
     forward_clip(trial, example)
@@ -223,13 +237,20 @@ def _with_and_without_modes(folds: Folds, modes: Folds) -> list[Folds]:
 
 def _verify(model: nn.Module, example: Tensor, expected: Tensor, folds: Folds) -> list[str] | None:
     """Return the parameters that the folded model still rewrites, or None if it fails or gives another output."""
+    trial = folded_copy(model, [(example, expected)], folds)
+    return None if trial is None else _rewritten_parameters(trial, example)
+
+
+def folded_copy(model: nn.Module, examples: Sequence[tuple[Tensor, Tensor]], folds: Folds) -> nn.Module | None:
+    """Return a folded copy of a model; None if it fails, or misses the output of an example by more than rounding."""
     gc.collect()  # an earlier copy may be held by a reference cycle
     trial = copy_module(model)
+    tolerance = 1e-4 if all(parameter.element_size() >= 4 for parameter in trial.parameters()) else 2e-2
     try:
         apply_folds(trial, folds)
-        error = (forward_clip(trial, example) - expected).abs().max()
-        is_exact = all(parameter.element_size() >= 4 for parameter in trial.parameters())
-        tolerance = (1e-4 if is_exact else 2e-2) * expected.abs().max()
-        return _rewritten_parameters(trial, example) if error <= tolerance else None
-    except Exception:  # the user's code may need any attribute of a module that was replaced
+        equal = ((forward_clip(trial, lq) - out).abs().max() <= tolerance * out.abs().max() for lq, out in examples)
+        return trial if all(equal) else None
+    except Exception as error:  # the user's code may need any attribute of a module that was replaced
+        if is_out_of_memory(error):
+            raise
         return None

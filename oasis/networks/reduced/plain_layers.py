@@ -66,6 +66,22 @@ class _Recorder(TorchFunctionMode):
         return result
 
 
+class WithoutActivation(TorchFunctionMode):
+    """Skips activation functions. `skipped` then holds a new module that equals the last one, if there was any."""
+
+    skipped: tuple[nn.Module, ...] = ()
+
+    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        """Return the input of an activation, and the result of any other function."""
+        name = getattr(func, "__name__", "").strip("_")
+        if name not in _ACTIVATIONS:
+            return func(*args, **(kwargs or {}))
+        arguments = dict(zip(_ARGUMENTS[name], args, strict=False)) | (kwargs or {})
+        source = arguments.pop("input")
+        self.skipped = (_build_activation(_Call(name, arguments)),)
+        return source
+
+
 def _record(module: nn.Module, input_shape: Sequence[int]) -> list[_Call]:
     """Return the functions that turn a module's input into its output; an empty list unless they form a short chain."""
     recorder = _Recorder(next(module.parameters()).new_zeros(list(input_shape)))
