@@ -8,6 +8,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
+from oasis.deploy.dispatch import checksum
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork
 
@@ -25,7 +26,7 @@ class Autocast(nn.Module):
 
     Autocast casts frozen weights again at every call, which nearly doubles the operators of a small network. Here they
     are cast once, with bit-identical output. The parameters stay in float32, so the module can be saved and trained.
-    The 16-bit copies follow every change of a weight, except in-place edits of its ``.data``; call `eval` after those.
+    The 16-bit copies follow every change of a weight, except edits of its ``.data`` on a GPU; call `eval` after those.
     """
 
     def __init__(self, inner: nn.Module, dtype: torch.dtype, method: str = "") -> None:
@@ -77,7 +78,7 @@ class Autocast(nn.Module):
             yield
         finally:
             for cast in replaced:
-                del vars(cast.layer)["forward"]
+                vars(cast.layer).pop("forward", None)  # another thread may have; plain autocast gives the same bits
 
 
 class _CastWeight(NamedTuple):
@@ -102,11 +103,9 @@ class _CastLayer:
         # A model may turn autocast off for a part, and a layer may have changed its class since it was found.
         is_autocast = torch.is_autocast_enabled(device) and torch.get_autocast_dtype(device) == self.dtype
         if is_autocast and forward in _AUTOCAST_FORWARDS:
-            vars(layer)["_parameters"] = parameters | self._copies()
-        try:
-            return forward(layer, input, *args, **kwargs)
-        finally:
-            vars(layer)["_parameters"] = parameters
+            layer = object.__new__(type(layer))  # other threads share the layer itself
+            vars(layer).update(vars(self.layer), _parameters=parameters | self._copies())
+        return forward(layer, input, *args, **kwargs)
 
     def _copies(self) -> dict[str, Tensor]:
         """Return the copies by name, casting those whose weight has changed."""
@@ -114,7 +113,8 @@ class _CastLayer:
         for name, weight in self.layer._parameters.items():
             if weight is None or weight.requires_grad or weight.dtype != torch.float32:
                 continue
-            cached, version = self._cache.get(name), 0 if weight.is_inference() else weight._version
+            cached = self._cache.get(name)
+            version = checksum([weight]) if weight.is_cpu else 0 if weight.is_inference() else weight._version
             if cached is None or cached.version != version or cached.source.data_ptr() != weight.data_ptr():
                 with torch.inference_mode(False):  # a later backward pass may need to save the copy
                     cached = self._cache[name] = _CastWeight(weight.to(self.dtype), weight.detach(), version)
