@@ -1,16 +1,18 @@
-"""Generated clips of the two kinds on which a quantised model is weakest.
+"""Generated clips of the kinds on which a quantised model is weakest.
 
-On smooth footage the original is almost exact, so the same rounding noise costs the most decibels. Drawn frames with
-outlines and subtitles drive activations beyond the ranges that photographs reach.
+On smooth footage the original is almost exact, so the same rounding noise costs the most decibels. Drawings, titles and
+flashes drive activations beyond the ranges that photographs reach. The drawn clips that verify share no generator and
+no font with those that calibrate.
 """
 
 import functools
+import math
 from dataclasses import replace
 
 import numpy as np
 import torch
 import torch.nn.functional as F
-from PIL import Image, ImageDraw, ImageFont
+from PIL import Image, ImageDraw, ImageFilter, ImageFont, ImageOps
 
 from oasis import video
 from oasis.data import builtin
@@ -22,10 +24,11 @@ SMOOTH_CLIPS = {
 }
 GRAIN = 1.3
 """Smooth clips are rendered at the LQ size, enlarged, and given this much sensor noise, in levels."""
-SUBTITLES = {
-    "train": ("Where are you going?", "We leave at 7:45!"),
-    "test": ("I knew you'd come back.", "Hold on, Quinn... why?"),
-}
+SUBTITLES = ("Where are you going?", "We leave at 7:45!")
+CARD_PIXELS, MAX_CARDS = 48 * 48, 3
+"""Small crops get several test cards of each kind, which together have about this many LQ pixels."""
+_BARS = ("red", "blue", "lime", "yellow", "cyan", "magenta")
+_CARDS = (("black",), ("white",)), (("white",), ("black",)), (_BARS, ("black", "white", *_BARS))  # backgrounds, inks
 MIN_SMOOTH_SIZE = 80, 104
 """Smaller crops are cut from this LQ size; a whole photograph in fewer pixels would not be smooth."""
 _MARGIN = 8  # LQ pixels that downscaling uses up
@@ -43,12 +46,24 @@ def smooth_samples(split: builtin.Split, cropping: Cropping) -> list[Sample]:
 
 
 def drawn_samples(split: builtin.Split, cropping: Cropping) -> list[Sample]:
-    """Return clips of moving shapes with flat colours, black outlines and a subtitle."""
-    clips = {
-        f"drawn-{split}-{number}": _drawn_clip(text, cropping.frames, _size(cropping), cropping.scale)
-        for number, text in enumerate(SUBTITLES[split])
-    }
+    """Return moving shapes with subtitles to calibrate on, or a cel and a screen with a title to test on."""
+    size, scale = _size(cropping), cropping.scale
+    if split == "train":
+        drawn = [_shapes_clip(text, cropping.frames, size, scale) for text in SUBTITLES]
+    else:
+        drawn = [_panned(draw(size, scale), cropping.frames) for draw in (_cel, _screen)]
+    clips = {f"drawn-{split}-{number}": clip for number, clip in enumerate(drawn)}
     return read_samples(None, clips, replace(cropping, is_calibration=False))
+
+
+def extreme_samples(cropping: Cropping) -> list[Sample]:
+    """Return a white flash, and test cards with letters of many sizes on black, on white and on saturated colours."""
+    size, scale = _size(cropping), cropping.scale
+    flash = torch.zeros(cropping.frames, 3, scale * size[0], scale * size[1], dtype=torch.uint8)
+    flash[0] = 255
+    count = len(_CARDS) * min(MAX_CARDS, math.ceil(CARD_PIXELS / math.prod(cropping.crop)))
+    cards = {f"card-{number}": _panned(_test_card(number, size, scale), cropping.frames) for number in range(count)}
+    return read_samples(None, {"flash": flash, **cards}, replace(cropping, is_calibration=False, max_clips=count + 1))
 
 
 def _size(cropping: Cropping) -> tuple[int, int]:
@@ -64,7 +79,7 @@ def _smooth_clip(name: str, frames: int, size: tuple[int, int], scale: int) -> F
     return clip.round().clamp(0, 255).to(torch.uint8)
 
 
-def _drawn_clip(subtitle: str, frames: int, size: tuple[int, int], scale: int) -> Frames:
+def _shapes_clip(subtitle: str, frames: int, size: tuple[int, int], scale: int) -> Frames:
     random = np.random.default_rng(list(subtitle.encode()))
     pixel = scale * _SUPERSAMPLING  # canvas pixels per LQ pixel
     height, width = pixel * size[0], pixel * size[1]
@@ -82,3 +97,57 @@ def _drawn_clip(subtitle: str, frames: int, size: tuple[int, int], scale: int) -
         draw.text(position, subtitle, "white", font, anchor="mm", stroke_width=pixel // 2, stroke_fill="black")
         clip.append(np.asarray(image.reduce(_SUPERSAMPLING)))
     return video.frames_to_tensor(np.stack(clip))
+
+
+def _test_card(number: int, size: tuple[int, int], scale: int) -> Image.Image:
+    random, (height, width) = np.random.default_rng(number), (scale * side for side in size)
+    backgrounds, inks = _CARDS[number % len(_CARDS)]
+    image = Image.new("RGB", (width, height))
+    draw, top = ImageDraw.Draw(image), 0.0
+    for index, colour in enumerate(random.permutation(backgrounds)):
+        draw.rectangle((index % 3 * width / 3, index // 3 * height / 2, width, height), str(colour))
+    while top < height:
+        points = scale * 2 ** random.uniform(2, 4)
+        letters = "".join(map(chr, random.integers(ord("0"), ord("z") + 1, size[1])))
+        position = -random.random() * points, top - points / 4
+        boldness = int(random.choice([0, 0, round(points / 25)]))
+        draw.text(position, letters, str(random.choice(inks)), ImageFont.load_default(points), stroke_width=boldness)
+        top += points * random.uniform(0.9, 1.4)
+    return image
+
+
+def _cel(size: tuple[int, int], scale: int) -> Image.Image:
+    """Return a held-out photograph in a few flat colours, with ink where they meet, and a subtitle."""
+    photo = builtin.render_clip("chelsea-over-flower", frames=1, height=192, width=256, degraded=False).hr[0]
+    canvas = _SUPERSAMPLING * scale * size[1], _SUPERSAMPLING * scale * size[0]
+    regions = Image.fromarray(photo).filter(ImageFilter.GaussianBlur(3)).resize(canvas).quantize(8)
+    labels = Image.fromarray(np.asarray(regions))
+    ink = labels.filter(ImageFilter.FIND_EDGES).filter(ImageFilter.MaxFilter(3)).point(lambda edge: 255 * (edge > 0))
+    image = ImageOps.autocontrast(regions.convert("RGB"))
+    image.paste("black", mask=ink)
+    _write(image, "Hold on, Quinn... why?", "yellow", (0.15, 0.72, 0.85, 0.85))
+    return image.reduce(_SUPERSAMPLING)
+
+
+def _screen(size: tuple[int, int], scale: int) -> Image.Image:
+    """Return a white title on black, above a window with a coloured bar and small text."""
+    image = Image.new("RGB", (_SUPERSAMPLING * scale * size[1], _SUPERSAMPLING * scale * size[0]))
+    _write(image, "Part IV", "white", (0.1, 0.12, 0.9, 0.42))
+    for colour, top in (("royalblue", 0.5), ("white", 0.58)):
+        image.paste(colour, (image.width // 8, round(top * image.height), image.width, image.height))
+    _write(image, "File  Edit  View  Help\n12 items, 3.4 GB free\nnotes.txt  09:41", "black", (0.16, 0.6, 0.9, 0.9))
+    return image.reduce(_SUPERSAMPLING)
+
+
+def _write(image: Image.Image, text: str, colour: str, box: tuple[float, float, float, float]) -> None:
+    """Fill a box, in shares of the image, with text in Pillow's bitmap font, enlarged to smooth outlines."""
+    letters = Image.new("L", (8 * len(text), 48))
+    ImageDraw.Draw(letters).text((1, 1), text, 255, ImageFont.load_default_imagefont(), spacing=0)
+    left, top, right, bottom = (round(share * side) for share, side in zip(box, 2 * image.size, strict=True))
+    mask = letters.crop(letters.getbbox()).resize((right - left, bottom - top), Image.Resampling.BICUBIC)
+    mask = mask.filter(ImageFilter.GaussianBlur(mask.height / (text.count("\n") + 1) / 20))
+    image.paste(colour, (left, top), mask.point(lambda level: 255 * (level > 100)))
+
+
+def _panned(image: Image.Image, frames: int) -> Frames:
+    return video.frames_to_tensor(np.stack([np.roll(np.asarray(image), frame, axis=1) for frame in range(frames)]))

@@ -19,6 +19,8 @@ from oasis.redundancy.samples import Cropping, Sample
 TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5
 """Mean squared errors in 0..1: that assumed without ground truth (30 dB), and the least that counts (45 dB)."""
 GENERATED_FRAMES = 3
+EXTREME_WEIGHT = 0.2
+"""The weight of all extreme frames, relative to that of all others. By their own error they would hardly count."""
 _clips = WeakKeyDictionary[OriginalModel, list[tuple[Sample, float]]]()
 
 
@@ -93,19 +95,24 @@ def _calibrate(
 
 
 def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float]]:
-    """Return the calibration clips, with smooth and drawn ones, and the weight of each.
+    """Return the calibration clips, with smooth, drawn and extreme ones, and the weight of each.
 
     The loss in decibels is the added error divided by the original's own, so the weight is the inverse of that.
     """
     if network not in _clips:
         cropping = generated_cropping(network)
-        drawn = generated_clips.drawn_samples("train", replace(cropping, frames=min(cropping.frames, 2)))
-        _clips[network] = []
-        for sample in (*network.calibration, *generated_clips.smooth_samples("train", cropping), *drawn):
-            output = network.output(sample)
-            if output.isfinite().all():
-                _clips[network].append((sample, TYPICAL_ERROR / _squared_error(output, sample)))
+        short = replace(cropping, frames=min(cropping.frames, 2))
+        generated = *generated_clips.smooth_samples("train", cropping), *generated_clips.drawn_samples("train", short)
+        usual = _with_finite_output(network, [*network.calibration, *generated])
+        clips = [(sample, TYPICAL_ERROR / _squared_error(network.output(sample), sample)) for sample in usual]
+        extremes = _with_finite_output(network, generated_clips.extreme_samples(short))
+        total = EXTREME_WEIGHT * sum(weight * len(sample.lq) for sample, weight in clips)
+        _clips[network] = clips + [(sample, total / len(extremes) / len(sample.lq)) for sample in extremes]
     return _clips[network]
+
+
+def _with_finite_output(network: OriginalModel, samples: Iterable[Sample]) -> list[Sample]:
+    return [sample for sample in samples if network.output(sample).isfinite().all()]
 
 
 def _squared_error(output: Tensor, sample: Sample) -> float:
