@@ -3,10 +3,12 @@
 import codecs
 import csv
 import io
+import itertools
 import json
 import re
 import reprlib
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+import warnings
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from dataclasses import dataclass, is_dataclass
 from pathlib import Path
 from types import NoneType
@@ -171,6 +173,77 @@ def _read_text(path: Path) -> str:
         raise UserError(f"{error}; save it as UTF-8") from error
 
 
+_HEADER_LINES = 30
+"""The header is one of the first so many lines."""
+
+
+class Sheet(NamedTuple):
+    """The `header` of a table, the lines `above` it, and the line number and cells of each row that is not empty."""
+
+    above: list[str]
+    header: list[str]
+    rows: Iterator[tuple[int, list[str]]]
+    separator: str
+
+
+def read_sheet(path: Path, is_column: Callable[[str], bool], *, strict: bool = False) -> Sheet:
+    """Read a table as people type it and spreadsheets save it. Every table that a user may edit is read here.
+
+    It is separated by commas, semicolons or tabs, and may have a title, empty rows and empty columns.
+
+    Args:
+        path: The file.
+        is_column: Recognises the name of a column. The header is the first line that has the most of them.
+        strict: For tables that OASIS wrote: refuse rows that seem cut off, and Windows-1252.
+
+    Raises:
+        UserError: If the file is not text, or a row cannot be parsed or does not fit the header.
+    """
+    *lines, rest = (_decode(path, strict=strict) + "\n").split("\n", _HEADER_LINES)
+
+    def score(candidate: tuple[int, str]) -> tuple[int, bool, int, int]:
+        cells = [cell.strip().strip('"').strip() for cell in lines[candidate[0]].split(candidate[1])]
+        return sum(map(is_column, set(cells))), sum(map(bool, cells)) > 1, -candidate[0], len(cells)
+
+    top, separator = max(itertools.product(range(len(lines)), ",;\t"), key=score)
+    body = "\n".join([*lines[top:], rest])
+    rows = _rows(path, body, separator, top, spaced=f"{separator} " in lines[top], strict=strict)
+    return Sheet(lines[:top], [name.strip() for name in next(rows, (0, []))[1]], rows, separator)
+
+
+def _decode(path: Path, *, strict: bool) -> str:
+    try:
+        return _read_text(path)
+    except UserError as error:
+        if strict or not isinstance(error.__cause__, UnicodeDecodeError) or b"\0" in path.read_bytes():
+            raise UserError(f"{path} is not a valid table ({error})") from error
+    warnings.warn(f"{path} is not in UTF-8, so it is read as Windows-1252; check its names", stacklevel=2)
+    return path.read_text(encoding="cp1252", errors="replace")
+
+
+def _rows(
+    path: Path, body: str, separator: str, top: int, *, spaced: bool, strict: bool
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield the header, and then rows of its width; `spaced`: blanks follow separators."""
+    table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=spaced, strict=strict)
+    before: list[str] = []
+    try:
+        for row in table:
+            if len(row) == 1 != len(before):  # a spreadsheet that expects another separator keeps a line in one cell
+                row = next(csv.reader([row[0].replace("\n", " ")], delimiter=separator), [])
+            if not any(map(str.strip, row)):
+                continue
+            width = len(before or row)
+            # Excel stops writing the last cells of a column that is empty.
+            if any(map(str.strip, row[width:])) or (strict and any(before[len(row) :])):
+                line = top + table.line_num
+                raise UserError(f"{path}: line {line} has a different number of fields than the header")
+            before = row[:width] + [""] * (width - len(row))
+            yield top + table.line_num, before
+    except csv.Error as error:
+        raise UserError(f"{path} is not a valid table (line {top + table.line_num}: {error})") from error
+
+
 class TextTable(NamedTuple):
     """A table of strings, with the line number of each row, and the fingerprint as JSON ("" if there is none)."""
 
@@ -181,19 +254,13 @@ class TextTable(NamedTuple):
 
 
 def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collection[str] = ()) -> TextTable:
-    """Read a CSV file, undoing the changes that editors and spreadsheets make.
+    """Read known columns with `read_sheet`, in any order and among any others.
 
-    Separators may be commas, semicolons or tabs. With the last two, decimal commas are accepted in the `columns` whose
-    value is true. Empty rows, rows above the header, extra columns and any column order are tolerated. If a column that
+    Unless commas separate the cells, decimal commas are accepted in the `columns` whose value is true. If a column that
     is not `optional` is missing, the result has the file's own header and no rows.
-
-    Raises:
-        csv.Error: If a line cannot be parsed.
-        UserError: If a line has the wrong number of fields.
     """
-    content = _read_text(path) + "\n"
-    top, separator, header = _find_header(content.split("\n", 9)[:9], columns)
-    *above, line, body = content.split("\n", top + 1)
+    expected = {name.casefold() for name in columns}
+    above, header, rows, separator = read_sheet(path, lambda name: name.casefold() in expected, strict=True)
     names = [name.casefold() for name in header]
     positions = {name: names.index(name) for name in map(str.casefold, (*columns, cells.FINGERPRINT)) if name in names}
     known = [name for name in columns if name.casefold() in positions]
@@ -204,7 +271,7 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
     decimal = [index for index, name in enumerate(known) if columns[name] and separator != ","]
     result = TextTable(known, [], [])
-    for number, row in _rows_below_header(body, separator, len(header), top + 1, spaced=f"{separator} " in line):
+    for number, row in rows:
         texts = [read_cell(row[position]) for position in positions.values()]
         for index in decimal:
             texts[index] = texts[index].replace(",", ".")
@@ -213,32 +280,6 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     if cells.FINGERPRINT not in positions:
         return result._replace(fingerprint=comment.removeprefix("# "))
     return _split_off_fingerprint(result)
-
-
-def _rows_below_header(
-    body: str, separator: str, width: int, header_line: int, *, spaced: bool
-) -> Iterator[tuple[int, list[str]]]:
-    """Yield the line number and the `width` cells of each row that is not empty; `spaced`: blanks follow separators."""
-    table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=spaced, strict=True)
-    row_before = ["?"]
-    try:
-        for number, row in enumerate(table, header_line + 1):
-            if len(row) == 1 < width:  # a spreadsheet that expects another separator keeps a line in one cell
-                row = next(csv.reader(row, delimiter=separator))
-            if not any(map(str.strip, row)):
-                continue
-            row += _cells_left_out(width - len(row), row_before)
-            if len(row) != width:
-                raise UserError(f"line {number} has a different number of fields than the header")
-            row_before = row
-            yield number, row
-    except csv.Error as error:
-        raise csv.Error(f"line {table.line_num + header_line}: {error}") from error
-
-
-def _cells_left_out(missing: int, row_before: list[str]) -> list[str]:
-    """Return the empty cells that a row lacks: Excel stops writing the last cells of a column that is empty."""
-    return [""] * missing if missing > 0 and not any(row_before[-missing:]) else []
 
 
 def _find_comment(lines: list[str], separator: str) -> str:
@@ -265,17 +306,6 @@ def parse_integer(text: str) -> int:
         if not float(text).is_integer():
             raise
         return int(float(text))
-
-
-def _find_header(lines: list[str], columns: Iterable[str]) -> tuple[int, str, list[str]]:
-    """Return the number of the line that holds most of `columns`, its separator, and all names in it."""
-    expected = {name.casefold() for name in columns}
-    candidates = [
-        (line_number, separator, [cell.strip(' "') for cell in line.split(separator)])
-        for line_number, line in enumerate(lines)
-        for separator in ",;\t"
-    ]
-    return max(candidates, key=lambda candidate: len(expected.intersection(map(str.casefold, candidate[2]))))
 
 
 def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None = None) -> Record:

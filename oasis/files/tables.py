@@ -3,7 +3,6 @@
 Every kind of row that several parts of the project read is defined here.
 """
 
-import csv
 import json
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -83,10 +82,7 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     """Return a table's fingerprint and its unparsed rows. Raises UserError if it is another kind of table."""
     hints = get_type_hints(row_type)
     numbers = {name: not {int, float}.isdisjoint(get_args(hint) or (hint,)) for name, hint in hints.items()}
-    try:
-        table = records.read_csv_texts(path, numbers)
-    except (csv.Error, ValueError) as error:
-        raise UserError(f"{path} is not a valid OASIS table ({error})") from error
+    table = records.read_csv_texts(path, numbers)
     if table.header != list(numbers):
         raise UserError(f"{path} has the columns {', '.join(table.header)}; expected {', '.join(numbers)}")
     if not hasattr(row_type, "KIND"):

@@ -1,12 +1,14 @@
 """Results copied from other papers, to be shown in a benchmark's table with their digits unchanged."""
 
-import csv
 import re
+import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from decimal import Decimal
 from pathlib import Path
 
 from oasis.errors import UserError
+from oasis.files import records
 from oasis.report.board import datasets
 from oasis.report.board.cells import BoardTable, Cell, Column, Line
 from oasis.report.board.columns import family
@@ -17,7 +19,8 @@ MARK = "§"
 COST_COLUMNS = {"params_m": Column("Params (M)", "parameters"), "flops_g": Column("FLOPs (G)", "flops")}
 """The columns of a file that are not metrics. There is no runtime, which is not comparable between machines."""
 _TEXT_COLUMNS = ("method", "dataset", "source")
-_NO_VALUE = ("", "-", "--", "n/a")
+_NO_VALUE = ("", "-", "--", "\N{EN DASH}", "\N{EM DASH}", "n/a", "na", "#n/a")
+_NUMBER = re.compile(r"\+?([-\N{MINUS SIGN}]?(?:\d+[.,]?\d*|[.,]\d+)(?:[eE][+-]?\d\d?)?)(?:\s*dB)?")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,34 +43,45 @@ def read_reported(path: Path) -> list[ReportedRow]:
     """Read a CSV file with the columns method, dataset, source (both optional) and one column per metric.
 
     Args:
-        path: The file. Metric columns are named as in `oasis metrics`; `params_m` and `flops_g` are also accepted.
+        path: The file, as a spreadsheet saves it. Metric columns are named as in `oasis metrics`; `params_m` and
+            `flops_g` are also accepted. Other columns of text, notes and totals are left out with a warning.
 
     Returns:
         Its rows, in order.
 
     Raises:
-        UserError: If a column is unknown or repeated, a row has the wrong length, or a value is not a number.
+        UserError: If a column of numbers is unknown or repeated, a row is too long, or a value is not a number.
     """
-    try:
-        with path.open(encoding="utf-8-sig", newline="") as file:
-            lines = [[cell.strip() for cell in line] for line in csv.reader(file)]
-    except (UnicodeDecodeError, csv.Error) as error:
-        raise UserError(f"{path} is not a UTF-8 CSV file: {error}") from error
-    header = [name.lower() for name in lines[0]] if lines else []
-    if "method" not in header or len(set(header)) < len(header):
+    sheet = records.read_sheet(path, lambda text: _is_known(_column_name(text)))
+    header, lines = [_column_name(text) for text in sheet.header], dict(sheet.rows)
+    known = {name: index for index, name in enumerate(header) if _is_known(name)}
+    if "method" not in known or any(header.count(name) > 1 for name in known):
         raise UserError(f"{path}: the header is {','.join(header)!r}; expected one like 'method,dataset,psnr,ssim'")
-    for name in header:
-        if name not in _TEXT_COLUMNS:
-            _check_column(path, name)
-    return [_row(f"{path}, line {number}", header, line) for number, line in enumerate(lines[1:], start=2) if any(line)]
+    ignored = []
+    for index, name in enumerate(header):
+        texts = [line[index].strip() for line in lines.values() if line[index].strip().lower() not in _NO_VALUE]
+        if name not in known and texts:
+            if all(map(_NUMBER.fullmatch, texts)) and index > known["method"]:  # a misspelt metric, not row numbers
+                names = ", ".join((*_TEXT_COLUMNS, *COST_COLUMNS))
+                raise UserError(f"{path}: unknown column {name!r}; use {names}, or a name from `oasis metrics`")
+            ignored.append(f"column {name or index + 1!r}")
+    cells = {number: {name: line[index].strip() for name, index in known.items()} for number, line in lines.items()}
+    rows = {number: _row(f"{path}, line {number}", row, sheet.separator) for number, row in cells.items()}
+    if ignored := ignored + [f"line {number}" for number, row in rows.items() if not row.values]:
+        warnings.warn(f"{path}: left out {', '.join(ignored)}, which hold no method's results", stacklevel=2)
+    return [row for row in rows.values() if row.values]
 
 
-def _check_column(path: Path, name: str) -> None:
+def _column_name(text: str) -> str:
+    """Return "psnr" for "PSNR (dB) ↑", and "params_m" for "Params (M)"."""
+    return "_".join(re.sub(r"[(\[]db[)\]]|[↑↓()\[\]]", " ", text.lower()).split())
+
+
+def _is_known(name: str) -> bool:
     try:
-        _column_for(name)
-    except ValueError as error:
-        known = ", ".join((*_TEXT_COLUMNS, *COST_COLUMNS))
-        raise UserError(f"{path}: unknown column {name!r}; use {known}, or a name from `oasis metrics`") from error
+        return name in _TEXT_COLUMNS or bool(_column_for(name))
+    except ValueError:
+        return False
 
 
 def _column_for(name: str) -> Column:
@@ -77,16 +91,18 @@ def _column_for(name: str) -> Column:
     return Column(name if "@" in name else metric.label, name, metric.better)
 
 
-def _row(location: str, header: Sequence[str], line: Sequence[str]) -> ReportedRow:
-    if len(line) != len(header) or not line[header.index("method")]:
-        raise UserError(f"{location}: expected a method name and {len(header)} cells in all, got {','.join(line)!r}")
-    cells = dict(zip(header, line, strict=True))
-    method, dataset, source = (cells.pop(name, "") for name in _TEXT_COLUMNS)
+def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
+    method, dataset, source = (" ".join(cells.pop(name, "").split()) for name in _TEXT_COLUMNS)
     values = {name: text for name, text in cells.items() if text.lower() not in _NO_VALUE}
     for name, text in values.items():
-        if not re.fullmatch(r"-?(\d+\.?\d*|\.\d+)", text):
-            raise UserError(f"{location}: {name} is {text!r}; expected a number such as 31.42, or an empty cell")
-    return ReportedRow(method=method, dataset=dataset, source=source, values=values)
+        may_be_thousands = name in COST_COLUMNS and separator != ";" and re.fullmatch(r"[1-9]\d{0,2},\d{3}", text)
+        if not (number := _NUMBER.fullmatch(text)) or may_be_thousands:
+            raise UserError(f"{location}: {name} is {text!r}; expected a number such as 1031.42, or an empty cell")
+        values[name] = format(Decimal(number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")), "f")
+    if values and not method:
+        raise UserError(f"{location}: the method has no name; give one in every row")
+    is_summary = method.lower() in ("total", "sum", "average", "mean")
+    return ReportedRow(method=method, dataset=dataset, source=source, values={} if is_summary else values)
 
 
 def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:

@@ -139,6 +139,10 @@ def test_a_region_outside_the_clips_is_rejected_before_any_work(region, tmp_path
         ("method,runtime\nA,1\n", "'runtime'"),
         ("method,psnr\nA,\\input{x}\n", "line 2"),
         ("method,psnr\nA,1\nB,31,4\n", "line 3"),
+        ("method,psnr,\nB,31,4\n", "unknown column"),
+        ("method;psnr;PSNR (dB)\nA;1;2\n", "header"),
+        ("method\tflops_g\nA\t1,234\n", "1,234"),
+        ("method,psnr\n,31.4\n", "line 2"),
     ],
 )
 def test_a_bad_file_of_reported_results_is_refused(text, expected, tmp_path):

@@ -1,7 +1,6 @@
 """Parse reported values: `psnr=27.24,ssim=0.8251`, or a paper's table as CSV."""
 
 import csv
-import io
 import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -156,12 +155,12 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
     A row is a clip or a method, and a column a metric, a clip or a test set; cells of the latter two may hold
     "27.24/0.8251". Tables of `oasis score` have a row for each value.
     """
-    rows = read_cells(path)
-    first = [cell.casefold() for cell in rows[0]]
-    if {"clip", "measure", "value"} <= set(first):
-        clip, metric, value = map(first.index, ("clip", "measure", "value"))
-        yield from ((row[clip], row[metric], row[value]) for row in rows[1:] if row[value])
-        return
+    rows = read_cells(path, clips)
+    for start, header in enumerate([cell.casefold() for cell in row] for row in rows[:2]):
+        if {"clip", "measure", "value"} <= set(header):
+            clip, metric, value = map(header.index, ("clip", "measure", "value"))
+            yield from ((row[clip], row[metric], row[value]) for row in rows[start + 1 :] if row[value])
+            return
     known = {clip.casefold() for clip in clips}
     if dataset.casefold() not in known:
         rows = _columns_of_dataset(path, rows, dataset, known)
@@ -253,15 +252,14 @@ def _row_of_method(path: Path, body: list[list[str]], labels: list[str], method:
     return same[0]
 
 
-def read_cells(path: Path) -> list[list[str]]:
-    """Return the cells of a table as spreadsheets save it: with commas, semicolons or tabs, quoted or not."""
+def read_cells(path: Path, names: Collection[str] = ()) -> list[list[str]]:
+    """Return the cells of a table without its title. Its columns may be metrics, or have one of `names`."""
     if not path.is_file():
         raise FileNotFoundError(2, "No such file or directory", str(path))
-    text = records.read_text(path)
-    lines = [line for line in text.splitlines() if line.strip()]
-    if not lines:
+    known = {name.casefold() for name in (*names, "clip", "measure", "value") if name}
+    sheet = records.read_sheet(path, lambda name: name.casefold() in known or is_metric(name))
+    if not sheet.header:
         raise UserError(f"{path} is empty; expected a table with columns such as psnr and ssim")
-    # Semicolons and tabs separate wherever they are; commas may belong to numbers.
-    separator = next((mark for mark in ";\t" if all(mark in line for line in lines[:2])), ",")
-    table = csv.reader(io.StringIO(text), delimiter=separator, skipinitialspace=True)
-    return [[cell.strip() for cell in row] for row in table if any(map(str.strip, row))]
+    # The line above the header may group its columns, by test set.
+    groups = [row for row in csv.reader(sheet.above[-1:], delimiter=sheet.separator) if any(map(str.strip, row[1:]))]
+    return [[cell.strip() for cell in row] for row in (*groups, sheet.header, *(row for _, row in sheet.rows))]

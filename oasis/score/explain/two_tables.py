@@ -65,8 +65,7 @@ def read_values(path: Path) -> dict[str, Clips]:
         raise UserError(f"{path}: no column names a metric; expected a header such as clip,psnr,ssim")
     columns = _Columns(rows[0], path)
     table: dict[str, Clips] = {}
-    for number, written in enumerate(rows[1:]):
-        row = written + [""] * (len(rows[0]) - len(written))
+    for number, row in enumerate(rows[1:]):
         clip = columns.clip(row)
         if MEANS.fullmatch(clip):
             continue

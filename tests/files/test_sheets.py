@@ -1,0 +1,78 @@
+"""Every table that people type gives the same values in whatever form a spreadsheet saves it."""
+
+import csv
+import io
+import warnings
+
+import pytest
+
+from oasis.errors import UserError
+from oasis.files import records
+from oasis.report.reported_rows import ReportedRow, read_reported
+from oasis.score.explain.reported import read_reported_values
+from oasis.score.explain.two_tables import read_values
+
+CHANGES = {
+    "plain": lambda rows: rows,
+    "title": lambda rows: [["Results, from the papers; 2024"], [], *rows],
+    "padded title": lambda rows: [["Results", *[""] * (len(rows[0]) - 1)], *rows],
+    "separator hint": lambda rows: [["sep=;"], *rows],
+    "remarks": lambda rows: [[*rows[0], "remarks"], *([*row, "see a, b; c"] for row in rows[1:])],
+    "empty remarks": lambda rows: [[*rows[0], "remarks"], [*rows[1], ""], *rows[2:]],
+    "trailing separator": lambda rows: [[*row, ""] for row in rows],
+    "trailing separator below the header": lambda rows: [rows[0], *([*row, ""] for row in rows[1:])],
+    "empty rows": lambda rows: [[], rows[0], [""] * len(rows[0]), *rows[1:], []],
+    "capitals": lambda rows: [[f" {name.upper()} " for name in rows[0]], *rows[1:]],
+}
+DIALECTS = {
+    "commas": (",", ".", "utf-8", csv.QUOTE_MINIMAL),
+    "quoted": (",", ".", "utf-8-sig", csv.QUOTE_ALL),
+    "semicolons": (";", ",", "utf-8-sig", csv.QUOTE_MINIMAL),
+    "tabs": ("\t", ",", "utf-16", csv.QUOTE_MINIMAL),
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*left out")
+@pytest.mark.parametrize("dialect", DIALECTS)
+@pytest.mark.parametrize("change", CHANGES)
+def test_all_typed_tables_are_read_in_all_forms(change, dialect, tmp_path):
+    separator, point, encoding, quoting = DIALECTS[dialect]
+
+    def saved(first_column):
+        rows = [[first_column, "psnr", "ssim"], ["city", f"27{point}20", f"0{point}825"], ["walk", "30", f"0{point}9"]]
+        text = io.StringIO()
+        csv.writer(text, delimiter=separator, quoting=quoting).writerows(CHANGES[change](rows))
+        (tmp_path / "table.csv").write_bytes(text.getvalue().encode(encoding))
+        return tmp_path / "table.csv"
+
+    assert [(row.method, row.values) for row in read_reported(saved("method"))] == [
+        ("city", {"psnr": "27.20", "ssim": "0.825"}),
+        ("walk", {"psnr": "30", "ssim": "0.9"}),
+    ]
+    printed, _ = read_reported_values(str(saved("method")), ["calendar"], "city")
+    assert [(value.family, value.value) for value in printed] == [("psnr", 27.2), ("ssim", 0.825)]
+    printed, _ = read_reported_values(str(saved("clip")), ["city", "walk"], "")
+    assert [value.value for value in printed] == [27.2, 0.825, 30, 0.9]
+    psnr, _ = read_values(saved("clip")).values()
+    assert {clip: frames[None].number for clip, frames in psnr.items()} == {"city": 27.2, "walk": 30}
+    table = records.read_csv_texts(saved("clip"), {"ssim": True, "clip": False})
+    assert table.rows == [["0.825", "city"], ["0.9", "walk"]]
+
+
+def test_a_table_from_a_paper_keeps_its_digits_and_names_what_is_left_out(tmp_path):
+    text = "No.;Method;PSNR (dB);Params (M);Source;Notes\n"
+    text += "1;Net;2,720E+01 dB;\N{EN DASH};Müller;new\n;* retrained\n;Total;27,2\n"
+    (tmp_path / "table.csv").write_bytes(text.encode("cp1252"))
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        rows = read_reported(tmp_path / "table.csv")
+    assert rows == [ReportedRow(method="Net", dataset="", source="Müller", values={"psnr": "27.20"})]
+    said = " ".join(str(warning.message) for warning in caught)
+    assert all(words in said for words in ("1252", "'notes'", "line 3", "line 4"))
+
+
+@pytest.mark.parametrize("content", [b"", b"PK\x03\x04\x00\x00\xff\xfe"])
+def test_an_empty_or_binary_file_is_refused(content, tmp_path):
+    (tmp_path / "table.csv").write_bytes(content)
+    with pytest.raises(UserError, match=r"table\.csv"):
+        read_reported(tmp_path / "table.csv")
