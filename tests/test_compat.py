@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,7 +16,7 @@ import torch
 import yaml
 from oasis.report.chapters import read_chapter
 
-from oasis import runs, video
+from oasis import files, runs, video
 from oasis.cli import main
 from oasis.data.cards import methods
 from oasis.data.degrade import named
@@ -277,3 +278,21 @@ def test_modules_are_found_where_0_1_0_had_them() -> None:
 def test_documented_functions_take_the_arguments_of_earlier_versions(name: str, parameters: str) -> None:
     expected = parameters.split()
     assert list(inspect.signature(pkgutil.resolve_name(name)).parameters)[: len(expected)] == expected
+
+
+def test_names_and_keywords_that_packages_exported_at_e391b4d_work(capsys: pytest.CaptureFixture[str]) -> None:
+    from oasis import heads
+    from oasis.redundancy.axes import Network
+    from oasis.redundancy.original_model import OriginalModel
+    from oasis.score import registry
+    from oasis.score.fetch import measures
+
+    assert Network is OriginalModel and measures is registry
+    assert files.refuse_overwriting is files.check_overwrite
+    adapter = SimpleNamespace(grid=lambda frames: (frames, 2, 3))
+    for keyword in ("subject", "adapter"):
+        assert heads.common_grid(**{keyword: adapter}, clips=[("a", 1)]) == (1, 2, 3)
+    runs.say_what_was_there(place=Path("here"), kept=2, total=5)
+    legacy = capsys.readouterr().err
+    runs.log_cached(folder=Path("here"), cached=2, total=5)
+    assert "2 of 5" in legacy and legacy == capsys.readouterr().err

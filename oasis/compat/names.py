@@ -1,6 +1,7 @@
 """Legacy import paths and names, which an import hook resolves to the current objects.
 
-A renamed module gets a line in `MODULES` and a renamed function or class a line in `NAMES`; both names then work.
+A renamed module gets a line in `MODULES` and a renamed function or class a line in `NAMES`; both names then work. A
+renamed parameter gets a line in `KEYWORDS`.
 """
 
 import functools
@@ -274,6 +275,7 @@ NAMES = {
     "networks": {"Loaded": "LoadedWeights", "LoadedPublishedNetwork": "model.checkpoint:LoadedWeights"},
     "networks.receptive_field": {"measure_view": "measure_receptive_field"},
     "networks.restrictions": {"check_place": "check_import"},
+    "redundancy.axes": {"Network": "OriginalModel"},
     "redundancy.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},
     "redundancy.axis": {"Cut": "Removal"},
     "redundancy.execution": {"Judge": "Evaluator"},
@@ -316,7 +318,7 @@ NAMES = {
         "is_measure": "is_metric",
         "read_printed": "read_reported_values",
     },
-    "score.fetch": {"Measure": "Metric"},
+    "score.fetch": {"Measure": "Metric", "measures": "score.registry:"},
     "score.fetch.sources": {"copies_wanted": "copies_enabled"},
     "score.listing": {"list_measures": "list_metrics"},
     "score.metrics.dover_network": {"fragment_places": "fragment_positions"},
@@ -399,6 +401,13 @@ NAMES = {
     "video.streams": {"Way": "StreamPlan"},
 }
 """Current name by legacy name, for each current module. "module:name" stands for a name that has moved."""
+KEYWORDS = {
+    "heads.adapters": {"common_grid": {"subject": "adapter"}},
+    "redundancy.axes": {"apply_steps": {"calibrated": "network"}},
+    "runs.store": {"log_cached": {"place": "folder", "kept": "cached"}},
+    "score.registry": {"agreement_sentence": {"measure_by_label": "metric_by_label"}},
+}
+"""Current keyword by legacy keyword, for functions of modules that are in `NAMES`."""
 
 
 class _Finder(Loader):
@@ -439,8 +448,19 @@ def _adding_names(run: Callable[[ModuleType], None], name: str, names: Mapping[s
         run(module)
         if module.__name__ == name:  # pytest has one loader for all modules
             vars(module)["__getattr__"] = functools.partial(_find_name, module, names, vars(module).get("__getattr__"))
+            for function, keywords in KEYWORDS.get(name.removeprefix("oasis."), {}).items():
+                vars(module)[function] = _accepting(keywords, vars(module)[function])
 
     return run_and_add
+
+
+def _accepting(keywords: Mapping[str, str], function: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        renamed = {keywords[name]: kwargs.pop(name) for name in keywords if name in kwargs}
+        return function(*args, **kwargs, **renamed)
+
+    return call
 
 
 def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[[str], Any] | None, name: str) -> Any:
@@ -452,3 +472,4 @@ def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[
 
 
 sys.meta_path.insert(0, _Finder())
+_adding_names(lambda _: None, "oasis.files", NAMES["files"])(import_module("oasis.files"))  # imported before the hook
