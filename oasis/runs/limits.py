@@ -6,7 +6,9 @@ import gc
 import math
 import os
 import re
+import resource
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,7 +20,7 @@ OWN_GROUPS = Path("/proc/self/cgroup")
 
 def available_cpus() -> int:
     """Return the number of usable CPUs, given the process's affinity and its cgroup quota."""
-    limits = [len(os.sched_getaffinity(0))]
+    limits = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for group in _control_groups():
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):  # cgroup v2 and v1
             quota, period = _read_two_numbers(group, *names)
@@ -38,6 +40,11 @@ def available_memory() -> int:
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
     return max(0, min(limits))
+
+
+def peak_memory() -> int:
+    """Return the most bytes that this process has had in memory."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def free_disk(folder: Path) -> int:

@@ -124,7 +124,11 @@ def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | No
 def _allocate_array(path: Path, count: int, like: np.ndarray) -> np.memmap:
     array: np.memmap = np.lib.format.open_memmap(path, mode="w+", dtype=like.dtype, shape=(count, *like.shape))
     with open(path, "rb+") as file:  # allocate now: a full disk would later raise SIGBUS
-        os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
+        if hasattr(os, "posix_fallocate"):
+            os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
+        else:  # macOS
+            file.seek(array.offset)
+            file.writelines(bytes(like.nbytes) for _ in range(count))
     return array
 
 

@@ -1,5 +1,6 @@
 """Record the context of a timing: hardware and clock rates, peak memory, and the kernels that ran."""
 
+import contextlib
 import functools
 import os
 import platform
@@ -19,7 +20,7 @@ from torch.profiler import ProfilerActivity
 
 import oasis
 
-_CPU = Path("/sys/devices/system/cpu")
+_CPU, _CPU_INFO = Path("/sys/devices/system/cpu"), Path("/proc/cpuinfo")
 _LOAD_SECONDS = 1.0
 """Seconds for which a CUDA device works before its clocks are read."""
 _SLOWDOWNS = ("sw_thermal_slowdown", "hw_thermal_slowdown", "hw_power_brake_slowdown", "sw_power_cap")
@@ -39,7 +40,9 @@ def machine_state(device: torch.device | str, load: Callable[[], Any] | None = N
     An idle GPU lowers its clocks, so they are read while it repeats `load`, by default a matrix product.
     """
     if torch.device(device).type != "cuda":
-        clock = psutil.cpu_freq()
+        clock = None
+        with contextlib.suppress(AttributeError, NotImplementedError, OSError, RuntimeError):  # as on Apple silicon
+            clock = psutil.cpu_freq()
         paths = _CPU.glob("cpu[0-9]*/thermal_throttle/*_throttle_count")
         counts = [int(path.read_text(encoding="ascii")) for path in paths]
         clocks_mhz = round(clock.current, 1) if clock else None
@@ -75,7 +78,7 @@ def processor_name(device: torch.device | str) -> str:
     """Name the hardware behind a device."""
     if torch.device(device).type == "cuda":
         return torch.cuda.get_device_name(device)
-    match = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
+    match = re.search(r"model name\s*: (.*)", _CPU_INFO.read_text(encoding="utf-8")) if _CPU_INFO.exists() else None
     return match[1] if match else platform.machine()
 
 
