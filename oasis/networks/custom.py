@@ -15,7 +15,7 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks import align_corners, cells, cuda_calls, gradient_checkpointing
+from oasis.networks import align_corners, border, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
@@ -141,9 +141,10 @@ class CustomNetwork(PublishedNetwork):
         if convention.cell:
             result = output = self.call(padded)
         else:
-            result = as_tensor(select(self.call(padded), convention.output_key))
+            result = as_tensor(select(self.call(border.add(padded, convention)), convention.output_key))
             layout = convention.output_layout or convention.layout or ""
             output = None if result is None else from_layout(result, layout)
+            output = None if output is None else border.trim(output, convention)
         expected = (count, 1 if convention.channels == "y" else 3, *(self.scale * side for side in padded.shape[2:]))
         if output is None or output.shape != expected:
             actual = "no tensor" if result is None else f"shape {tuple(result.shape)}"
