@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from oasis import files, runs, video
 from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
+from oasis.benchmark.drift_check import record_drift
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
 from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.request import Log
@@ -146,12 +147,13 @@ class NetworkMethod(Method):
             out.unlink(missing_ok=True)
             shutil.rmtree(FinishedSegments.beside(out).folder, ignore_errors=True)
         was_begun = FinishedSegments.beside(out).folder.exists()
-        options = UpscaleOptions(scale=min(clip.size.scale, network.model.scale), streams="none")
+        options = UpscaleOptions(scale=min(clip.size.scale, network.model.scale), streams="none", restarts=False)
         stopwatch = Stopwatch()
         result = upscale_file(network, clip.lq, out, options, log=log)
         times = runs.Store(out.parent / "checked")
         if result.new:
             times.put(clip.stem, {"lap": None if was_begun else stopwatch.elapsed()})
+        record_drift(network.model, clip, out)
         elapsed = (times.get(clip.stem) or {}).get("lap")
         return Output(out, Elapsed(*elapsed) if elapsed else None, cached=not result.new)
 

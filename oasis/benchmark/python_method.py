@@ -16,6 +16,7 @@ from torch import Tensor
 from oasis import runs, upscale, video
 from oasis.benchmark import isolation, method_hashes
 from oasis.benchmark.datasets import Dataset
+from oasis.benchmark.drift_check import record_drift
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_types import UserCodeMethod
 from oasis.benchmark.stopwatch import Elapsed, Stopwatch
@@ -178,7 +179,9 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
         lq = video.read_clip(clip.lq)
         with contextlib.closing(frames(lq.frames)) as outputs:  # type: ignore[type-var]
             video.write_clip(out, outputs, lq.fps)
-        return out, stopwatch.elapsed()
+        elapsed = stopwatch.elapsed()
+    record_drift(loaded.model, clip, out)
+    return out, elapsed
 
 
 def _unrounded_output(

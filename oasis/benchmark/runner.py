@@ -17,6 +17,7 @@ from tqdm import tqdm
 from oasis import files, runs
 from oasis.benchmark import previews, required_weights, timing
 from oasis.benchmark.datasets import find_datasets, unused_folders
+from oasis.benchmark.drift_check import recorded_drift
 from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.forecast import Forecast, Step
 from oasis.benchmark.inputs import PreparedDataset
@@ -269,7 +270,12 @@ class Bench:
             self.forecast.measured[method.name] = elapsed.seconds / step.frames
         conditions = Conditions(
             part=prepared.part,
-            caveats=(*filter(None, [protocol]), *prepared.caveats(), *method.caveats(prepared.original)),
+            caveats=(
+                *filter(None, [protocol]),
+                *prepared.caveats(),
+                *method.caveats(prepared.original),
+                *self._warn_of_drift(step, outputs),
+            ),
             seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
             busy=elapsed is not None and elapsed.busy,
             material=prepared.content,
@@ -279,6 +285,19 @@ class Bench:
         has_changed = self.results.put_scores(scored, conditions)
         self._record_images(step, outputs, {row.clip for row in scored.rows if row.status == "ok"})
         return has_changed
+
+    def _warn_of_drift(self, step: Step, outputs: Sequence[Output]) -> list[str]:
+        """Warn of the clips on which a method's output drifts, and return a caveat for the table."""
+        places = [
+            f"{clip.name} (from frame {frame})"
+            for clip, output in zip(step.prepared.clips, outputs, strict=True)
+            if step.method.gets_input and output.path and (frame := recorded_drift(clip, output.path)) is not None
+        ]
+        if not places:
+            return []
+        caveat = f"The output of {step.method.title} drifts from its input on {', '.join(places)}"
+        self.log(f"warning: {caveat}. It is scored as it is; `oasis upscale` would restart the network's state.")
+        return [caveat]
 
     def _note_failures(self, step: Step, scored: Scored) -> None:
         """Print each distinct failure. Those of full clips replace those of the provisional table."""

@@ -76,6 +76,7 @@ OPTIONS = f"""
     --cuts                  detect scene cuts, and never upscale frames of two scenes together (default: yes, unless the
                             network takes whole clips)
     --no-cuts               upscale all frames as one scene
+    --no-restarts           never restart the state of a recurrent network, even if its output drifts
     --dtype DTYPE           precision of the network: float32, bfloat16 or float16 (default: float32, but bfloat16 for
                             OASIS models on CUDA); overlaps are always blended in float32
     --backend {"|".join(NETWORK_BACKENDS)}=folded  attention kernel; varlen needs CUDA and a 16-bit dtype
@@ -279,6 +280,7 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
         tiling=Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None,
         cheapest_tiles=args.model is None,
         find_cuts=not args.no_cuts,
+        restarts=not args.no_restarts,
     )
     if args.cuts and sees_whole_clips(model, options):
         raise UserError(
@@ -304,6 +306,8 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
         parts.append(f"{record['computed']:.0%} of the pixels were computed, the rest were static")
     if len(record["tiles"]) > 1:
         parts.append(f"ran out of memory, so the tile size was reduced: {', then '.join(record['tiles'])}")
+    if restarted := sum(stop - start for start, stop in record.get("restarted", ())):
+        parts.append(f"restarted in {restarted} frames because of drift")
     if not finished.new:
         parts.append("already done")
     return f"{job.out}  {'; '.join(parts)}; {job.record}"

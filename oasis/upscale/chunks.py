@@ -4,6 +4,7 @@
 output with `run_chunk` and `run_frame`.
 """
 
+import contextlib
 import itertools
 import warnings
 from collections.abc import Callable, Iterable, Iterator
@@ -18,11 +19,15 @@ from numpy import ndarray
 from torch import Tensor
 
 from oasis import video
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.model import cuda_graphs
 from oasis.model.feather import linear_ramp, run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
+from oasis.networks.custom import CustomNetwork
+from oasis.networks.state import preserved_state, seeded
+from oasis.runs.failures import is_out_of_memory
+from oasis.upscale import drift
 from oasis.upscale.network import Network
 from oasis.upscale.unchanged import FrameUpscaler
 from oasis.video import cuts
@@ -95,7 +100,12 @@ def blend_chunk(
 
 
 def upscale(
-    model: Network, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling, *, find_cuts: bool = False
+    model: Network,
+    frames: Iterable[UInt8[Tensor, "3 h w"]],
+    tiling: Tiling,
+    *,
+    find_cuts: bool = False,
+    restarts: bool = True,
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
     """Upscale frames in memory, one chunk at a time (one frame at a time for single-image networks).
 
@@ -106,6 +116,7 @@ def upscale(
         frames: RGB frames, 0..255.
         tiling: The size and overlap of chunks and tiles.
         find_cuts: Detect scene cuts and never let a chunk cross one, as `oasis upscale` does.
+        restarts: Restart a recurrent network's state where it drifts within a chunk, and warn once.
 
     Yields:
         Each frame, upscaled by the model's scale.
@@ -116,10 +127,19 @@ def upscale(
     if isinstance(model, SingleImage):
         yield from _upscale_frame_by_frame(model, frames, tiling)
         return
-    tail = None
+    tail, has_warned = None, False
+
+    def note_restart(span: range) -> None:
+        nonlocal has_warned
+        if not has_warned:
+            message = drift.describe_restarts([(span.start, span.stop)])
+            warnings.warn(f"{message}; later drift is handled in the same way", stacklevel=5)
+        has_warned = True
+
     marked_frames = cuts.mark_scene_cuts(frames, _as_array if find_cuts else None)
     for chunk in chunks(marked_frames, tiling):
         attempt = partial(run_chunk, model, torch.stack(chunk.frames), "the video", chunk.span)
+        attempt = partial(attempt, on_restart=note_restart if restarts else None)
         failed_at = f"out of memory at frame {chunk.first}"
         output, tiling = retry_in_smaller_tiles(attempt, tiling, model, failed_at, partial(warnings.warn, stacklevel=2))
         ready, tail = blend_chunk(chunk, output, tail)
@@ -142,13 +162,46 @@ def _upscale_frame_by_frame(
 
 
 def run_chunk(
-    model: Network, frames: UInt8[Tensor, "t 3 h w"], name: object, span: range, tiling: Tiling
+    model: Network,
+    frames: UInt8[Tensor, "t 3 h w"],
+    name: object,
+    span: range,
+    tiling: Tiling,
+    on_restart: Callable[[range], Any] | None = None,
 ) -> Float[Tensor, "1 3 t y x"]:
-    """Upscale the frames `span` of the clip `name` to [-1, 1], and check the output."""
+    """Upscale the frames `span` of the clip `name` to [-1, 1], and check the output.
+
+    With `on_restart`, frames that drift are replaced, and it receives their numbers.
+    """
     lq = rearrange(video.to_network(frames), "t c h w -> 1 c t h w")
     output = upscale_chunk(model, lq.to(model.device, model.dtype), tiling)
+    if on_restart is not None and drift.can_drift(model, len(span)):
+        replaced = range(0)
+        with checking_drift(name):
+            replaced = drift.correct_chunk(partial(run_afresh, model, tiling), lq, output)
+        if replaced:
+            on_restart(span[replaced.start :])
     check_output(output, lq, name, span)
     return output
+
+
+def run_afresh(model: Network, tiling: Tiling, lq: Float[Tensor, "1 3 t h w"]) -> drift.Frames:
+    """Upscale a clip without any effect on later calls, be it through the network's state or random numbers."""
+    resets_itself = isinstance(model, CustomNetwork) and model.convention.stateful
+    with seeded(), contextlib.nullcontext() if resets_itself else preserved_state(model):
+        return upscale_chunk(model, lq.to(model.device, model.dtype), tiling).unbind(2)
+
+
+@contextlib.contextmanager
+def checking_drift(name: object) -> Iterator[None]:
+    """Turn the failure of a network that only takes certain clip lengths into a warning."""
+    try:
+        yield
+    except Exception as error:
+        if is_out_of_memory(error):
+            raise
+        reason = f"the network fails on clips of up to {drift.WINDOW} frames ({one_line(error)})"
+        warnings.warn(f"{name}: drift cannot be ruled out, because {reason}", stacklevel=3)
 
 
 def run_frame(
@@ -180,7 +233,7 @@ def retry_in_smaller_tiles(
         try:
             return attempt(tiling), tiling
         except (MemoryError, RuntimeError) as error:
-            if not cuda_graphs.is_out_of_memory(error):
+            if not is_out_of_memory(error):
                 raise
         # Outside the except block, where the error no longer keeps tensors alive.
         failure = f"{failed_at} with tiles of {tiling}"

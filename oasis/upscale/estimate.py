@@ -20,6 +20,7 @@ from oasis.model.attention import sdpa
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork, Recurrent, SingleImage
 from oasis.runs.timing import TOTAL, measure, wall_clock
+from oasis.upscale import drift
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
 from oasis.upscale.memory import network_bytes, tiles_that_fit
 from oasis.upscale.network import Network
@@ -94,7 +95,7 @@ def estimate(
         scenes = segment[-1].scene + 1
     reading_seconds = (time.perf_counter() - start) / len(job.times)
     size = (job.source.height, job.source.width)
-    computed = 1.0
+    computed, longest_run = 1.0, max(max(lengths), frames * job.whole_clip)
     sample_frames = min(sample_frames, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
     if isinstance(model, SingleImage) or (isinstance(model, Recurrent) and job.whole_clip):
         sample = _sample_crop(model, job, sample_frames, log)
@@ -104,9 +105,12 @@ def estimate(
     else:
         sample = _sample_tiles(model, job, sample_frames, lengths, log)
         network_seconds = sample.network_seconds
-    feature_mib = 0.0
+    if job.restarts and drift.can_drift(model, longest_run):
+        network_seconds *= 1 + drift.checking_cost(*size)
+    feature_mib = window_mib = 0.0
     if job.whole_clip and isinstance(model, Recurrent):
         feature_mib = frames * feature_bytes(model, job.source) / 2**20
+        window_mib = min(frames, drift.STRIDE) * 3 * size[0] * size[1] * model.scale**2 * model.dtype.itemsize / 2**20
     on_cpu = model.device.type == "cpu"
     return Estimate(
         frames=frames,
@@ -116,8 +120,8 @@ def estimate(
         network_seconds=network_seconds * length_ratio,
         # A run decodes the video twice; the first pass checks it for damage.
         other_seconds=(reading_seconds + max(sample.writing_seconds, reading_seconds)) * frames,
-        host_mib=sample.host_mib + feature_mib if on_cpu else sample.host_mib,
-        device_mib=None if on_cpu else sample.device_mib + feature_mib,
+        host_mib=sample.host_mib + feature_mib + window_mib if on_cpu else sample.host_mib,
+        device_mib=None if on_cpu else sample.device_mib + feature_mib + window_mib,
         memory_grows=feature_mib > 0,
         computed=computed,
         exact=frames == len(job.times),

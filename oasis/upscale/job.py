@@ -17,6 +17,7 @@ from oasis.data.outputs import record_path, relative_source_path
 from oasis.model.tiling import Tiling
 from oasis.routing import Pattern, parse_pattern
 from oasis.upscale.chunks import Chunk, chunks
+from oasis.upscale.drift import merge_spans
 from oasis.video import cuts, folders, pixels
 from oasis.video.remux import join_segments
 from oasis.video.source import Pixels, Source, upright_frames
@@ -92,7 +93,8 @@ class Job(VideoJob):
     """A clip to upscale, and how.
 
     The network's output is reduced to `scale` times the source, if it is larger. `find_cuts`: no chunk crosses a scene
-    cut. `whole_clip`: a recurrent network sees all frames, and chunks only divide the output.
+    cut. `whole_clip`: a recurrent network sees all frames, and chunks only divide the output. `restarts`: its state is
+    restarted where it drifts.
     """
 
     record_name = RECORD
@@ -101,6 +103,7 @@ class Job(VideoJob):
     tiling: Tiling
     find_cuts: bool = True
     whole_clip: bool = False
+    restarts: bool = True
 
 
 Segment: TypeAlias = tuple[Chunk[Pixels], ...]
@@ -200,15 +203,19 @@ class FinishedSegments(runs.Store):
         frames: range,
         tile: str,
         computed_share: Callable[[], float] = lambda: 1.0,
+        restarted: Sequence[range] = (),
     ) -> None:
         """Encode a segment, then write the record that marks it as finished.
 
-        `computed_share` is called after `images` is exhausted, and returns the fraction that was computed.
+        `computed_share` is called after `images` is exhausted, and returns the fraction that was computed. By then
+        `restarted` must hold the frames that were replaced because of drift.
         """
         path = self.path(number)
         write_segment(path, images, target)
         note = {"frames": [frames.start, frames.stop], "tile": tile, "sha256": folders.hash_clip_files(path)}
-        self.put(path.name, note | {"computed": computed_share()})
+        spans = [(max(span.start, frames.start), min(span.stop, frames.stop)) for span in restarted]
+        own_spans = merge_spans([(start, stop) for start, stop in spans if start < stop])
+        self.put(path.name, note | {"computed": computed_share(), "restarted": own_spans})
 
     def notes(self) -> dict[int, dict[str, Any]]:
         """Return the records of finished segments, by segment number."""

@@ -30,6 +30,7 @@ class UpscaleOptions:
 
     `frames` limits the number of frames. `fps` applies to a folder of images. With `cheapest_tiles` and no `tiling`, an
     OASIS model on a CPU uses the fastest tile size instead of its own. For `codec` to `streams`, see `choose_target`.
+    `restarts`: restart the state of a recurrent network where it drifts.
     """
 
     frames: int | None = None
@@ -42,6 +43,7 @@ class UpscaleOptions:
     tiling: Tiling | None = None
     cheapest_tiles: bool = False
     find_cuts: bool = True
+    restarts: bool = True
 
 
 @exact_float32()
@@ -97,6 +99,7 @@ def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log
         frames=options.frames,
         find_cuts=options.find_cuts and not whole_clip,
         whole_clip=whole_clip,
+        restarts=options.restarts,
     )
 
 

@@ -1,9 +1,9 @@
 """Run a recurrent network over a whole video file, in resumable spans."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, tee
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 import torch
 from jaxtyping import Float
@@ -15,8 +15,12 @@ from oasis.errors import UserError
 from oasis.networks.base import Recurrent
 from oasis.networks.basicvsr import Features, Frame
 from oasis.runs import limits
+from oasis.upscale import drift
 from oasis.video import source
 from oasis.video.source import Source
+
+Past: TypeAlias = tuple[Frame, Features]
+"""The previous frame and the recurrent state after it."""
 
 
 def feature_bytes(model: Recurrent, clip: Source) -> int:
@@ -25,41 +29,86 @@ def feature_bytes(model: Recurrent, clip: Source) -> int:
 
 
 class WholeClipUpscaler:
-    """Upscales a clip with a recurrent network, span by span, with the result of a single pass.
+    """Upscales a clip with a recurrent network, span by span, with the result of a single pass unless that drifts.
 
     Some networks run a backward pass first, over the first `frames` of the clip; its features stay in memory until
-    their frame is done. The state of the forward pass after each span is stored in `folder`, so that a stopped
-    run resumes with bit-identical output.
+    their frame is done. With `restarts`, a window that drifts in either direction is computed from fresh states, and
+    the forward pass continues from there. After each span a state is stored in `folder`, so that a stopped run
+    resumes with bit-identical output.
     """
 
-    def __init__(self, model: Recurrent, clip: Source, frames: int, folder: Path, log: Callable[[str], Any]) -> None:
+    def __init__(
+        self,
+        model: Recurrent,
+        clip: Source,
+        frames: int,
+        folder: Path,
+        log: Callable[[str], Any],
+        restarts: bool = True,
+    ) -> None:
         self.model = model
         self.clip = clip
         self.frames = frames
         self.folder = folder
         self.log = log
-        self.features_ahead: Iterator[tuple[Frame, Features]] | None = None
-        self.next = 0  # the frame that `features_ahead` gives next
+        self.restarts = restarts and drift.can_drift(model, frames)
+        self.restarted: list[range] = []  # the frames that restarts have replaced so far
+        self.outputs: Iterator[Float[Tensor, "1 3 y x"]] | None = None
+        self.next = 0  # the frame that `outputs` gives next
+        self.checkpoint: tuple[int, Past, drift.Frames] | None = None  # from which the current window was made
 
-    @torch.no_grad()
     def upscale(self, span: range) -> Iterator[Float[Tensor, "1 3 y x"]]:
         """Yield the upscaled frames of a span; spans must come in order, but finished ones may be skipped."""
-        if self.features_ahead is None:
-            self.features_ahead = self._frames_with_features(span.start)
-            self.next = span.start
-        pairs = islice(self.features_ahead, span.start - self.next, span.stop - self.next)
-        frames, following = zip(*pairs, strict=True)
-        self.next = span.stop
-        past = None
-        if span.start:  # restore the previous frame and the recurrent state
-            state = load_file(self._state_path(span.start), device=str(self.model.device))
-            past = state["frame"], state["features"]
-        state = {}
-        steps = self.model.network.upscale_forward(frames, following, past)
-        for frame, (output, features) in zip(frames, steps, strict=True):
-            state = {"frame": frame, "features": features}
-            yield output
-        with files.replacing_file(self._state_path(span.stop)) as temporary:
+        if self.outputs is None:
+            self.next = next((first for first in range(span.start, 0, -1) if self._state_path(first).exists()), 0)
+            self.outputs = self._outputs_from(self.next)
+        skipped, self.next = span.start - self.next, span.stop
+        yield from islice(self.outputs, skipped, skipped + len(span))
+        if self.checkpoint:
+            self._save_state(*self.checkpoint)
+
+    @torch.no_grad()
+    def _outputs_from(self, first: int) -> Iterator[Float[Tensor, "1 3 y x"]]:
+        state = load_file(self._state_path(first), device=str(self.model.device)) if first else {}
+        past = (state.pop("frame"), state.pop("features")) if first else None
+        tail: drift.Frames = [state.pop(name) for name in sorted(state)]
+        pairs = self._frames_with_features(first)
+        pending: list[tuple[Frame, Features]] = []
+        for window, final in drift.windows(first, self.frames):
+            pending += islice(pairs, len(window) - len(pending))
+            if len(pending) < len(window):
+                raise UserError(f"{self.clip.path}: the video has lost frames since the run started; run again")
+            self.checkpoint = (final.start, past, tail) if past else None
+            outputs, past, tail = self._upscale_window(pending, final, past, tail)
+            del pending[: len(final)]
+            yield from outputs
+            del outputs  # before the next window is made
+
+    def _upscale_window(
+        self, pairs: Sequence[tuple[Frame, Features]], final: range, past: Past | None, tail: drift.Frames
+    ) -> tuple[drift.Frames, Past, drift.Frames]:
+        """Return the `final` frames of a window, the state after them, and the tail of a restart."""
+        network, (frames, ahead), count = self.model.network, zip(*pairs, strict=True), len(final)
+        outputs, features = _collect(network.upscale_forward(frames[:count], ahead[:count], past), count)
+        fresh_features = features
+
+        def run_afresh(clip: Float[Tensor, "1 3 t h w"]) -> drift.Frames:
+            nonlocal fresh_features
+            inputs = clip.unbind(2)
+            results, fresh_features = _collect(network.upscale_forward(inputs, network.features_ahead(inputs)), count)
+            return results
+
+        lq = torch.stack(frames, dim=2)
+        fresh = drift.restart_if_drifting(run_afresh, lq, outputs) if self.restarts else None
+        if fresh is not None:
+            features = fresh_features
+            self.restarted.append(final)
+        outputs, tail = drift.join_window(lq, outputs, fresh, tail, is_first=past is None)
+        return outputs, (frames[count - 1], features), tail
+
+    def _save_state(self, number: int, past: Past, tail: drift.Frames) -> None:
+        state = {"frame": past[0], "features": past[1]} | {f"tail-{index}": frame for index, frame in enumerate(tail)}
+        with files.replacing_file(self._state_path(number)) as temporary:
             save_file({name: tensor.contiguous() for name, tensor in state.items()}, temporary)
 
     def _frames_with_features(self, first: int) -> Iterator[tuple[Frame, Features]]:
@@ -93,3 +142,13 @@ class WholeClipUpscaler:
 
     def _state_path(self, number: int) -> Path:
         return self.folder / f"before-{number:06d}.safetensors"
+
+
+def _collect(steps: Iterable[tuple[Tensor, Features]], count: int) -> tuple[drift.Frames, Features]:
+    """Return all outputs of a forward pass, and its state after `count` frames."""
+    outputs = []
+    for output, features in steps:
+        outputs.append(output)
+        if len(outputs) == count:
+            state = features
+    return outputs, state

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import resource
 import shutil
 import tempfile
 import time
@@ -17,6 +16,8 @@ from oasis.errors import UserError
 from oasis.model import fp8
 from oasis.model.attention import sdpa
 from oasis.model.oasis import Oasis
+from oasis.runs import limits
+from oasis.upscale import drift
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
 from oasis.upscale.network import LoadedNetwork
 from oasis.upscale.processes import SINGLE_PROCESS, ProcessRank
@@ -109,12 +110,15 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
         "kernels": {pattern.name: name for pattern, name in store.kernels().items()},
         "computed": round(store.computed_share(), 4),
         "tiles": list(dict.fromkeys(note["tile"] for note in store.notes().values())),
+        "restarted": drift.merge_spans([span for note in store.notes().values() for span in note.get("restarted", ())]),
         "seconds": round(time.monotonic() - start, 3),
         "peak_mib": peak_memory_mib(worker.model.device),
     }
     job.write_record(record)
     for note in record["notes"]:
         worker.log(f"{job.out}: {note}")
+    if record["restarted"]:
+        worker.log(f"{job.out}: {drift.describe_restarts(record['restarted'])}")
     if job.source.path.stat().st_size > job.source.size:
         worker.log(
             f"{job.out}: the source grew during the run; the output contains only the frames that existed at the start"
@@ -185,7 +189,7 @@ def _oasis_settings(model: Oasis) -> dict[str, Any]:
 
 def peak_memory_mib(device: torch.device) -> dict[str, float]:
     """Return the peak memory of this process, and on CUDA that of torch's allocator."""
-    peaks = {"host": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024}
+    peaks = {"host": limits.peak_memory() / 2**20}
     if device.type == "cuda":
         peaks["device"] = torch.cuda.max_memory_allocated(device) / 2**20
     return peaks

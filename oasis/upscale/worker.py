@@ -43,6 +43,7 @@ class SegmentWorker:
         if model.scale % job.scale:
             raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
         self.whole_clip: WholeClipUpscaler | None = None
+        self.restarted: list[range] = []  # frames of the current segment, or near it, that restarts replaced
         if job.whole_clip:
             if process.world > 1:
                 raise UserError(
@@ -50,7 +51,8 @@ class SegmentWorker:
                     "--tile, or use one process"
                 )
             assert isinstance(model, Recurrent)
-            self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), store.folder, log)
+            self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), store.folder, log, job.restarts)
+            self.restarted = self.whole_clip.restarted
         self.model = model
         self.job = job
         self.store = store
@@ -117,10 +119,12 @@ class SegmentWorker:
                 frames=frame_range(segment),
                 tile=str(tiling),
                 computed_share=lambda: upscaler.computed_share if upscaler else 1.0,
+                restarted=self.restarted,
             )
         else:
             deque(self._upscaled_frames(segment), maxlen=0)  # shares the work on frames; the first process writes them
         self.finished_frames = 0
+        del self.restarted[:-1]  # the last may reach into the next segment
 
     def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
         dtype = torch.uint8 if self.job.target.bits == 8 else torch.uint16
@@ -170,7 +174,8 @@ class SegmentWorker:
 
     def _upscale(self, chunk: Chunk[Pixels]) -> Float[Tensor, "1 3 t y x"]:
         frames = video.frames_to_tensor(np.stack(chunk.frames))
-        return run_chunk(self.model, frames, self.job.source.path, chunk.span, self.tiling)
+        on_restart = self.restarted.append if self.job.restarts else None
+        return run_chunk(self.model, frames, self.job.source.path, chunk.span, self.tiling, on_restart)
 
 
 def _recorded_tiling(tiling: Tiling, tile: str) -> Tiling:
