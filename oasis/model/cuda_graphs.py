@@ -3,7 +3,6 @@
 A graph keeps the weights, routing, attention backend and kernels of the first call with its shape.
 """
 
-import re
 from collections.abc import Callable
 from typing import Any
 
@@ -15,11 +14,11 @@ from oasis.errors import UserError
 from oasis.model.cache import hold_cached_results
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import State, WanDecoder
+from oasis.runs.failures import is_out_of_memory as is_out_of_memory
 from oasis.runs.sections import report_sections_to
 
 WARM_UP = 3
 """Calls before the capture, in which libraries allocate workspaces and choose kernels, and tables are computed."""
-_OUT_OF_MEMORY = re.compile(r"out of memory|not enough memory|can't allocate memory|ALLOC_FAILED")  # CUDA, CPU, cuBLAS
 Step = Callable[[Tensor, State], tuple[Tensor, State]]
 """A later step of the Wan decoder."""
 
@@ -134,11 +133,6 @@ def _check_cuda(weight: Tensor) -> None:
             f"CUDA graphs need a CUDA device, but this model is on {weight.device}; move it to a GPU, or run without "
             "CUDA graphs"
         )
-
-
-def is_out_of_memory(error: BaseException) -> bool:
-    """Return whether an error means that memory ran out; only torch's CUDA allocator has its own type for that."""
-    return isinstance(error, MemoryError | torch.OutOfMemoryError) or bool(_OUT_OF_MEMORY.search(str(error)))
 
 
 def _raise_out_of_memory(error: BaseException) -> None:

@@ -11,6 +11,7 @@ from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import seeded
+from oasis.runs.failures import noting_out_of_memory
 
 
 def root_of(model: nn.Module) -> nn.Module:
@@ -30,7 +31,7 @@ def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tens
 
     Unlike `oasis.upscale.upscale`, it does not tile, check, clamp or round the output, which is in float32.
     """
-    with torch.no_grad(), seeded():
+    with torch.no_grad(), seeded(), noting_out_of_memory():
         return model(lq).float()
 
 

@@ -1,7 +1,6 @@
 """Turn scores and timings into rows: means over clips and medians over rounds, with 95 % confidence intervals."""
 
 import math
-import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -10,7 +9,7 @@ import pandas as pd
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within, pooled_psnr
-from oasis.runs.timing.rounds import median_bounds
+from oasis.runs.timing.comparison import median_with_interval
 from oasis.score.intervals import mean_with_interval
 
 TIMES = ("time_ratio", "time_ratio_lossless")
@@ -56,12 +55,6 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     interval = mean_with_interval(distances)
     shift = pooled_psnr(distances) - interval[0]
     return means | _with_bounds("psnr_to_original", [value + shift for value in interval])
-
-
-def median_with_interval(values: Sequence[float]) -> tuple[float, float, float]:
-    """Return the median of some rounds and its bounds, which are NaN for fewer than two."""
-    median = statistics.median(values) if values else math.nan
-    return median, *(median_bounds(values) if len(values) > 1 else (math.nan, math.nan))
 
 
 def quality_metric(table: pd.DataFrame) -> str:

@@ -1,6 +1,7 @@
 """The steps of a redundancy analysis, each cached so that an interrupted run resumes."""
 
 import functools
+import itertools
 import json
 import sys
 import warnings
@@ -17,13 +18,14 @@ from oasis import runs
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
-from oasis.networks.inference import is_frame_wise
+from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.loader import LoadedModel
 from oasis.networks.reduced.folding import apply_folds, find_folds
 from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
-from oasis.redundancy.execution import NO_MEMORY, Batch, Evaluator, Result, run_batch
+from oasis.redundancy.cache import Cache
+from oasis.redundancy.execution import Batch, Evaluator, Result, run_batch
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.original_model import OriginalModel, use_default_dtype
@@ -34,11 +36,12 @@ from oasis.redundancy.timing import Timer
 from oasis.redundancy.verification import HeldOut, Verifier
 from oasis.redundancy.workers import Workers
 from oasis.runs import dist
+from oasis.runs.code_hashes import hash_sources
 from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import processor_name
 
-METHOD = 4
-"""Part of the cache key; raise it when rankings or scores change."""
+METHOD = 5
+"""Recorded with the results; raise it when rankings or scores change."""
 IMAGE_CROP, VIDEO_CROP = (64, 64), (48, 48)
 """Default crops in LQ pixels. A single-image model runs on one frame of each clip, so it gets a larger one."""
 
@@ -92,7 +95,8 @@ def run_analysis(
     """
     model = loaded.model
     remove_graphs(model)
-    options, cropping, profile = _with_defaults(loaded, data, options, work)
+    identity = _identity(loaded, options.device)
+    options, cropping, profile = _with_defaults(loaded, data, options, Cache(runs.Store(work), identity))
     calibration, held_out = load_samples(data.lq, data.gt, data.calibration, cropping)
     held_out = held_out if is_frame_wise(model) else _longest(held_out)
     frames = min(len(sample.lq) for sample in held_out)
@@ -104,18 +108,19 @@ def run_analysis(
         names = ", ".join(name for name, _ in network.root.named_children())
         raise UserError(f"--modules {options.modules!r} matches no module; the top-level modules are {names}")
     evaluator = _evaluator(network, held_out)
-    record = _record(loaded, network, evaluator)
-    key = runs.hash_of_values(**record)[:12]
+    record = identity | _record(network, evaluator)
+    key = runs.hash_of_values(**record, folds=folds)[:12]
     with runs.Store(work / key).opened(record, __name__) as store:
-        stored = store.record("plans", lambda: _plans_and_parts(network, profile))
+        cache = Cache(store, {"analysis": key})
+        stored = cache.record("plans", lambda: _plans_and_parts(network, profile), profile=profile)
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
         if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
             evaluator = _evaluator(network, held_out)
         pool = Workers(key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
-        results = _execute(network, plans, evaluator, store, pool)
+        results = _execute(network, plans, evaluator, cache, pool)
     sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
-    timer = Timer(network, store, workload or Workload(), sources.sizes[0])
-    verifier = Verifier(network, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
+    timer = Timer(network, cache, workload or Workload(), sources.sizes[0])
+    verifier = Verifier(network, sources, timer, cache, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.count.total, "parameters": network.count.parameters}
     return Analysis(
         loaded=loaded,
@@ -124,12 +129,12 @@ def run_analysis(
         executed=[(variant, result) for variant, result in results if "error" not in result],
         failures=[(variant, result["error"]) for variant, result in results if "error" in result],
         parts=stored["parts"],
-        reducer=Reducer(loaded, network, folds, plans, evaluator, timer, verifier, store),
+        reducer=Reducer(loaded, network, folds, plans, evaluator, timer, verifier, cache),
     )
 
 
 def _with_defaults(
-    loaded: LoadedModel, data: Data, options: Options, work: Path
+    loaded: LoadedModel, data: Data, options: Options, cache: Cache
 ) -> tuple[Options, Cropping, temporal.Profile]:
     """Fill in what the user left open; the temporal profile chooses the length of the clips."""
     model = loaded.model
@@ -141,7 +146,7 @@ def _with_defaults(
         degradation=options.degradation or ("standard" if isinstance(model, Oasis) and model.scale == 4 else "bicubic"),
     )
     needs_profile = ("frames" in options.axes or options.frames is None) and not is_frame_wise(model)
-    profile = _profile(loaded, data, cropping, options.device, work) if needs_profile else []
+    profile = _profile(loaded, data, cropping, options.device, cache) if needs_profile else []
     frames = options.frames or (temporal.clip_length(profile) if profile else temporal.MIN_LENGTH)
     if options.crop is None and options.frames is None:  # longer clips get smaller crops, at about the same cost
         factor = (temporal.MIN_LENGTH / frames) ** 0.5
@@ -152,12 +157,20 @@ def _with_defaults(
     return options, replace(cropping, frames=frames), profile
 
 
-def _profile(loaded: LoadedModel, data: Data, cropping: Cropping, device: str, work: Path) -> temporal.Profile:
-    clips = [sample.digest for sample in read_samples(data.lq, data.gt, cropping)]
-    identity = {"weights": loaded.weights_sha256, "code": loaded.code_sha256, "name": loaded.name, "device": device}
-    name = f"profile-{runs.hash_of_values(method=METHOD, clips=clips, **identity)[:12]}"
+def _profile(loaded: LoadedModel, data: Data, cropping: Cropping, device: str, cache: Cache) -> temporal.Profile:
+    samples = read_samples(data.lq, data.gt, cropping)
+    key = {"clips": {sample.name: sample.digest for sample in samples}, "cropping": asdict(cropping)}
     compute = functools.partial(temporal.profile_model, loaded.model, data.lq, data.gt, cropping, device)
-    return runs.Store(work).record(name, lambda: {"rows": compute()})["rows"]
+    try:
+        output = forward_clip(loaded.model, samples[0].part(slice(temporal.MIN_LENGTH)).input(device))
+    except (RuntimeError, ValueError, AssertionError, UserError, MemoryError):  # nothing identifies the model then
+        return compute()
+    return cache.record("profile", lambda: {"rows": compute()}, output=_fingerprint(output), **key)["rows"]
+
+
+def _fingerprint(output: torch.Tensor) -> float:
+    """Return a number that stands for all the code and data on which an output depends."""
+    return round(quality.psnr_between(quality.to_frames(output), torch.zeros(1, 3, 1, 1)), 3)
 
 
 def _longest(samples: Sequence[Sample]) -> list[Sample]:
@@ -194,53 +207,59 @@ def _evaluator(network: OriginalModel, samples: Sequence[Sample]) -> Evaluator:
     return Evaluator([samples[index] for index in finite], [outputs[index] for index in finite], device, with_lpips)
 
 
-def _record(loaded: LoadedModel, network: OriginalModel, evaluator: Evaluator) -> dict[str, Any]:
-    """Return everything that decides the results."""
-    outputs, black = map(quality.to_frames, evaluator.outputs), torch.zeros(1, 3, 1, 1)
-    record = {
+def _identity(loaded: LoadedModel, device: str) -> dict[str, Any]:
+    """Return what every result depends on, whatever the clips and options."""
+    identity = {
         "method": METHOD,
         "model": loaded.name,
         "weights_sha256": loaded.weights_sha256,
         "trained": loaded.trained,
         "spec": loaded.spec and {**loaded.spec.to_json(), "source": None, "weights": None},
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
-        # The original's outputs stand for all other code and data that the model depends on.
-        "output_psnr": [round(quality.psnr_between(clip, black), 3) for clip in outputs],
+        "processor": processor_name(device),
+        "oasis": oasis.__version__,
+        "oasis_sha256": runs.hash_of_values(**hash_sources(__name__)),
+        "torch": torch.__version__,
+    }
+    return dict(json.loads(json.dumps(identity)))
+
+
+def _record(network: OriginalModel, evaluator: Evaluator) -> dict[str, Any]:
+    """Return what else decides the rankings and the scores."""
+    record = {
+        "output_psnr": list(map(_fingerprint, evaluator.outputs)),
         "options": asdict(network.options),
+        "scored_in": network.scoring_deployment.mode,
         "calibration": {sample.name: sample.digest for sample in network.calibration},
         "held_out": {sample.name: sample.digest for sample in evaluator.samples},
         "frames_scored": len(evaluator.samples[0].lq[network.frame_slice]),
         "ground_truth": evaluator.samples[0].gt is not None,
         "lpips": evaluator.with_lpips,
-        "processor": processor_name(network.options.device),
-        "oasis": oasis.__version__,
-        "torch": torch.__version__,
     }
     return dict(json.loads(json.dumps(record)))
 
 
 def _execute(
-    network: OriginalModel, plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
+    network: OriginalModel, plans: Mapping[str, Plan], evaluator: Evaluator, cache: Cache, workers: Workers
 ) -> list[tuple[Variant, Result]]:
-    """Return the result of every variant. Batches that the store lacks are executed now."""
-    batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}
-    results = {name: record["results"] for name in batches if (record := store.get(name)) is not None}
-    missing = [name for name in batches if name not in results]
-    runs.log_cached(store.folder, len(results), len(batches))
-    tasks = [Batch.of(network, batches[name], evaluator) for name in missing]
+    """Return the result of every variant. Those that the cache lacks are executed now."""
+    batches = [batch for plan in plans.values() for batch in plan.batches]
+    missing = [[item for item in batch if cache.get("variant", **asdict(item)) is None] for batch in batches]
+    variants, count = list(itertools.chain(*batches)), sum(map(len, missing))
+    runs.log_cached(cache.store.folder, len(variants) - count, len(variants))
+    tasks = [Batch.of(network, batch, evaluator) for batch in missing if batch]
     if workers.are_useful(len(tasks), network.options.device):
         outcomes = workers.run(network, tasks)
     else:
         outcomes = enumerate(run_batch(network, task) for task in tasks)
-    with tqdm(total=sum(len(task.variants) for task in tasks), desc="executing", unit="variant", leave=False) as bar:
+    with tqdm(total=count, desc="executing", unit="variant", leave=False) as bar:
         for index, outcome in outcomes:
-            name = missing[index]
+            batch = tasks[index].variants
             if isinstance(outcome, dist.LostJob):
-                bar.write(f"warning: {name}: {outcome}; use fewer --workers or a smaller --crop", file=sys.stderr)
-                results[name] = [{"error": "its worker ran out of memory or was killed"}] * len(batches[name])
-            else:
-                results[name] = outcome
-                if not any(result.get("error") == NO_MEMORY for result in outcome):  # the next run may have more
-                    store.put(name, {"results": outcome})
-            bar.update(len(batches[name]))
-    return [pair for name, batch in batches.items() for pair in zip(batch, results[name], strict=True)]
+                bar.write(f"warning: {batch[0].axis}: {outcome}; use fewer --workers or a smaller --crop", sys.stderr)
+                outcome = [{"error": "its worker ran out of memory or was killed"}] * len(batch)
+            for variant, result in zip(batch, outcome, strict=True):
+                cache.record("variant", result.copy, **asdict(variant))
+            bar.update(len(batch))
+    lost = {"error": "its result cannot be read back; check the disk"}
+    return [(variant, cache.record("variant", lost.copy, **asdict(variant))) for variant in variants]

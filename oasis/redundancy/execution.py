@@ -20,6 +20,7 @@ from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
+from oasis.runs.failures import is_out_of_memory
 from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 Result = dict[str, Any]
@@ -90,7 +91,7 @@ def _run_and_count(network: OriginalModel, model: nn.Module, lq: Tensor) -> tupl
 
 
 def _failure(error: BaseException) -> Result:
-    if isinstance(error, OUT_OF_MEMORY):
+    if is_out_of_memory(error):
         return {"error": NO_MEMORY}
     return {"error": f"{type(error).__name__}: {error}".splitlines()[0][:200]}
 

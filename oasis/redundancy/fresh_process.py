@@ -1,9 +1,11 @@
 """Run a reduced folder in a new Python process, which shows that the folder holds all that the model needs."""
 
+import contextlib
 import os
 import subprocess
 import sys
 import tempfile
+import warnings
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -13,6 +15,7 @@ from torch import nn
 
 import oasis
 from oasis import video
+from oasis.deploy.dispatch import GraphFallbackWarning
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.samples import Frames, Sample
 from oasis.runs.precision import exact_float32
@@ -46,7 +49,18 @@ def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -
             yield load_file(Path(exchange, str(number)))["frames"]
 
 
+@contextlib.contextmanager
+def without_fallback() -> Iterator[None]:
+    """Raise RuntimeError where a model would leave its graph for PyTorch, so that PyTorch is not verified instead."""
+    try:
+        with warnings.catch_warnings(action="error", category=GraphFallbackWarning):
+            yield
+    except GraphFallbackWarning as warning:
+        raise RuntimeError(str(warning).partition(";")[0]) from warning
+
+
 @exact_float32()
+@without_fallback()
 def upscale(model: nn.Module, lq: Frames, device: str) -> Frames:
     """Return a model's output for a whole clip, as it would be saved.
 

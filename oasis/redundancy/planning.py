@@ -14,8 +14,10 @@ from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.networks.state import seeded
+from oasis.profiling.flops import is_external
 from oasis.redundancy.axes import AXES, apply_steps
 from oasis.redundancy.axis import Axis, NotApplicable, Plan
+from oasis.redundancy.exporting import ALREADY_ONNX
 from oasis.redundancy.gradients import (
     MAX_SAVED_BYTES,
     OUT_OF_MEMORY,
@@ -27,6 +29,7 @@ from oasis.redundancy.gradients import (
 )
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.temporal import Profile
+from oasis.runs import failures as noted_failures
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""
@@ -41,8 +44,11 @@ def plan_axes(network: OriginalModel, names: Sequence[str], profile: Profile = (
     """
     plans: dict[str, Plan] = {}
     axes: list[Axis] = []
+    is_graph = any(map(is_external, network.model.modules())) and next(network.model.parameters(), None) is None
     for name in names:
         try:
+            if is_graph and name not in ("frames", "regions"):
+                raise NotApplicable(ALREADY_ONNX)
             axes.append(AXES[name](network))
         except _FAILURES as error:
             plans[name] = Plan(note=_describe_failure(error), reach=0.0)
@@ -101,7 +107,8 @@ def _effects_by_ablation(axis: Axis) -> Effects:
 def _describe_failure(error: BaseException) -> str:
     if isinstance(error, NotApplicable | NoGradient):
         return str(error)
-    if isinstance(error, OUT_OF_MEMORY):
+    noted_failures.note()  # unlike those, it is no finding about the model
+    if noted_failures.is_out_of_memory(error):
         return "the backward pass does not fit into memory; use a smaller --crop or fewer --frames"
     reason = one_line(error, 200)  # such as an operator without a derivative
     return f"the model cannot be differentiated or traced ({reason})"

@@ -9,29 +9,27 @@ import shutil
 import statistics
 import time
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+import torch
 from safetensors.torch import load_model, save_model
 from torch import nn
 from tqdm import tqdm
 
-from oasis import files, runs
-from oasis.deploy.deployment import EAGER, OPENVINO
+from oasis.deploy.deployment import EAGER, OPENVINO, Deployment
+from oasis.networks.inference import forward_clip
 from oasis.networks.loader import LoadedModel
-from oasis.networks.reduced import recipe
-from oasis.networks.reduced.architecture import copy_folder, save_architecture
-from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
-from oasis.networks.reduced.steps import is_static_int8
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import exporting, fresh_process, static_int8, verification
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
+from oasis.redundancy.cache import Cache
 from oasis.redundancy.distillation import distil
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
@@ -39,8 +37,9 @@ from oasis.redundancy.options import Tolerance
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.quality import is_within
 from oasis.redundancy.removable_modules import flops_in_graph
+from oasis.redundancy.saving import SavedFolder, Saver, probe_of
 from oasis.redundancy.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
-from oasis.redundancy.timing import Runnable, Timer, Timing
+from oasis.redundancy.timing import Runnable, Timer, Timing, describe_noise
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier
 from oasis.runs.limits import release_memory
 from oasis.runs.user_code import describe_error
@@ -50,8 +49,6 @@ TARGET, ACCEPTED = 0.8, 0.9
 MIN_TARGET = 0.001
 """Below this share, scores on crops cannot tell two proposals apart."""
 MAX_ATTEMPTS = 4
-MAX_TIME_RATIO = 0.97
-"""A change is applied only if it takes at most this share of the measured time without it."""
 MIN_TIMED_VARIANTS = 2
 _LOSSLESS = Tolerance(max_drop=0.01, max_lpips=0.002, min_psnr=55, max_flicker=0.02)
 """What the unchanged model must keep to in another runtime, whatever the user tolerates."""
@@ -67,19 +64,21 @@ class Candidate:
     result: Result
     verification: Verification
     mode: str
+    folder: SavedFolder
 
 
 @dataclass(frozen=True)
 class Reduction:
-    """The outcome of a search: the model to hand over, and those that were rejected, with the reason."""
+    """The outcome of a search: the model to hand over, those that were rejected, and what went wrong on the way."""
 
     best: Candidate | None
     rejected: Sequence[tuple[Candidate, str]]
+    problems: Sequence[str] = ()
 
 
 @dataclass
 class Reducer:
-    """Builds, times, saves and verifies models. All results are cached in `store`, so another tolerance reuses them."""
+    """Builds, times, saves and verifies models. All results are cached, so another tolerance reuses them."""
 
     loaded: LoadedModel
     network: OriginalModel
@@ -88,10 +87,9 @@ class Reducer:
     held_out: Evaluator
     timer: Timer
     verifier: Verifier
-    store: runs.Store
+    cache: Cache
     _current: dict[str, Runnable] = field(default_factory=dict, repr=False)
     """The last model that was deployed. There is never more than one copy beside the original."""
-    _failures: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
 
     def time_variants(self, executed: Sequence[tuple[Variant, Result]], tolerance: Tolerance) -> dict[str, Timing]:
         """Time variants of single axes within a fifth of the budget, and return their timings by `key_of`.
@@ -113,13 +111,13 @@ class Reducer:
             for key, variant in tqdm(variants.items(), desc="timing", unit="variant", leave=False):
                 if len(keys) >= MIN_TIMED_VARIANTS and time.monotonic() > deadline:
                     break
-                self._timing(variant, 0)
+                self._timing(variant, 0, final=False)
                 keys.append(key)
             return {"keys": keys}
 
         _ = self.timer.baseline  # measure it now, so that it does not count against the deadline
-        name = f"timed-{self.timer.key}-{runs.hash_of_values(keys=list(variants))[:8]}"
-        return {key: self._timing(variants[key], 0) for key in self.store.record(name, time_within_budget)["keys"]}
+        keys = self.cache.record("timed", time_within_budget, models=list(variants), **self.timer.key)["keys"]
+        return {key: self._timing(variants[key], 0, final=False) for key in keys}
 
     def flops_as_timed(self, variant: Variant, result: Result) -> float:
         """Return a variant's share of the FLOPs in the runtime that times it; `result` has the count in PyTorch."""
@@ -129,7 +127,7 @@ class Reducer:
         def count() -> dict[str, Any]:
             return {"flops": flops_in_graph(self.network, self.build(variant, 0))}
 
-        return float(self.store.record(f"flops-{key_of(variant)}", count)["flops"] / self.network.count.total)
+        return float(self.cache.record("flops", count, model=key_of(variant))["flops"] / self.network.count.total)
 
     def search(self, tolerance: Tolerance, finetune: int = 0, *, as_module: bool = False) -> Reduction:
         """Return the fastest model that passes verification; the unchanged one if no change does.
@@ -137,22 +135,22 @@ class Reducer:
         With `as_module`, only changes that a PyTorch module can hold are tried. There is no result if no change passes,
         and either `as_module` is set or the unchanged model has no verified export.
         """
-        self._architecture()
+        self._current.clear()
+        self._saver.architecture()
         self._search.rejected_times.clear()
         with_int8 = self.timer.has_openvino and not as_module
         families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
         for _ in range(MAX_ATTEMPTS):
-            if (fastest := self._fastest(families, axes, tolerance, target, finetune)) is None:
+            if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
                 break
-            proposal, timing = fastest
-            candidate = self._verified(proposal, timing)
+            candidate = self._verified(proposal.variant, proposal.finetune)
             used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED:
-                # The fastest of several short measurements is a lucky one.
-                timing = self._final_timing(proposal.variant, proposal.finetune)
+                # The fastest of several timings is a lucky one, so the report gets new rounds.
+                timing = self._timing(proposal.variant, proposal.finetune, final=True)
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
-                if _median(timing) <= MAX_TIME_RATIO:
+                if self._beats(proposal.variant, timing, 1.0):
                     return self._finish(candidate, rejected)
             rejected.append((candidate, _reason(candidate, used)))
             if ACCEPTED < used < math.inf:  # it loses too much: aim lower
@@ -177,16 +175,16 @@ class Reducer:
                 distil(self.network, model, finetune)
                 save_model(model, str(path))
 
-            load_model(model, self.store.file(f"distilled-{key_of(pruned, finetune)}.safetensors", train))
+            load_model(model, self.cache.file("distilled", train, model=key_of(pruned, finetune)))
         return apply_steps(model, precision, self.network)
 
-    def folder_of(self, candidate: Candidate) -> Path:
-        """Return the cached folder of a candidate: its ONNX files, and its recipe if the original has a `spec`."""
-        return self._saved(candidate.variant, candidate.finetune)
+    @cached_property
+    def _saver(self) -> Saver:
+        return Saver(self.loaded, self.network, self.folds, self.cache, self.timer.export_plan)
 
     @cached_property
     def _search(self) -> Search:
-        return Search(self.network, self.plans, self.held_out, self.store, self._build_or_warn)
+        return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn)
 
     def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
         try:
@@ -211,39 +209,50 @@ class Reducer:
         tolerance: Tolerance,
         target: float,
         finetune: int,
-    ) -> tuple[Proposal, Timing] | None:
-        """Return the proposal with the least measured time. Pruning must beat the same precision without it.
-
-        The first proposal usually wins, so it gets its final timing at once; the others get a shorter one.
-        """
-        best, best_time, time_proposal = None, 1.0, self._final_timing
+    ) -> Proposal | None:
+        """Return the proposal with the least measured time. Pruning must beat the same precision without it."""
+        best, best_time = None, 1.0
         for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
-            if family == FLOAT32 and best is not None and not best[0].pruning.steps and best_time < 0.7:
+            if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
             for proposal in self._search.propose(family, levels, axes, tolerance, target, finetune):
                 if proposal.expected_time < best_time * 1.05:
-                    timing, time_proposal = time_proposal(proposal.variant, proposal.finetune), self._timing
-                    if _median(timing) <= MAX_TIME_RATIO * best_time:
-                        best, best_time = (proposal, timing), _median(timing)
+                    timing = self._timing(proposal.variant, proposal.finetune, to_beat=best_time)
+                    if self._beats(proposal.variant, timing, best_time):
+                        best, best_time = proposal, statistics.median(timing["time_ratio_lossless"])
         return best
+
+    def _beats(self, variant: Variant, timing: Timing, to_beat: float) -> bool:
+        ratios = [ratio / to_beat for ratio in timing.get("time_ratio_lossless", ())]
+        return bool(ratios) and self.timer.is_faster(variant.description, ratios)
 
     def _lossless(self, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
         """Return the unchanged model in its fastest runtime; None if that is the original as it is, without a file."""
         if self.timer.baseline["mode"] == EAGER and not self.timer.export_plan.whole:
             return None
-        ratios = self.timer.baseline_ratios
-        timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
-        candidate = self._verified(UNCHANGED, timing)
+        candidate = self._verified(UNCHANGED.variant, 0)
         if (used := verification.largest_share_used(candidate.verification, _LOSSLESS)) > 1:
             rejected.append((candidate, _reason(candidate, used)))
             return None
-        return candidate
+        return replace(candidate, result=candidate.result | {"timing": self.lossless_timing()})
+
+    def lossless_timing(self) -> Timing:
+        """Return the timing of the lossless baseline, from other rounds than those that chose it."""
+        return self._timing(UNCHANGED.variant, 0, final=True)
 
     def _finish(self, best: Candidate | None, rejected: Sequence[tuple[Candidate, str]]) -> Reduction:
         self._release()
         for candidate, _ in rejected:
-            shutil.rmtree(self._folder(candidate.variant, candidate.finetune), ignore_errors=True)
-        return Reduction(best, rejected)
+            shutil.rmtree(candidate.folder.path, ignore_errors=True)
+        problems = [f"{what} could not be scored ({why})" for what, why in self._search.failures.items()]
+        problems += [describe_noise(what, ratios) for what, ratios in self.timer.unclear.items()]
+        skipped = best.verification["skipped"] if best else {}
+        problems += [
+            f"{clip} is not verified, because the original fails on it ({why})" for clip, why in skipped.items()
+        ]
+        for problem in problems:
+            warnings.warn(problem, stacklevel=2)
+        return Reduction(best, rejected, problems)
 
     def _runnable(self, variant: Variant, finetune: int) -> Runnable:
         """Return a variant as it is handed over: float layers in PyTorch, and any int8 layers in its graphs."""
@@ -251,40 +260,27 @@ class Reducer:
         if key not in self._current:
             model = self.build(variant, finetune)
             deployment = self.timer.deploy(variant, model)
+            simulated = forward_clip(model, probe_of(self.network)) if variant.has_int8 else None
             static_int8.detach_int8(model)
-            self._current[key] = Runnable(model, deployment)
+            self._current[key] = Runnable(model, deployment, simulated)
         return self._current[key]
 
-    def _cached(self, name: str, compute: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Return a record of the store. A failure is not stored, so that the next run tries again."""
-        record = self._failures.get(name) or self.store.get(name)
-        if record is None:
-            record = compute()
-            if "error" in record:
-                self._failures[name] = record
-            else:
-                self.store.put(name, record)
-        return record
+    def _timing(self, variant: Variant, finetune: int, **purpose: Any) -> Timing:
+        """Time a variant for a choice (`to_beat`), or for the report (`final`)."""
+        compare = self.timer.compare if "to_beat" in purpose else self.timer.compare_with_both
 
-    def _timing(self, variant: Variant, finetune: int) -> Timing:
-        return self._measured("time", self.timer.compare, variant, finetune)
-
-    def _final_timing(self, variant: Variant, finetune: int) -> Timing:
-        timing = self._measured("final-time", self.timer.compare_with_both, variant, finetune)
-        return {**timing, "size": list(self.timer.final_size)}
-
-    def _measured(self, kind: str, compare: Callable[[Runnable], Timing], variant: Variant, finetune: int) -> Timing:
-        def compute() -> dict[str, Any]:
+        def compute() -> Timing:
             try:
-                return compare(self._runnable(variant, finetune))
+                runnable = self._runnable(variant, finetune) if variant.steps else None
+                return compare(runnable, **purpose)  # type: ignore[arg-type]
             except _FAILURES as error:
                 warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
                 return {"error": describe_error(error)[:200]}
 
-        return self._cached(f"{kind}-{self.timer.key}-{key_of(variant, finetune)}", compute)
+        return self.cache.record("time", compute, model=key_of(variant, finetune), **purpose, **self.timer.key)
 
-    def _verified(self, proposal: Proposal, timing: Timing) -> Candidate:
-        variant, finetune = proposal.variant, proposal.finetune
+    def _verified(self, variant: Variant, finetune: int) -> Candidate:
+        """Save a model, and verify it. The verification is cached under the hashes of the saved files."""
 
         def verify() -> dict[str, Any]:
             total, runnable = self.network.count.total, self._runnable(variant, finetune)
@@ -295,24 +291,37 @@ class Reducer:
                 flops = count_flops(runnable.model, self.network.example).total
             runnable.deployment.release()
             del runnable
-            upscale = functools.partial(self._upscale, variant, finetune)
+            upscale = functools.partial(self._upscale, variant, finetune, folder.path)
             return {"flops_ratio": flops / total if total else math.nan, "mode": mode, **self.verifier.verify(upscale)}
 
-        record = self._cached(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
-        clips = verification.rows_of(record, HELD_OUT)
-        result = {"flops_ratio": record["flops_ratio"], "clips": clips, "timing": timing}
-        level = round(1 - record["flops_ratio"], 4)
-        return Candidate(replace(variant, level=level), finetune, result, record, record["mode"])
+        def in_float32() -> nn.Module:
+            steps = tuple(step for step in variant.steps if step.axis != "precision")
+            if self.network.options.device == "cpu" and (variant.has_int8 or steps == variant.steps):
+                return self._runnable(variant, finetune).model
+            return self.build(replace(variant, steps=steps), finetune).cpu().float()
 
-    def _upscale(self, variant: Variant, finetune: int, clips: Sequence[Any]) -> Iterator[Any]:
+        key = {"model": key_of(variant, finetune), "mode": self.timer.baseline["mode"], "openvino": self.timer.openvino}
+        folder = SavedFolder(self.cache.path("model", **key), {})
+        try:
+            folder = self._saver.save(variant, functools.partial(self._runnable, variant, finetune), in_float32, **key)
+            record = self.cache.record("verified", verify, files=folder.hashes, clips=self.verifier.key, **key)
+        except _FAILURES as error:
+            record = {"flops_ratio": math.nan, "mode": "", "error": describe_error(error)[:300]}
+        result = {"flops_ratio": record["flops_ratio"], "clips": verification.rows_of(record, HELD_OUT), "timing": {}}
+        level = round(1 - record["flops_ratio"], 4)
+        return Candidate(replace(variant, level=level), finetune, result, record, record["mode"], folder)
+
+    def _upscale(self, variant: Variant, finetune: int, folder: Path, clips: Sequence[Any]) -> Iterator[Any]:
         """Run a model from its saved folder in a new process. A module that exists only in memory runs here."""
         device = self.network.options.device
         if self.loaded.spec is None:
             runnable = self._runnable(variant, finetune)
-            with runnable.deployment.installed(runnable.model):
+            graphs = [
+                replace(graph, content=(folder / graph.file).read_bytes()) for graph in runnable.deployment.graphs
+            ]
+            with Deployment(runnable.deployment.mode, graphs).installed(runnable.model):
                 yield from (fresh_process.upscale(runnable.model, lq, device) for lq in clips)
         else:
-            folder = self._saved(variant, finetune)
             is_small = self.network.count.stored_parameters < exporting.MAX_PARAMETERS
             self._release(keep_model=device == "cpu" and is_small)
             yield from fresh_process.upscale_in_new_process(folder, clips, device)
@@ -324,52 +333,8 @@ class Reducer:
             self._current.clear()
         self.timer.release()
         release_memory()
-
-    def _folder(self, variant: Variant, finetune: int) -> Path:
-        mode = runs.hash_of_values(mode=self.timer.baseline["mode"])[:4]
-        return self.store.folder / f"model-{key_of(variant, finetune)}-{mode}"
-
-    def _saved(self, variant: Variant, finetune: int) -> Path:
-        folder = self._folder(variant, finetune)
-        if folder.is_dir():
-            return folder
-        with files.replacing_folder(folder) as staging:
-            if self.loaded.spec is not None:
-                self._save_recipe(staging, variant, finetune)
-            if self.timer.export_plan.whole:
-                self._save_graphs(staging, variant, finetune)
-        return folder
-
-    def _architecture(self) -> dict[str, Any]:
-        """Save the original's architecture once. That builds it again, so no variant may exist meanwhile."""
-        folder = self.store.folder / "architecture"
-        is_saved = folder.is_dir() and self.store.get(folder.name) is not None
-        if self.loaded.spec is not None and not is_saved:
-            self._current.clear()
-            with files.replacing_folder(folder) as staging:
-                self.store.put(folder.name, save_architecture(staging, self.loaded))
-        return self.store.get(folder.name) or {}
-
-    def _save_recipe(self, folder: Path, variant: Variant, finetune: int) -> None:
-        architecture = self._architecture()
-        copy_folder(self.store.folder / "architecture", folder)
-        runnable = self._runnable(variant, finetune)
-        options: dict[str, Any] = {"folds": self.folds, "deployment": runnable.deployment, "architecture": architecture}
-        recipe.save_reduced(folder, self.loaded, runnable.model, variant.steps, {}, **options)
-
-    def _save_graphs(self, folder: Path, variant: Variant, finetune: int) -> None:
-        graphs = self._runnable(variant, finetune).deployment.graphs
-        steps = tuple(step for step in variant.steps if step.axis != "precision" or is_static_int8(step))
-        if steps == variant.steps and self.network.options.device == "cpu":
-            exported = exporting.export_frame(self._runnable(variant, finetune).model)
-        else:  # without autocast, on the CPU
-            exported = exporting.export_frame(self.build(replace(variant, steps=steps), finetune).cpu().float())
-        (folder / FLOAT_FILE).write_bytes(exported)
-        (folder / MODEL_FILE).write_bytes(graphs[0].content if graphs else exported)
-
-
-def _median(timing: Timing) -> float:
-    return statistics.median(timing.get("time_ratio_lossless") or [math.inf])
+        if self.network.options.device != "cpu":
+            torch.cuda.empty_cache()
 
 
 def _reason(candidate: Candidate, used: float) -> str:

@@ -1,19 +1,20 @@
 """What a reduced model is, how fast it is and how it was verified, in sentences."""
 
 import math
-import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from oasis.deploy import runtime
+from oasis.deploy import export, runtime
 from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
+from oasis.networks.reduced.recipe import RECIPE
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.redundancy import exporting
-from oasis.redundancy.aggregation import TIMES, mean_scores, median_with_interval
+from oasis.redundancy.aggregation import TIMES, mean_scores
 from oasis.redundancy.reduction import Candidate, Reducer, Reduction
-from oasis.redundancy.timing import Timer
+from oasis.redundancy.timing import Timer, describe_speed
 from oasis.redundancy.verification import DRAWN, HELD_OUT, SMOOTH, rows_of
+from oasis.runs.timing.comparison import ratios_of
 
 MAX_NAMED_LAYERS = 4
 
@@ -21,7 +22,7 @@ MAX_NAMED_LAYERS = 4
 def describe_reduction(reduction: Reduction, reducer: Reducer) -> dict[str, str]:
     """Return the lines on the lossless baseline and on the reduced model, by their labels."""
     best, timer = reduction.best, reducer.timer
-    lines = {"lossless": _describe_baseline(timer, best)}
+    lines = {"lossless": _describe_baseline(reducer, best)}
     if best is None:
         lines["reduced"] = "none; nothing within the tolerance is faster than the original as it is"
     else:
@@ -33,6 +34,8 @@ def describe_reduction(reduction: Reduction, reducer: Reducer) -> dict[str, str]
                 lines[label] = "; ".join(filter(None, (_describe_scores(rows), _describe_clips(rows, group), note)))
     if reduction.rejected:
         lines["rejected"] = "; ".join(f"{model.variant.description} {reason}" for model, reason in reduction.rejected)
+    if reduction.problems:
+        lines["warning"] = "; ".join(reduction.problems)
     return lines | {"export": _describe_export(timer, best)}
 
 
@@ -44,41 +47,43 @@ def measurements(best: Candidate, timer: Timer) -> dict[str, Any]:
             worst, sizes = min(row["psnr_change"] for row in rows), {row["clip"]: row["size"] for row in rows}
             verified[group] = mean_scores(rows) | {"worst_psnr_change": worst, "clips": sizes}
     versions = {"openvino": runtime.version()} if OPENVINO in (best.mode, timer.baseline["mode"]) else {}
-    timed = {"size": best.result["timing"]["size"], "threads": timer.threads, "tf32": False, **versions}
-    return {"runtime": best.mode, "lossless": timer.baseline["mode"], "timed": timed, "verified": verified}
+    timed = {"size": best.result["timing"].get("size"), "threads": timer.threads, "tf32": False, **versions}
+    # The recipe itself is left out, because these measurements are added to it.
+    hashes = {name: digest for name, digest in best.folder.hashes.items() if name != RECIPE}
+    checked = {"verified": verified, "verified_files": hashes, "unverified_clips": best.verification["skipped"]}
+    return {"runtime": best.mode, "lossless": timer.baseline["mode"], "timed": timed, **checked}
 
 
-def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
+def _describe_baseline(reducer: Reducer, best: Candidate | None) -> str:
     """Return the speed of the lossless baseline; from the reduced model's own rounds, so that the figures agree."""
-    fastest, timing = timer.baseline["mode"], best.result["timing"] if best else {}
-    others = [mode for mode in timer.baseline["seconds"] if mode not in (EAGER, fastest)]
+    fastest = reducer.timer.baseline["mode"]
+    others = [mode for mode in reducer.timer.baseline["seconds"] if mode not in (EAGER, fastest)]
     slower = "".join(f"; {mode} does not beat that" for mode in others)
+    if reducer.timer.export_plan.reason == exporting.ALREADY_ONNX:
+        return "the ONNX file runs as it is, in OpenVINO"
     if fastest == EAGER:
         return f"eager PyTorch is the fastest way to run the original{slower}"
-    ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
-    speed = 1 / statistics.median(ratios or timer.baseline_ratios)
-    return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{slower}"
+    timing = best.result["timing"] if best else reducer.lossless_timing()
+    if "error" in timing:
+        return f"the unchanged network in {fastest}, whose timing failed ({timing['error']})"
+    speed = describe_speed(ratios_of(*(timing[name] for name in TIMES)))
+    return f"the unchanged network in {fastest} is {speed} as fast as in eager PyTorch{slower}"
 
 
 def _describe_model(best: Candidate, reducer: Reducer) -> str:
     timer, timing = reducer.timer, best.result["timing"]
-    frames, height, width = timing["size"]
+    frames, height, width = timing.get("size", timer.size)
     threads = f"{timer.threads} thread{'s' * (timer.threads > 1)}"
-    hardware = threads if reducer.network.options.device == "cpu" else "CUDA"
+    hardware = threads if reducer.network.options.device == "cpu" else "CUDA, TF32 off"
     workload = f"timed on {frames} frame{'s' * (frames > 1)} of {height}x{width} LQ pixels with {hardware}"
     if not best.variant.steps:
         return f"nothing within the tolerance is faster, so this is the unchanged network in {best.mode}; {workload}"
-    to_eager, to_lossless = (_describe_speed(timing[name]) for name in TIMES)
+    to_eager, to_lossless = (describe_speed(timing[name]) for name in TIMES)
     flops = f" ({100 * (1 - ratio):.0f} % fewer FLOPs)" if (ratio := best.result["flops_ratio"]) < 0.995 else ""
     return (
         f"{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, "
         f"{to_lossless} as fast as the lossless baseline; {workload}{_describe_float_layers(best, reducer)}"
     )
-
-
-def _describe_speed(ratios: Sequence[float]) -> str:
-    median, low, high = median_with_interval(ratios)
-    return f"{1 / median:.2f}x ({1 / high:.2f} to {1 / low:.2f})"
 
 
 def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
@@ -137,11 +142,13 @@ def _describe_clips(rows: Sequence[Mapping[str, Any]], group: str) -> str:
 
 def _describe_export(timer: Timer, best: Candidate | None) -> str:
     plan = timer.export_plan
+    if best is not None and best.folder.no_graph:
+        return f"no {MODEL_FILE}, because {best.folder.no_graph}"
     if plan.whole and best is not None:
         if not best.variant.has_int8:
             return f"{MODEL_FILE} and {FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
         return f"{MODEL_FILE} is for OpenVINO on a CPU; {FLOAT_FILE} has no int8, for GPU runtimes"
-    if plan.reason == exporting.ALREADY_ONNX:
+    if plan.reason in (exporting.ALREADY_ONNX, export.unavailable_reason()):
         return f"none, because {plan.reason}"
     if plan.whole:
         return "no file was written"

@@ -29,6 +29,7 @@ from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance, check_finetune
 from oasis.redundancy.reduction import Candidate
 from oasis.redundancy.reduction_findings import describe_reduction, measurements
+from oasis.redundancy.saving import checked_clip_graph
 from oasis.redundancy.search import UNCHANGED, key_of
 from oasis.redundancy.verification import HELD_OUT
 from oasis.runs.precision import exact_float32
@@ -211,7 +212,8 @@ class RedundancyReport:
             max_psnr_drop: Largest loss of PSNR-Y against the ground truth, in dB. Defaults to the report's.
             quantized: Keep the int8 layers, which are for OpenVINO on a CPU. Pass False for a GPU runtime.
             clip_size: Frames, height and width, for a network that does not export at any size, such as a recurrent
-                one. The file then takes exactly `(1, t, 3, h, w)`. It is not verified, and short clips cost quality.
+                one. The file then takes exactly `(1, t, 3, h, w)`. It is compared with the module on one clip, but its
+                quality is not verified, and short clips cost quality.
 
         Returns:
             The file.
@@ -224,10 +226,10 @@ class RedundancyReport:
         plan, best = reducer.timer.export_plan, self._best(max_psnr_drop, None, None)
         if clip_size is not None:
             content = self._export_clip(best, clip_size, quantized=quantized)
-        elif plan.whole and best is not None:
-            content = (reducer.folder_of(best) / (MODEL_FILE if quantized else FLOAT_FILE)).read_bytes()
+        elif best is not None and MODEL_FILE in best.folder.hashes:
+            content = (best.folder.checked_path() / (MODEL_FILE if quantized else FLOAT_FILE)).read_bytes()
         else:
-            reason = plan.reason or "its graph failed verification"
+            reason = plan.reason or (best and best.folder.no_graph) or "its graph failed verification"
             raise UserError(
                 f"{self._analysis.record['model']} does not export at every size ({reason}); use its reduced folder, "
                 "or pass clip_size=(frames, height, width) for a file of that one size"
@@ -242,9 +244,10 @@ class RedundancyReport:
             raise UserError(f"clip_size is {size}; pass three positive integers (frames, height, width)")
         variant, finetune = (best.variant, best.finetune) if best else (UNCHANGED.variant, 0)
         steps = [step for step in variant.steps if step.axis != "precision" or (quantized and is_static_int8(step))]
-        model = reducer.build(replace(variant, steps=tuple(steps)), finetune)
         try:
-            return exporting.export_clip(model.cpu().float(), torch.full((1, size[0], 3, *size[1:]), 0.5))
+            return checked_clip_graph(
+                reducer.network, reducer.build(replace(variant, steps=tuple(steps)), finetune), size
+            )
         except ExportError as error:
             raise UserError(
                 f"{self._analysis.record['model']} cannot be exported ({error}); use its reduced folder"
@@ -306,8 +309,8 @@ class RedundancyReport:
         record |= {"finetune": self._finetune, "findings": self.findings, "lossless": reducer.timer.baseline}
         record |= {"reach": {axis: plan.reach for axis, plan in self._analysis.plans.items()}, REDUCED: measured}
         files.write_text(folder / RECORD, json.dumps(record, indent=1, allow_nan=False) + "\n")
-        if best is not None and any(reducer.folder_of(best).iterdir()):
-            copy_folder(reducer.folder_of(best), folder / REDUCED)
+        if best is not None and best.folder.hashes:
+            copy_folder(best.folder.checked_path(), folder / REDUCED)
             if self._analysis.loaded.spec is not None:
                 recipe.add_measurements(folder / REDUCED, measured or {})
         with charts.errors_as_warnings("redundancy.png"):

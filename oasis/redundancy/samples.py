@@ -90,7 +90,8 @@ def load_samples(
     elif calibration is None and len(readers) >= MIN_CLIPS_TO_SPLIT:
         calibration_readers, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
     else:
-        calibration_readers = _builtin("train", detailed)
+        # The built-in clips that calibrate are never those that are scored.
+        calibration_readers = _builtin("test" if gt is None and _split_of(lq) == "train" else "train", detailed)
     calibration_samples = [read() for read in calibration_readers[: cropping.max_clips]]
     candidates = [read() for read in readers[: cropping.max_clips]]
     origins = {sample.origin for sample in calibration_samples}
@@ -121,11 +122,15 @@ def _is_builtin(source: Clips | None) -> bool:
     return isinstance(source, str) and source in clips.BUILTIN
 
 
+def _split_of(source: Clips | None) -> builtin.Split:
+    return (clips.BUILTIN.get(source) if isinstance(source, str) else None) or "test"
+
+
 def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[functools.partial[Sample]]:
     """Return a function for every clip, with its name as first argument, so that only those in use are decoded."""
     if lq is None or _is_builtin(lq):
         if gt is None:
-            return _builtin("test", cropping)
+            return _builtin(_split_of(lq), cropping)
         return [functools.partial(_downscaled, name, clip, cropping) for name, clip in _by_name(gt).items()]
     inputs, gts = _by_name(lq), {} if gt is None else _by_name(gt)
     if len(inputs) == len(gts) == 1:

@@ -25,10 +25,12 @@ from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import AXES
 from oasis.redundancy.axes.precision import STATIC_INT8
 from oasis.redundancy.axis import Plan, Removal, Variant, merge_units
+from oasis.redundancy.cache import Cache
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Sample
+from oasis.runs.user_code import describe_error
 
 PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
 """Shares of the model's FLOPs that combinations try to remove."""
@@ -81,20 +83,22 @@ UNCHANGED = Proposal(FLOAT32, Change(), Change(), 0.0)
 
 @dataclass
 class Search:
-    """Proposes combinations. Every evaluation is cached in `store`, so another tolerance reuses them.
+    """Proposes combinations. Every evaluation is cached, so another tolerance reuses them.
 
     Attributes:
         held_out: Says how clips are scored; its own clips are not used here.
         build: Returns the model of a variant after some steps of distillation.
         rejected_times: By family, the expected time of a proposal that failed; only milder ones are proposed.
+        failures: Why changes could not be evaluated, by their descriptions.
     """
 
     network: OriginalModel
     plans: Mapping[str, Plan]
     held_out: Evaluator
-    store: runs.Store
+    cache: Cache
     build: Callable[[Variant, int], nn.Module]
     rejected_times: dict[str, float] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
 
     def families(self, in_graph: Callable[[str], bool]) -> dict[str, list[Change]]:
         """Return the levels of each precision that has kernels here, from the strongest to the mildest.
@@ -198,16 +202,19 @@ class Search:
     def _results(self, change: Change, finetune: int) -> Iterator[tuple[str, Result]]:
         """Yield the scores of a change on each group of clips. The model is only built if one is not cached."""
         variant = replace(_as_variant(change.steps, change.description), flops_ratio=1.0)
-        model: nn.Module | None = None
+        build = functools.cache(functools.partial(self.build, variant, finetune))
+
+        def score(evaluator: Evaluator) -> Result:
+            try:
+                return evaluator.score(self.network, variant, build())
+            except (RuntimeError, MemoryError) as error:
+                return {"error": describe_error(error)[:200]}
+
         for group, evaluator in self._evaluators.items() if change.steps else ():
-            name = f"search-{group}-{key_of(variant, finetune)}"
-            if (result := self.store.get(name)) is None:
-                try:
-                    model = self.build(variant, finetune) if model is None else model
-                    result = evaluator.score(self.network, variant, model)
-                except (RuntimeError, MemoryError) as error:
-                    result = {"error": str(error)}
-                self.store.put(name, result)
+            key = {"model": key_of(variant, finetune), "clips": [clip.digest for clip in evaluator.samples]}
+            result = self.cache.record("search", functools.partial(score, evaluator), **key)
+            if "error" in result:
+                self.failures[change.description] = result["error"]
             yield group, result
 
     @cached_property

@@ -5,7 +5,7 @@ import functools
 import math
 import statistics
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property
 from typing import Any
@@ -14,7 +14,6 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis import runs
 from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import ExportError
@@ -25,32 +24,36 @@ from oasis.networks.inference import forward_clip
 from oasis.networks.state import seeded
 from oasis.redundancy import execution, exporting
 from oasis.redundancy.axis import Variant
+from oasis.redundancy.cache import Cache
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import Workload
 from oasis.redundancy.original_model import OriginalModel, has_convolutions, is_lossless
-from oasis.runs.timing.rounds import measure
+from oasis.runs import failures
+from oasis.runs.timing import comparison
+from oasis.runs.timing.comparison import Seconds, ratios_of
 from oasis.runs.user_code import describe_error
 
-MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
-"""Rounds are added while they take less than a hundredth of the budget, or a twentieth for the reduced model."""
 HOPELESS = 5
-"""A variant that takes this many times as long as the baseline, as through a hook, gets only one round."""
-TIE = 1.03
-"""OpenVINO is the lossless baseline unless it takes longer than PyTorch by more than this: it gives a portable file."""
+"""A variant of one axis that takes this many times as long as the baseline is timed only if the budget allows."""
+MAX_CALL_SHARE = 1 / 60
+"""Frames are cropped if one call of the original would take a larger share of the budget."""
+CUDA_SIZE, CUDA_SECONDS = (360, 640), 0.05
+"""On CUDA, smaller frames or shorter rounds would mostly time kernel launches and synchronisation."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
-Timing = dict[str, list[float]]
-"""For each of `aggregation.TIMES`, a ratio for every round. `Reducer` adds the clip's `size`, or an `error`."""
+Timing = dict[str, Any]
+"""For each of `aggregation.TIMES`, a ratio for every round, and the clip's `size`; or an `error`."""
 
 
 @dataclass(frozen=True)
 class Runnable:
-    """A model with the way in which it runs."""
+    """A model with the way in which it runs. `simulated` is what its int8 layers gave for `saving.probe_of`."""
 
     model: nn.Module
     deployment: Deployment
+    simulated: Tensor | None = None
 
 
 class Timer:
@@ -58,18 +61,31 @@ class Timer:
 
     Args:
         network: The original.
-        store: The cache.
+        cache: The cache.
         workload: The frame size and the budget.
         frame_size: The size of the held-out clips.
+
+    Attributes:
+        unclear: The time ratios of each decision that noise left open, by what was compared.
     """
 
-    def __init__(
-        self, network: OriginalModel, store: runs.Store, workload: Workload, frame_size: tuple[int, int]
-    ) -> None:
-        self.network, self.store, self.workload, self.frame_size = network, store, workload, frame_size
+    def __init__(self, network: OriginalModel, cache: Cache, workload: Workload, frame_size: tuple[int, int]) -> None:
+        self.network, self.cache, self.workload, self.frame_size = network, cache, workload, frame_size
+        self.unclear: dict[str, list[float]] = {}
         self.threads = torch.get_num_threads()
-        machine = {"threads": self.threads, "openvino": runtime.unavailable_reason() or runtime.version()}
-        self.key = runs.hash_of_values(**asdict(workload), frame_size=frame_size, **machine)[:8]
+        self.openvino = runtime.unavailable_reason() or runtime.version()
+        self._settings = {**asdict(workload), "frames": frame_size, "threads": self.threads, "openvino": self.openvino}
+
+    @property
+    def key(self) -> dict[str, Any]:
+        """What a timing against the lossless baseline depends on."""
+        return {**self._settings, "plan": asdict(self.export_plan), "baseline": [self.baseline["mode"], self.size]}
+
+    @property
+    def size(self) -> tuple[int, int, int]:
+        """Frames, height and width of the clip on which choices are timed."""
+        frames, height, width = self.baseline["size"]
+        return frames, height, width
 
     @cached_property
     def export_plan(self) -> ExportPlan:
@@ -82,7 +98,7 @@ class Timer:
             with_parts = self.network.options.runtime == "openvino"
             return asdict(exporting.plan_export(self.network, on_cpu, with_parts=with_parts))
 
-        return ExportPlan.from_json(self.store.record("export", plan))
+        return ExportPlan.from_json(self.cache.record("export", plan, openvino=self.openvino))
 
     @property
     def has_openvino(self) -> bool:
@@ -92,17 +108,12 @@ class Timer:
     @cached_property
     def baseline(self) -> Mapping[str, Any]:
         """The fastest lossless `mode`, the `seconds` of each mode in every round, and the `size` of the clip."""
-        return self.store.record(f"baseline-{self.key}", self._measure_baseline)
+        return self.cache.record("baseline", self._measure_baseline, **self._settings, plan=asdict(self.export_plan))
 
     def seconds_per_pixel(self, mode: str = EAGER) -> float:
         """Return the time of the original for one LQ pixel of one frame; in eager PyTorch if `mode` was not timed."""
         seconds = self.baseline["seconds"]
         return float(statistics.median(seconds.get(mode, seconds[EAGER])) / math.prod(self.baseline["size"]))
-
-    @property
-    def baseline_ratios(self) -> list[float]:
-        """The time of the lossless baseline as a share of that in eager PyTorch, for every round."""
-        return _ratios(self.baseline["seconds"][self.baseline["mode"]], self.baseline["seconds"][EAGER])
 
     @property
     def lossless(self) -> Deployment:
@@ -116,31 +127,58 @@ class Timer:
             mode = OPENVINO
         elif variant.execution == "hooked":
             mode = EAGER
-        elif mode == OPENVINO and any(step.axis == "precision" for step in variant.steps):
-            mode = CHANNELS_LAST if CHANNELS_LAST in self.baseline["seconds"] else EAGER
+        elif half_types := [step.settings["dtype"] for step in variant.steps if step.axis == "precision"]:
+            mode = self._memory_format(model, half_types[0])
         return self._deployment(model, mode)
 
-    def compare(self, variant: Runnable) -> Timing:
-        """Time a variant against the lossless baseline. Its ratio to eager PyTorch follows from the baseline's."""
-        runnables = {"lossless": Runnable(self.network.model, self.lossless), "variant": variant}
-        seconds = self._rounds(runnables, self.baseline["size"], self.workload.budget / 100, MAX_ROUNDS)
-        ratios = _ratios(seconds["variant"], seconds["lossless"])
-        to_eager = statistics.median(self.baseline_ratios)
-        return {"time_ratio": [to_eager * ratio for ratio in ratios], "time_ratio_lossless": ratios}
+    def is_faster(self, what: str, ratios: Sequence[float]) -> bool:
+        """Decide by the time ratios of some rounds. If noise leaves it open, the answer is no; see `unclear`."""
+        if (verdict := comparison.verdict(ratios)) == "unclear":
+            self.unclear[what] = list(ratios)
+        return verdict == "faster"
 
-    def compare_with_both(self, variant: Runnable) -> Timing:
-        """Time a reduced model for longer, in the same rounds as eager PyTorch and the lossless baseline."""
-        runnables = {"variant": variant, EAGER: Runnable(self.network.model, Deployment())}
-        runnables[self.lossless.mode] = Runnable(self.network.model, self.lossless)
-        seconds = self._rounds(runnables, self.final_size, self.workload.budget / 20, MAX_FINAL_ROUNDS)
-        references = {"time_ratio": EAGER, "time_ratio_lossless": self.lossless.mode}
-        return {name: _ratios(seconds["variant"], seconds[mode]) for name, mode in references.items()}
+    def compare(self, variant: Runnable, to_beat: float = 1.0) -> Timing:
+        """Time a variant until it is clear whether it beats a share of the lossless time. It is never reported."""
+
+        def relative(seconds: Seconds) -> list[list[float]]:
+            return [[ratio / to_beat for ratio in ratios_of(seconds["variant"], seconds["lossless"])]]
+
+        runnables = {"lossless": Runnable(self.network.model, self.lossless), "variant": variant}
+        seconds = self._rounds_to_decide(runnables, self.size, relative)
+        return {"time_ratio_lossless": ratios_of(seconds["variant"], seconds["lossless"]), "size": self.size}
+
+    def compare_with_both(self, variant: Runnable | None, *, final: bool = True) -> Timing:
+        """Time a variant for the report, in the same rounds as eager PyTorch and the lossless baseline.
+
+        Args:
+            variant: The variant; None for the lossless baseline itself.
+            final: It is the reduced model, which gets a longer clip and more rounds than a variant of one axis.
+        """
+        mode, name = self.lossless.mode, "variant" if variant else self.lossless.mode
+        runnables = {
+            EAGER: Runnable(self.network.model, Deployment()),
+            mode: Runnable(self.network.model, self.lossless),
+        }
+        runnables |= {name: variant} if variant else {}
+
+        def to_lossless(seconds: Seconds) -> list[list[float]]:
+            return [ratios_of(seconds[name], seconds[mode if variant else EAGER])]
+
+        if final:
+            seconds = self._rounds_to_decide(runnables, self.final_size, to_lossless, self.workload.budget / 20)
+        elif variant is None or not self._is_hopeless(variant):
+            seconds = self._rounds(runnables, self.size, lambda _: self.workload.budget / 100)
+        else:
+            return {}
+        references = {"time_ratio": EAGER, "time_ratio_lossless": mode}
+        ratios = {column: ratios_of(seconds[name], seconds[other]) for column, other in references.items()}
+        return {**ratios, "size": self.final_size if final else self.size}
 
     @property
     def final_size(self) -> tuple[int, int, int]:
         """Frames, height and width of the clip on which a reduced model is timed."""
-        _, height, width = self.baseline["size"]
-        return self._frames(self.workload.budget / 50 / (self.seconds_per_pixel() * height * width)), height, width
+        _, height, width = self.size
+        return self._frames(self.workload.budget / 100 / (self.seconds_per_pixel() * height * width)), height, width
 
     def release(self) -> None:
         """Free the memory of the compiled baseline."""
@@ -151,22 +189,45 @@ class Timer:
         model, size = self.network.model, self._size()
         deployments = [Deployment(), *self._lossless_alternatives()]
         runnables = {deployment.mode: Runnable(model, deployment) for deployment in deployments}
+        # OpenVINO gives a portable file, and a tie is no reason to change the memory format.
+        default = OPENVINO if OPENVINO in runnables else EAGER
+
+        def to_default(seconds: Seconds) -> list[list[float]]:
+            return [ratios_of(rounds, seconds[default]) for rounds in seconds.values()]
+
         try:
-            seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
+            seconds = self._rounds_to_decide(runnables, size, to_default)
         except _FAILURES as error:
             problem = f"the model does not run on frames of {size[1]}x{size[2]} ({describe_error(error)[:120]})"
             if self.workload.size is not None:
                 raise UserError(f"{problem}; use a smaller --size") from error
             warnings.warn(f"{problem}, so it is timed on a crop; set another size with --size", stacklevel=2)
+            failures.note()
             size = size[0], self.network.example.shape[3], self.network.example.shape[4]
-            seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
-        costs = {mode: statistics.median(_ratios(rounds, seconds[EAGER])) for mode, rounds in seconds.items()}
-        bias = {CHANNELS_LAST: TIE, OPENVINO: 1 / TIE}  # a tie is no reason to change the layout
-        return {
-            "mode": min(costs, key=lambda mode: costs[mode] * bias.get(mode, 1.0)),
-            "seconds": seconds,
-            "size": size,
-        }
+            seconds = self._rounds_to_decide(runnables, size, to_default)
+        ratios = dict(zip(seconds, to_default(seconds), strict=True))
+        faster = [mode for mode in ratios if self.is_faster(f"the original in {mode}", ratios[mode])]
+        mode = min(faster, key=lambda mode: statistics.median(ratios[mode]), default=default)
+        return {"mode": mode, "seconds": seconds, "size": size}
+
+    def _memory_format(self, model: nn.Module, dtype: str) -> str:
+        """Return the faster mode in PyTorch for a 16-bit type, whose kernels may prefer another one than float32's."""
+
+        def time_both() -> dict[str, Any]:
+            timings = {mode: self.compare(Runnable(model, Deployment(mode))) for mode in (EAGER, CHANNELS_LAST)}
+            return {"mode": min(timings, key=lambda mode: statistics.median(timings[mode]["time_ratio_lossless"]))}
+
+        if CHANNELS_LAST not in self.baseline["seconds"]:
+            return EAGER
+        return str(self.cache.record("memory-format", time_both, dtype=dtype, **self.key)["mode"])
+
+    def _is_hopeless(self, variant: Runnable) -> bool:
+        lq = clip_of_size(self.network.example, self.size)
+        with variant.deployment.installed(variant.model):
+            self._warm_up(variant, lq)
+            seconds = self._time(variant.model, lq)
+        lossless = statistics.median(self.baseline["seconds"][self.baseline["mode"]])
+        return seconds > HOPELESS * lossless and comparison.LOOKS[0] * seconds > self.workload.budget / 10
 
     def _lossless_alternatives(self) -> list[Deployment]:
         """Return the other ways in which the original runs, and gives the same output."""
@@ -184,15 +245,16 @@ class Timer:
         return exporting.deploy(self.network, model, self.export_plan) if mode == OPENVINO else Deployment(mode)
 
     def _size(self) -> tuple[int, int, int]:
-        """Return the clip to time. The clips' frames are cropped if a call would take a twentieth of the budget."""
-        example, limit = self.network.example, self.workload.budget / 20
+        """Return the clip to time. The clips' frames are cropped if a call would take too much of the budget."""
+        example, limit = self.network.example, self.workload.budget * MAX_CALL_SHARE
         per_pixel = min(self._seconds(example) for _ in range(2)) / example[0, 0].numel()
-        size = self.workload.size or shrunk(self.frame_size, limit / per_pixel / self._frames(affordable=0))
+        frame = self.frame_size if example.is_cpu else max(self.frame_size, CUDA_SIZE, key=math.prod)
+        size = self.workload.size or shrunk(frame, limit / per_pixel / self._frames(affordable=0))
         frames = self._frames(self.workload.budget / 100 / (per_pixel * math.prod(size)))
         has_attention = any("attention" in name or "bmm" in name for name in self.network.count.by_operator)
         if has_attention and self.workload.size is None:  # its time may grow with the square of the area
             with contextlib.suppress(*_FAILURES):  # the rounds report it
-                seconds = self._seconds(_clip_of_size(example, (frames, *size)))
+                seconds = self._seconds(clip_of_size(example, (frames, *size)))
                 size = shrunk(size, math.prod(size) * math.sqrt(limit / seconds))
         return frames, *size
 
@@ -208,30 +270,82 @@ class Timer:
             return 1
         return min(max(int(affordable), 2), self.network.example.shape[2])
 
+    def _rounds_to_decide(
+        self,
+        runnables: Mapping[str, Runnable],
+        size: tuple[int, int, int],
+        ratios: Callable[[Seconds], list[list[float]]],
+        to_refine: float = 0.0,
+    ) -> Seconds:
+        """Time until some ratios are clear or half of the budget is spent; `to_refine` seconds go to precision."""
+
+        def is_clear(seconds: Seconds) -> bool:
+            return all(comparison.verdict(values) != "unclear" for values in ratios(seconds))
+
+        def allowance(seconds: Seconds) -> float:
+            if not is_clear(seconds):
+                return self.workload.budget / 2
+            return 0.0 if all(map(comparison.is_precise, ratios(seconds))) else to_refine
+
+        seconds = self._rounds(runnables, size, allowance)
+        if not is_clear(seconds):
+            failures.note()  # the machine may be quieter next time
+        return seconds
+
     def _rounds(
-        self, runnables: Mapping[str, Runnable], size: tuple[int, int, int], seconds: float, max_rounds: int
-    ) -> dict[str, list[float]]:
-        """Return the seconds of every round by name. Seeding and switching the runtime happen outside the clock."""
-        lq, device = _clip_of_size(self.network.example, size), self.network.options.device
-        recorded: dict[str, list[float]] = {name: [] for name in runnables}
+        self, runnables: Mapping[str, Runnable], size: tuple[int, int, int], allowance: Callable[[Seconds], float]
+    ) -> Seconds:
+        """Return the seconds of every round by name. Switching the runtime happens outside the clock."""
+        lq = clip_of_size(self.network.example, size)
+        with contextlib.ExitStack() as stack:
+            calls = {}
+            for name, runnable in runnables.items():
+                installed = functools.partial(runnable.deployment.installed, runnable.model)
+                if runnable.model is not self.network.model:  # installing it again would discard its 16-bit weights
+                    stack.enter_context(installed())
+                    installed = contextlib.nullcontext  # type: ignore[assignment]
+                with installed():
+                    repeats = self._warm_up(runnable, lq)
+                calls[name] = functools.partial(self._time, runnable.model, lq, repeats, installed)
+            return comparison.time_in_turns(calls, allowance)
 
-        def time_call(name: str) -> None:
-            model, deployment = runnables[name].model, runnables[name].deployment
-            with deployment.installed(model), torch.no_grad(), seeded():
-                recorded[name].append(execution.seconds_of(functools.partial(model, lq), device))
+    def _warm_up(self, runnable: Runnable, lq: Tensor) -> int:
+        """Compile what an installed model needs, and return how many calls fill one round."""
+        if not lq.is_cpu:
+            self._time(runnable.model, lq)
+            return math.ceil(CUDA_SECONDS / self._time(runnable.model, lq))
+        if runnable.deployment.needs_warm_up(lq.shape):  # on a CPU, only OpenVINO's first call differs much
+            self._time(runnable.model, lq)
+        return 1
 
-        calls = {name: functools.partial(time_call, name) for name in runnables}
-        # On a CPU, only OpenVINO's first call differs enough from the others to need a warm-up.
-        for name, runnable in runnables.items():
-            if device != "cpu" or runnable.deployment.needs_warm_up(size):
-                measure({name: calls[name]}, 1, warm_up=0)
-                recorded[name].clear()
-        measure(calls, 1, warm_up=0)
-        first = {name: times[0] for name, times in recorded.items()}
-        rounds = max(MIN_ROUNDS, min(max_rounds, int(seconds / sum(first.values()))))
-        if rounds > 1 and first.get("variant", 0) <= HOPELESS * first.get("lossless", math.inf):
-            measure(calls, rounds - 1, warm_up=0)
-        return recorded
+    def _time(
+        self,
+        model: nn.Module,
+        lq: Tensor,
+        repeats: int = 1,
+        installed: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
+    ) -> float:
+        def repeated() -> None:
+            for _ in range(repeats):
+                model(lq)
+
+        with installed(), torch.no_grad(), seeded():
+            call = functools.partial(model, lq) if repeats == 1 else repeated
+            return execution.seconds_of(call, self.network.options.device) / repeats
+
+
+def describe_noise(what: str, ratios: Sequence[float]) -> str:
+    """Return a warning about a decision that noise left open."""
+    return (
+        f"the machine was too noisy to tell whether {what} is faster ({describe_speed(ratios)} in {len(ratios)} "
+        "rounds), so it was not chosen; run again on idle cores, or raise --budget"
+    )
+
+
+def describe_speed(ratios: Sequence[float]) -> str:
+    """Return the speed-up that some time ratios show, with its 95 % confidence interval."""
+    median, low, high = comparison.median_with_interval(ratios)
+    return f"{1 / median:.2f}x ({1 / high:.2f} to {1 / low:.2f}{', not significant' * (low < 1 < high)})"
 
 
 def shrunk(size: tuple[int, int], max_pixels: float) -> tuple[int, int]:
@@ -243,12 +357,8 @@ def shrunk(size: tuple[int, int], max_pixels: float) -> tuple[int, int]:
     return height, width
 
 
-def _ratios(seconds: list[float], reference: list[float]) -> list[float]:
-    return [time / other for time, other in zip(seconds, reference, strict=True)]
-
-
-def _clip_of_size(example: Tensor, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
-    """Repeat a calibration clip in space; time does not depend on the content."""
+def clip_of_size(example: Tensor, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
+    """Repeat a calibration clip in space and time; time does not depend on the content."""
     frames, height, width = size
     repeats = -(-height // example.shape[3]), -(-width // example.shape[4])
-    return example[:, :, :frames].repeat(1, 1, 1, *repeats)[..., :height, :width].contiguous()
+    return example.repeat(1, 1, -(-frames // example.shape[2]), *repeats)[:, :, :frames, :height, :width].contiguous()

@@ -15,11 +15,13 @@ from oasis import runs
 from oasis.errors import UserError, one_line
 from oasis.redundancy import fresh_process, generated_clips, quality, samples
 from oasis.redundancy.aggregation import mean_scores
+from oasis.redundancy.cache import Cache
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
+from oasis.runs.failures import is_out_of_memory
 from oasis.runs.user_code import describe_error
 
 FRAMES = 20
@@ -37,7 +39,8 @@ HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
 REQUIRED = (HELD_OUT, SMOOTH)
 """The groups of clips that must be within the tolerance. Drawn frames are only reported."""
 Verification = Mapping[str, Any]
-"""`clips`: a row for each clip, with its `group`, `size` and scores; or an `error`."""
+"""`clips`: a row for each clip, with its `group`, `size` and scores, and `skipped`: why other clips have no row,
+by name. Or an `error`."""
 
 
 @dataclass(frozen=True)
@@ -70,7 +73,7 @@ class Verifier:
     network: OriginalModel
     held_out: HeldOut
     timer: Timer
-    store: runs.Store
+    cache: Cache
     has_gt: bool
     lpips_device: str | None
 
@@ -113,15 +116,17 @@ class Verifier:
         all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
         progress = tqdm(all_clips, "original", unit="clip", leave=False)
         clips = [(group, clip) for group, clip in progress if "error" not in self._original(clip)]
-        if not any(group == HELD_OUT for group, _ in clips):
-            return {"error": f"the original fails on whole clips ({self._original(self.groups[HELD_OUT][0])['error']})"}
+        skipped = {clip.name: error for _, clip in all_clips if (error := self._original(clip).get("error"))}
+        failed = [clip.name for clip in self.groups[HELD_OUT] if clip.name in skipped]
+        if 2 * len(failed) >= len(self.groups[HELD_OUT]):
+            return {"error": f"the original fails on whole frames of {', '.join(failed)} ({skipped[failed[0]]})"}
         try:
             outputs = tqdm(upscale([clip.lq for _, clip in clips]), "verifying", len(clips), unit="clip", leave=False)
             pairs = zip(clips, outputs, strict=True)
             rows = [{"group": group, **self._compare(clip, output)} for (group, clip), output in pairs]
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
             return {"error": one_line(error, 300) or type(error).__name__}
-        return {"clips": rows}
+        return {"clips": rows, "skipped": skipped}
 
     def _original(self, clip: Sample) -> dict[str, Any]:
         """Return the original's scores for a clip, or its `error`."""
@@ -129,13 +134,12 @@ class Verifier:
         def score() -> dict[str, Any]:
             try:
                 frames = self._original_frames(clip) / 255
-            except OUT_OF_MEMORY:
-                return {"error": "it does not fit into memory; lower --budget"}
-            except RuntimeError as error:
-                return {"error": describe_error(error)[:200]}
-            return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
+                return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
+            except (RuntimeError, MemoryError) as error:
+                no_memory = "it does not fit into memory; lower --budget"
+                return {"error": no_memory if is_out_of_memory(error) else describe_error(error)[:200]}
 
-        return self.store.record(f"original-{clip.digest}", score)
+        return self.cache.record("original", score, clip=clip.digest)
 
     def _original_frames(self, clip: Sample) -> Frames:
         def write(path: Path) -> None:
@@ -143,7 +147,7 @@ class Verifier:
                 frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
             save_file({"frames": frames.contiguous()}, path)
 
-        return load_file(self.store.file(f"original-{clip.digest}.safetensors", write))["frames"]
+        return load_file(self.cache.file("original-frames", write, clip=clip.digest))["frames"]
 
     def _compare(self, clip: Sample, output: Frames) -> dict[str, Any]:
         frames, original, baseline = output / 255, self._original_frames(clip), self._original(clip)

@@ -1,7 +1,9 @@
+import weakref
+
 import pytest
 
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import execution, quality, timing, verification
+from oasis.redundancy import execution, quality, verification
 
 
 @pytest.fixture(scope="module")
@@ -13,10 +15,18 @@ def counted_time():
         def forward(self, function):
             function()
 
+    counts = weakref.WeakKeyDictionary()
+
+    def seconds_of(function, device):
+        model, lq = (function.func, *function.args)[-2:]
+        known, key = counts.setdefault(model, {}), (lq.shape, float(lq.sum()))
+        if key not in known:
+            known[key] = count_flops(Call(), function).total
+        return 1.0 + known[key]
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(execution, "seconds_of", lambda function, device: 1.0 + count_flops(Call(), function).total)
+        patch.setattr(execution, "seconds_of", seconds_of)
         patch.setattr(quality, "lpips_function", lambda device: None)
-        patch.setattr(timing, "MIN_ROUNDS", 1)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "FRAMES", 5)
         yield

@@ -1,27 +1,23 @@
 """What the budget lets the analysis time and verify, and what it repeats after a failure."""
 
 import math
-import shutil
 from types import SimpleNamespace
 
-import planted
 import pytest
 import torch
 from torch import nn
 
-import oasis
 from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.networks import loader
-from oasis.redundancy import execution, fresh_process, timing, verification
+from oasis.redundancy import execution, timing, verification
+from oasis.redundancy.cache import Cache
 from oasis.redundancy.options import Options, Workload
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.samples import Cropping, Sample
 from oasis.redundancy.timing import Runnable, Timer
 
 pytestmark = pytest.mark.usefixtures("undrawn")
-SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
-SMALL |= {"axes": "blocks", "runtime": "torch", "layout": "btchw", "value_range": "0..1", "stateful": False}
 
 
 def whole_clips(sizes, budget):
@@ -57,7 +53,7 @@ def timer_of(module, folder, frame_size, budget):
     model = loader.load(module, layout="bchw", value_range="0..1", stateful=False).model
     sample = Sample("clip", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), None)
     network = OriginalModel(model, [sample], Options(device="cpu", runtime="torch"))
-    return Timer(network, runs.Store(folder), Workload(budget=budget), frame_size)
+    return Timer(network, Cache(runs.Store(folder)), Workload(budget=budget), frame_size)
 
 
 def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monkeypatch):
@@ -65,38 +61,14 @@ def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monk
         return (function.args[-1][0, 0].numel() / 1e4) ** 2
 
     monkeypatch.setattr(execution, "seconds_of", quadratic)
-    _, height, width = timer_of(GlobalAttention(), tmp_path, (400, 400), budget=100).baseline["size"]
-    assert 3 < (height * width / 1e4) ** 2 <= 100 / 20  # the small example alone predicts 0.4 s for the whole frame
+    _, height, width = timer_of(GlobalAttention(), tmp_path, (400, 400), budget=300).baseline["size"]
+    assert 3 < (height * width / 1e4) ** 2 <= 300 / 60  # the small example alone predicts 0.4 s for the whole frame
 
 
-@pytest.mark.parametrize(("slowdown", "rounds"), [(2, timing.MIN_ROUNDS), (timing.HOPELESS + 1, 1)])
-def test_a_far_slower_variant_is_timed_once(slowdown, rounds, tmp_path, monkeypatch):
+@pytest.mark.parametrize(("slowdown", "rounds"), [(2, 8), (timing.HOPELESS + 1, 0)])
+def test_a_far_slower_variant_is_left_untimed(slowdown, rounds, tmp_path, monkeypatch):
     timer = timer_of(nn.Upsample(scale_factor=2), tmp_path, (40, 40), budget=1)
     variant = timer.network.copy()
     monkeypatch.setattr(execution, "seconds_of", lambda function, device: slowdown if function.func is variant else 1)
-    assert timer.compare(Runnable(variant, Deployment()))["time_ratio_lossless"] == [slowdown] * rounds
-
-
-def analyze(folder):
-    if not (folder / "net.py").exists():
-        shutil.copy(planted.__file__, folder / "net.py")
-    lq = planted.clips(3, frames=4, side=24)
-    return oasis.analyze(f"{folder / 'net.py'}:Net(dead_block=True)", lq, out=folder / "out", **SMALL)
-
-
-@pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*is not timed")
-@pytest.mark.usefixtures("counted_time", "warm_processes")
-def test_the_next_run_repeats_what_ran_out_of_memory(tmp_path, monkeypatch):
-    def run_out(*_):
-        raise torch.OutOfMemoryError
-
-    with monkeypatch.context() as patch:
-        patch.setattr(execution, "build", run_out)
-        patch.setattr(Timer, "compare_with_both", run_out)
-        patch.setattr(fresh_process, "upscale_in_new_process", run_out)
-        failed = analyze(tmp_path)
-    assert "memory" in failed.findings["blocks"] and failed.findings["reduced"].startswith("none")
-    repeated = analyze(tmp_path)
-    assert "memory" not in repeated.findings["blocks"] and "block" in repeated.variants.iloc[-1]["description"]
-    assert repeated.variants.iloc[-1]["within_tolerance"] and (tmp_path / "out" / "reduced").is_dir()
+    timed = timer.compare_with_both(Runnable(variant, Deployment()), final=False)
+    assert timed.get("time_ratio_lossless", []) == [slowdown] * rounds

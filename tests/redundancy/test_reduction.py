@@ -181,8 +181,9 @@ def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypa
 
 
 def test_a_lucky_short_timing_does_not_decide(monkeypatch):
-    monkeypatch.setattr(Timer, "compare", lambda *_: {"time_ratio": [0.1], "time_ratio_lossless": [0.1]})
-    monkeypatch.setattr(Timer, "compare_with_both", lambda *_: {"time_ratio": [1.0], "time_ratio_lossless": [1.0]})
+    reported = {"time_ratio": [1.0] * 8, "time_ratio_lossless": [1.0] * 8}
+    monkeypatch.setattr(Timer, "compare", lambda *_, **__: {"time_ratio_lossless": [0.1] * 8})
+    monkeypatch.setattr(Timer, "compare_with_both", lambda *_, **__: reported)
     report = analyze(planted.Net(dead_block=True), axes="precision,blocks", layout="btchw", min_psnr=40)
     rows = report.variants.query("axis == 'combined'")
     assert set(rows["time_ratio_lossless"]) == {1} and "no faster" in report.findings["rejected"]

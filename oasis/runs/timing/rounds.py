@@ -16,6 +16,8 @@ from oasis.errors import UserError
 from oasis.runs.precision import exact_float32
 
 TOTAL = "total"
+MIN_ROUNDS = 6
+"""The fewest values whose range is a 95 % confidence interval of the median."""
 Clock = Callable[[Callable[[], Any]], dict[str, float]]
 """Calls a function and returns its seconds: `total`, and those of its phases if the clock knows any."""
 Stopped = Literal["rounds", "spread", "seconds"]
@@ -67,7 +69,7 @@ class StoppingRule:
 
     spread: float = 0.02
     seconds: float = 60.0
-    min_rounds: int = 5
+    min_rounds: int = MIN_ROUNDS
 
     def __post_init__(self) -> None:
         if self.spread <= 0 or self.seconds <= 0 or self.min_rounds < 1:
@@ -141,21 +143,22 @@ def _time_round(
     return seconds
 
 
-def median_bounds(values: Sequence[float]) -> tuple[float, float]:
-    """Return the median's 95 % confidence interval.
+def median_bounds(values: Sequence[float], confidence: float = 0.95) -> tuple[float, float]:
+    """Return the median's confidence interval: the narrowest pair of order statistics with at least that coverage.
 
-    It lies between the order statistics of rank (n -+ 1.96 sqrt(n)) / 2, so that no distribution is assumed; for few
-    values it is their whole range.
+    No distribution is assumed. Both bounds are NaN if even the whole range covers less, as it does for five values.
     """
+    from scipy.special import bdtr  # the binomial distribution function
+
     ordered, n = sorted(values), len(values)
-    half = 1.96 * math.sqrt(n) / 2
-    return ordered[max(math.floor(n / 2 - half) - 1, 0)], ordered[min(math.ceil(n / 2 + half), n - 1)]
+    rank = int((2 * bdtr(np.arange(n // 2), n, 0.5) <= 1 - confidence).sum())
+    return (ordered[rank - 1], ordered[-rank]) if rank else (math.nan, math.nan)
 
 
 def median_spread(values: list[float]) -> float:
-    """Return half the width of `median_bounds`, as a share of the median. For one value it is infinite."""
+    """Return half the width of `median_bounds`, as a share of the median. It is infinite for too few values."""
     (low, high), middle = median_bounds(values), statistics.median(values)
-    return (high - low) / 2 / middle if middle and len(values) > 1 else math.inf
+    return (high - low) / 2 / middle if middle and not math.isnan(low) else math.inf
 
 
 def _stop_reason(rounds: int | StoppingRule, seconds: Mapping[str, list[float]]) -> Stopped | None:

@@ -152,9 +152,9 @@ def short_verification(verification: Any) -> None:
     change(verification, FRAMES=2, BUILTIN_SIZE=(16, 24), GENERATED_SIZE=(16, 24))
 
 
-@shrinks("oasis.redundancy.timing")
-def few_timings(timing: Any) -> None:
-    change(timing, MAX_ROUNDS=3, MAX_FINAL_ROUNDS=3)
+@shrinks("oasis.runs.timing.comparison")
+def few_timings(comparison: Any) -> None:
+    change(comparison, LOOKS=(6,))
 
 
 @shrinks("oasis.redundancy.axis")

@@ -33,7 +33,7 @@ def test_candidates_take_turns_and_warm_up_is_not_counted() -> None:
     result = measure(played.functions, rounds=3, clock=played.clock)
     assert played.calls == ["fast", "slow"] * 4
     assert result["fast"][TOTAL] == Measurement(
-        p20=pytest.approx(1.4), p50=2.0, p80=pytest.approx(3.2), ratio=1.0, spread=0.75, rounds=3, stopped="rounds"
+        p20=pytest.approx(1.4), p50=2.0, p80=pytest.approx(3.2), ratio=1.0, spread=math.inf, rounds=3, stopped="rounds"
     )
     assert result["slow"][TOTAL].ratio == 2.0 and result["slow"][TOTAL].p50 == 4.0
 
@@ -47,9 +47,9 @@ def test_ratios_do_not_see_a_machine_that_drifts(drift: list[float], factor: flo
 
 
 def test_rounds_end_when_the_medians_are_known() -> None:
-    steady = Played({"a": [9.0, 1.0, 1.0, 1.0], "b": [9.0, 2.0, 2.0, 2.0]})
+    steady = Played({"a": [9.0] + [1.0] * 6, "b": [9.0] + [2.0] * 6})
     result = measure(steady.functions, StoppingRule(spread=0.02, seconds=1000, min_rounds=3), clock=steady.clock)
-    assert result["a"][TOTAL].stopped == "spread" and result["a"][TOTAL].rounds == 3
+    assert result["a"][TOTAL].stopped == "spread" and result["a"][TOTAL].rounds == 6
 
 
 def test_or_when_the_measured_time_is_used_up() -> None:
@@ -63,11 +63,11 @@ def test_the_spread_covers_the_true_median_95_times_in_100() -> None:
     hits = 0
     for values in generator.exponential(1.0, (400, 25)):
         ordered, half = np.sort(values), median_spread(values.tolist()) * np.median(values)
-        low, high = ordered[6], ordered[18]  # the order statistics of n = 25: ranks 7 and 19
+        low, high = ordered[7], ordered[17]  # the order statistics of n = 25: ranks 8 and 18
         assert half == pytest.approx((high - low) / 2)
         hits += low <= np.log(2) <= high
     assert 0.93 <= hits / 400 <= 1
-    assert median_spread([1.0]) == math.inf
+    assert median_spread([1.0] * 5) == math.inf  # their range covers only 94 %
 
 
 def test_caches_can_be_flushed_before_every_call_and_outside_the_clock() -> None:
