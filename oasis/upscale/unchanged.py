@@ -4,47 +4,18 @@ from collections.abc import Sequence
 from functools import cached_property
 from itertools import pairwise
 from statistics import fmean
-from typing import NamedTuple
 
-import numpy as np
 import torch
-from jaxtyping import Bool, Float
-from numpy import ndarray
+from jaxtyping import Float
 from torch import Tensor
 
 from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
 from oasis.networks.receptive_field import measure_receptive_field
+from oasis.video.regions import CELL as CELL
+from oasis.video.regions import WORTHWHILE, Box, boxes_to_compute
 from oasis.video.source import Pixels
-
-CELL = 8
-"""Side, in pixels, of the cells in which changes are tracked."""
-WORTHWHILE = 0.9
-"""Cost, as a fraction of a frame, above which the whole frame is computed instead."""
-
-
-class Box(NamedTuple):
-    """A rectangle in a frame; `bottom` and `right` are exclusive."""
-
-    top: int
-    bottom: int
-    left: int
-    right: int
-
-    def grown(self, margin: int, height: int, width: int) -> "Box":
-        """Return the box expanded by `margin`, clipped to the frame."""
-        top, left = max(self.top - margin, 0), max(self.left - margin, 0)
-        return Box(top, min(self.bottom + margin, height), left, min(self.right + margin, width))
-
-    @property
-    def area(self) -> int:
-        """The number of pixels or cells in the box."""
-        return (self.bottom - self.top) * (self.right - self.left)
-
-    def slices(self, scale: int = 1) -> tuple[slice, slice]:
-        """Return its rows and columns in an image that is `scale` times as large."""
-        return slice(self.top * scale, self.bottom * scale), slice(self.left * scale, self.right * scale)
 
 
 class FrameUpscaler:
@@ -131,50 +102,3 @@ def share_to_compute(frames: Sequence[Pixels], radius: int | None) -> float:
         areas = [box.grown(2 * (radius or 0), *changed.shape).area for box in boxes or ()]
         shares.append(sum(areas) / changed.size if boxes else float(changed.any()))
     return fmean(shares)
-
-
-def boxes_to_compute(changed: Bool[ndarray, "h w"], radius: int) -> list[Box] | None:
-    """Cover all changed pixels with boxes that are cheap to recompute for a receptive field of this radius.
-
-    Each box needs a margin of `2 * radius`: outputs within `radius` of a change are affected, and they depend on inputs
-    up to `radius` further away. Returns None if the whole frame costs hardly more.
-    """
-    height, width = changed.shape
-    rows, columns = -(-height // CELL), -(-width // CELL)
-    padded = np.pad(changed, ((0, rows * CELL - height), (0, columns * CELL - width)))
-    cells: ndarray = np.any(padded.reshape(rows, CELL, columns, CELL), axis=(1, 3))
-    if cells.mean() > WORTHWHILE / 2:  # spread over the frame, as by a camera that moves
-        return None
-    margin = -(-2 * radius // CELL)
-    boxes = _cheapest_boxes(cells, Box(0, rows, 0, columns), margin)
-    if _cost(boxes, cells, margin) > WORTHWHILE * cells.size:
-        return None
-    in_pixels = [Box(*(CELL * side for side in box)).grown(0, height, width) for box in boxes]
-    return [_shrink_to_true(changed, box) for box in in_pixels]
-
-
-def _cheapest_boxes(cells: Bool[ndarray, "rows columns"], within: Box, margin: int) -> list[Box]:
-    """Cover the true cells of `within` with boxes, splitting recursively while that lowers the cost."""
-    whole = _shrink_to_true(cells, within)
-    splits = [
-        *((whole._replace(bottom=row), whole._replace(top=row)) for row in range(whole.top + 1, whole.bottom)),
-        *((whole._replace(right=column), whole._replace(left=column)) for column in range(whole.left + 1, whole.right)),
-    ]
-    divisions = ([_shrink_to_true(cells, part) for part in split] for split in splits)
-    best = min(divisions, key=lambda parts: _cost(parts, cells, margin), default=[whole])
-    if _cost(best, cells, margin) >= _cost([whole], cells, margin):
-        return [whole]
-    return [box for part in best for box in _cheapest_boxes(cells, part, margin)]
-
-
-def _shrink_to_true(cells: Bool[ndarray, "rows columns"], within: Box) -> Box:
-    """Return the smallest box around the true cells of a box, of which there must be one."""
-    part = cells[within.slices()]
-    rows, columns = (np.flatnonzero(part.any(axis=axis)) for axis in (1, 0))
-    rows, columns = rows + within.top, columns + within.left
-    return Box(int(rows[0]), int(rows[-1]) + 1, int(columns[0]), int(columns[-1]) + 1)
-
-
-def _cost(boxes: list[Box], cells: Bool[ndarray, "rows columns"], margin: int) -> int:
-    """Return the number of cells in the boxes, including their margins."""
-    return sum(box.grown(margin, *cells.shape).area for box in boxes)

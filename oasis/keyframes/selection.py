@@ -1,0 +1,159 @@
+"""Decide which frames and regions get the network, from the LQ frames and from the key frames so far.
+
+What the warped key frames miss of an LQ frame, relative to the frame's own detail, predicts the decibels that the
+transfer loses. The constants were chosen on training clips and drawn clips, none of which is a test clip.
+"""
+
+import itertools
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from jaxtyping import Float
+from torch import Tensor
+
+from oasis.keyframes.flow import blur, halve
+from oasis.keyframes.matching import Match, Matcher
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.video.regions import CELL, Box, boxes_to_compute
+
+MAX_INTERVAL = 8
+MIN_SIDE = 16
+"""Smaller frames all get the network."""
+MAX_MISMATCH, MAX_CELL_MISMATCH = 0.005, 0.15
+"""Energy of the mismatch, as a share of that of the detail: in the whole frame, and in one cell, against ghosts."""
+NOISE_WEIGHT, MIN_DETAIL = 2.0, 2.0
+"""What a network removes, and this many squared levels, count as detail: both hide a mismatch."""
+DRAWN_SHARES, DRAWN_WEIGHT, FLAT = (0.4, 0.7), 60.0, 0.002
+"""Networks are nearly exact on outlines between flat colours, so a mismatch there costs up to `DRAWN_WEIGHT` times as
+much. The weight rises between these shares of the detail that lies next to something `FLAT` times as weak."""
+CONTEXT = 8
+"""LQ pixels around a region that the network sees."""
+REGION_OVERHEAD, REGION_SLOWDOWN = 3000, 1.3
+"""A region takes about as long as so many LQ pixels of a whole frame, and this many for each of its own."""
+MAX_REGION_COST = 0.6
+"""The regions between two key frames may cost this share of a frame; otherwise a further key frame is cheaper."""
+
+
+@dataclass(frozen=True)
+class Transferred:
+    """A frame that is made from two key frames, except for some regions. `noise` is in squared grey levels."""
+
+    number: int
+    keys: tuple[int, int]
+    match: Match
+    noise: float
+    regions: Sequence[Box]
+
+
+Step = int | Transferred
+"""The number of a key frame, or a transferred frame."""
+
+
+def select(
+    frames: Float[Tensor, "t 3 h w"],
+    numbers: Sequence[int],
+    settings: KeyFrameSettings,
+    noise_of: Callable[[int], float] = lambda _: 0.0,
+) -> Iterator[Step]:
+    """Yield a step for each of some frames of one scene, in order.
+
+    Args:
+        frames: RGB in [-1, 1].
+        numbers: The frames to decide on. The first and the last are key frames.
+        settings: The settings.
+        noise_of: Returns what the network removed from the key frame that was yielded last.
+    """
+    yield numbers[0]
+    count = math.ceil((len(numbers) - 1) / MAX_INTERVAL)
+    bounds = np.linspace(0, len(numbers) - 1, count + 1).round().astype(int).tolist()
+    is_hopeless = False
+    for first, last in itertools.pairwise(bounds):
+        group = numbers[first : last + 1]
+        steps: list[Step] = list(group[1:])
+        if len(group) > 2 and min(frames.shape[2:]) >= MIN_SIDE:
+            noise = noise_of(group[0])
+            # Where nothing could be skipped, one frame is tried before all are.
+            if not is_hopeless or isinstance(_Group(frames, group[:3], settings, noise).steps(0, 2)[0], Transferred):
+                steps = _Group(frames, group, settings, noise).steps(0, len(group) - 1)
+        is_hopeless = all(isinstance(step, int) for step in steps)
+        yield from steps
+
+
+class _Group:
+    """Frames between two key frames, which get further key frames by bisection."""
+
+    def __init__(self, frames: Tensor, numbers: Sequence[int], settings: KeyFrameSettings, noise: float) -> None:
+        self.numbers, self.settings, self.noise = numbers, settings, settings.denoising * noise
+        self.matcher = Matcher(frames[list(numbers)].float())
+        self.size = frames.shape[2], frames.shape[3]
+        detail = (self.matcher.grey - blur(self.matcher.grey)).square_()
+        self.detail = _cell_means(detail) + NOISE_WEIGHT * noise + MIN_DETAIL
+        self.weight = _drawn_weight(detail[len(detail) // 2, None]) / max(settings.tolerance, 1e-9)
+
+    def steps(self, first: int, last: int) -> list[Step]:
+        """Return the steps after one key frame, up to and including another; both are indices into the group."""
+        middle, inner = (first + last) // 2, range(first + 1, last)
+        # The middle frame is the hardest, and often shows that the others need not be matched.
+        for indices, share in (([middle], 2 / (len(inner) + 1)), (inner, 1.0)) if inner else ():
+            matches = self.matcher.match(indices, (first, last), self.noise)
+            regions = self._regions(indices, matches, share * MAX_REGION_COST)
+            if regions is None:
+                return self.steps(first, middle) + self.steps(middle, last)
+        keys = self.numbers[first], self.numbers[last]
+        steps = [
+            Transferred(self.numbers[index], keys, matches[offset], self.noise, regions[offset] if regions else ())
+            for offset, index in enumerate(inner)
+        ]
+        return [*steps, keys[1]]
+
+    def _regions(self, indices: Sequence[int], matches: Sequence[Match], max_cost: float) -> list[list[Box]] | None:
+        """Return the regions of each frame that need the network; None if they cost more than a share of a frame."""
+        smooth = blur(torch.cat([match.error for match in matches]))
+        # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
+        mismatches = self.weight * _cell_means((smooth - blur(smooth)).square_())
+        pixels, regions = max_cost * math.prod(self.size) * self.settings.regions, []
+        for index, mismatch in zip(indices, mismatches, strict=True):
+            cells = _failing_cells(mismatch, self.detail[index])
+            if cells.any() and REGION_OVERHEAD + REGION_SLOWDOWN * CELL**2 * cells.sum() > pixels:
+                return None
+            failing = cells.repeat(CELL, 0).repeat(CELL, 1)[: self.size[0], : self.size[1]]
+            boxes = boxes_to_compute(failing, CONTEXT // 2) if cells.any() else []
+            pixels -= sum(REGION_OVERHEAD + REGION_SLOWDOWN * with_context(box, *self.size).area for box in boxes or ())
+            if boxes is None or pixels < 0:
+                return None
+            regions.append(boxes)
+        return regions
+
+
+def with_context(region: Box, height: int, width: int) -> Box:
+    """Return what the network sees of a frame for a region. It has one of few sizes, which runtimes can cache."""
+
+    def extended(start: int, stop: int, length: int) -> tuple[int, int]:
+        size = min(length, max(32, 16 * math.ceil((stop - start + 2 * CONTEXT) / 16)))
+        start = min(max((start + stop - size) // 2, 0), length - size)
+        return start, start + size
+
+    return Box(*extended(region.top, region.bottom, height), *extended(region.left, region.right, width))
+
+
+def _failing_cells(mismatch: Float[np.ndarray, "rows columns"], detail: np.ndarray) -> np.ndarray:
+    """Return the cells that would show a ghost, and the worst of the others until the rest is within the limit."""
+    is_ghost = ~(mismatch <= MAX_CELL_MISMATCH * (detail + detail.mean()) / 2)
+    ordered = np.sort(mismatch[~is_ghost])
+    passing = np.searchsorted(ordered.cumsum(), MAX_MISMATCH * detail.sum(), side="right")
+    return is_ghost | (mismatch >= ordered[passing]) if passing < len(ordered) else is_ghost
+
+
+def _cell_means(values: Float[Tensor, "n 1 h w"]) -> Float[np.ndarray, "n rows columns"]:
+    return F.avg_pool2d(values, CELL, ceil_mode=True)[:, 0].numpy(force=True)
+
+
+def _drawn_weight(detail: Float[Tensor, "1 1 h w"]) -> float:
+    energy = halve(detail)
+    weakest = -F.max_pool2d(F.max_pool2d(-energy, (5, 1), 1, (2, 0)), (1, 5), 1, (0, 2))
+    share = float((energy * (weakest < FLAT * energy)).sum() / energy.sum().clamp(min=1e-9))
+    return float(DRAWN_WEIGHT ** np.interp(share, DRAWN_SHARES, (0, 1)))

@@ -1,0 +1,28 @@
+"""The constants of key frames that a reduced model stores."""
+
+import math
+from dataclasses import dataclass
+
+from oasis.errors import UserError
+
+
+@dataclass(frozen=True, kw_only=True)
+class KeyFrameSettings:
+    """When a frame may be transferred, and how.
+
+    Attributes:
+        tolerance: Multiplies the mismatch that a transferred frame may have. Less gives more key frames.
+        denoising: How much of a mismatch the network would remove, as a multiple of what it removed from a key frame.
+        sharpening: The share of the sharpness that is restored of what blending takes.
+        regions: Whether the network takes crops, so that a part of a transferred frame can be computed.
+    """
+
+    tolerance: float = 1.0
+    denoising: float = 0.0
+    sharpening: float = 1.0
+    regions: bool = True
+
+    def __post_init__(self) -> None:
+        for name, value in vars(self).items():
+            if not (isinstance(value, int | float) and math.isfinite(value) and value >= 0):
+                raise UserError(f"the {name} of key frames is {value!r}; use a finite number of at least 0")

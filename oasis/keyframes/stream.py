@@ -1,0 +1,117 @@
+"""Upscale a clip with key frames, one output frame at a time."""
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+
+import torch
+import torch.nn.functional as F
+from jaxtyping import Float
+from torch import Tensor
+
+from oasis.keyframes.resampling import Sampler
+from oasis.keyframes.selection import CONTEXT, Step, Transferred, select, with_context
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.transfer import KeyFrame, transfer
+from oasis.video.cuts import find_scene_cuts
+from oasis.video.regions import Box
+
+Network = Callable[[int, Box | None], Float[Tensor, "3 y x"]]
+"""Returns the output for a frame, by its number, or for a crop of it; RGB in [-1, 1]."""
+_THUMBNAIL_WIDTH = 32
+
+
+@dataclass(frozen=True)
+class Output:
+    """An output frame, and the share of its pixels that went through the network: 1 for a key frame, 0 for none."""
+
+    frame: Float[Tensor, "y x 3"]
+    computed: float
+
+
+class KeyFrameStream:
+    """Holds two key frames at a time, so that memory does not grow with the length of a clip.
+
+    Args:
+        frames: The LQ clip, RGB in [-1, 1], on the device of the network.
+        network: Computes single output frames.
+        scale: Its upscaling factor.
+        settings: The settings.
+    """
+
+    def __init__(
+        self, frames: Float[Tensor, "t 3 h w"], network: Network, scale: int, settings: KeyFrameSettings
+    ) -> None:
+        self.frames, self.network, self.scale, self.settings = frames, network, scale, settings
+        self.size = frames.shape[2], frames.shape[3]
+        self._keys: dict[int, KeyFrame] = {}
+        self._samplers: dict[int, Sampler] = {}
+
+    def steps(self, *, with_noise: bool = True) -> Iterator[Step]:
+        """Yield a step for every frame that differs from the previous one.
+
+        Without `with_noise`, the network is not asked what it removes, so all steps are known before it runs.
+        """
+        distinct = [0] + [t for t in range(1, len(self.frames)) if not torch.equal(self.frames[t], self.frames[t - 1])]
+        for first, stop in itertools.pairwise([0, *self._cuts(distinct), len(distinct)]):
+            noise_of = (lambda number: self._key(number).noise) if with_noise else (lambda _: 0.0)
+            yield from select(self.frames, distinct[first:stop], self.settings, noise_of)
+
+    def outputs(self, steps: Iterable[Step] | None = None) -> Iterator[Output]:
+        """Yield all output frames. A frame that equals the previous one gets the same tensor."""
+        count, frame = 0, None
+        for step in self.steps() if steps is None else steps:
+            number = step if isinstance(step, int) else step.number
+            if frame is not None:
+                yield from [Output(frame, 0.0)] * (number - count)
+            output = Output(self._key(step).output, 1.0) if isinstance(step, int) else self._transferred(step)
+            count, frame = number + 1, output.frame
+            yield output
+        if frame is not None:
+            yield from [Output(frame, 0.0)] * (len(self.frames) - count)
+
+    def _cuts(self, numbers: list[int]) -> tuple[int, ...]:
+        size = max(1, round(_THUMBNAIL_WIDTH * self.size[0] / self.size[1])), _THUMBNAIL_WIDTH
+        thumbnails = F.adaptive_avg_pool2d(self.frames.float(), size)[numbers].add_(1).mul_(127.5).clamp_(0, 255)
+        return find_scene_cuts(thumbnails.byte().permute(0, 2, 3, 1).numpy(force=True))
+
+    def _key(self, number: int) -> KeyFrame:
+        if number not in self._keys:
+            self._keys = dict(list(self._keys.items())[-1:])
+            output = self.network(number, None).float()
+            frame = output.new_empty(*output.shape[1:], 3)
+            torch.stack(output.unbind(), dim=2, out=frame)
+            self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
+        return self._keys[number]
+
+    def _sampler(self, number: int, keys: tuple[int, int]) -> Sampler:
+        if number not in self._samplers:
+            unused = next((key for key in self._samplers if key not in keys), None)
+            sampler = (
+                Sampler(self.size, self.scale, self.frames.device) if unused is None else self._samplers.pop(unused)
+            )
+            sampler.load(self._keys[number].output)
+            self._samplers[number] = sampler
+        return self._samplers[number]
+
+    def _transferred(self, step: Transferred) -> Output:
+        before, after = step.keys
+        keys = self._key(before), self._key(after)
+        samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
+        lq = self.frames[step.number, None].float()
+        frame, pixels = transfer(lq, keys, samplers, step.match, step.noise, self.settings.sharpening), 0
+        for region in step.regions:
+            context = with_context(region, *self.size)
+            part = self.network(step.number, context).float().permute(1, 2, 0)
+            rows, columns = (
+                self._fade(*sides, frame.device) for sides in ((region[:2], context[:2]), (region[2:], context[2:]))
+            )
+            frame[context.slices(self.scale)].lerp_(part, (rows[:, None] * columns)[..., None])
+            pixels += context.area
+        return Output(frame, pixels / (self.size[0] * self.size[1]))
+
+    def _fade(self, region: tuple[int, ...], context: tuple[int, ...], device: torch.device) -> Float[Tensor, "n"]:
+        """Return the weight of a computed region along one axis. It fades out over half of the context."""
+        positions = (torch.arange(self.scale * context[0], self.scale * context[1], device=device) + 0.5) / self.scale
+        outside = torch.maximum(region[0] - positions, positions - region[1])
+        return (1 - outside / (CONTEXT / 2)).clamp_(0, 1)
