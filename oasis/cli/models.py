@@ -39,6 +39,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
     },
     "size_multiple": {"metavar": "N", "type": int, "help": "pad height and width to a multiple of N"},
     "min_size": {"metavar": "N", "type": int, "help": "pad height and width to at least N"},
+    "lost_pixels": {"metavar": "N", "type": int, "help": "the output lacks a border: N pixels in height and in width"},
     "frame_multiple": {"metavar": "RULE", "help": "pad clips to a length such as 4 (a multiple) or 8n+1"},
     "min_frames": {"metavar": "N", "type": int, "help": "pad clips to at least N frames"},
     "max_frames": {"metavar": "N", "type": int, "help": "split clips into chunks of at most N frames"},

@@ -15,6 +15,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from oasis.deploy.quantization import SYMMETRIC_PROPERTY
+
 _CONVERTER = "openvino.tools.ovc"
 """OpenVINO's model converter, which reports its own import to Intel. Running a graph does not need it."""
 MAX_COMPILED_SHAPES = 4
@@ -68,6 +70,11 @@ def version() -> str:
     return str(import_openvino().__version__).partition("-")[0]
 
 
+def output_types(model: bytes) -> list[tuple[np.dtype[Any], tuple[int, ...]]]:
+    """Return the type and the shape of each output of a graph with fixed input shapes, without running it."""
+    return [(np.dtype(port.element_type.to_dtype()), tuple(port.shape)) for port in _core().read_model(model).outputs]
+
+
 class Session:
     """An ONNX graph that is called with tensors, at any size. Calls from several threads take turns.
 
@@ -76,16 +83,17 @@ class Session:
 
     Args:
         model: The serialised graph, or the path of its file.
+        int8_kernels: If False, quantised layers are computed in float32. They always are in files for TensorRT.
     """
 
-    def __init__(self, model: bytes | Path) -> None:
-        self.model = model
+    def __init__(self, model: bytes | Path, int8_kernels: bool = True) -> None:
+        self.model, self.int8_kernels = model, int8_kernels
         self._by_threads: dict[int, _CompiledGraphs] = {}
         self._lock = threading.Lock()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Copy and pickle the graph, but not what was compiled from it."""
-        return Session, (self.model,)
+        return Session, (self.model, self.int8_kernels)
 
     def __call__(self, *inputs: Tensor) -> list[Tensor]:
         """Run the graph, and return new CPU tensors.
@@ -110,7 +118,7 @@ class Session:
     def _request(self, shapes: Shapes) -> Any:
         threads = torch.get_num_threads()
         if threads not in self._by_threads:
-            self._by_threads[threads] = _CompiledGraphs(self.model, threads)
+            self._by_threads[threads] = _CompiledGraphs(self.model, threads, self.int8_kernels)
         return self._by_threads[threads].request(shapes)
 
 
@@ -120,8 +128,8 @@ class _CompiledGraphs:
     The first shapes get a graph of their own. A later one replaces the smallest only if it is much larger than all.
     """
 
-    def __init__(self, model: bytes | Path, threads: int) -> None:
-        self.model, self.threads = model, threads
+    def __init__(self, model: bytes | Path, threads: int, int8_kernels: bool) -> None:
+        self.model, self.threads, self.int8_kernels = model, threads, int8_kernels
         self.fixed: dict[Shapes, Any] = {}
         self.flexible: dict[Shapes, Any] = {}  # at most one
 
@@ -166,6 +174,8 @@ class _CompiledGraphs:
             "INFERENCE_NUM_THREADS": self.threads,
             "ENABLE_CPU_PINNING": False,  # several processes would all take the first core
         }
+        if not self.int8_kernels or graph.has_rt_info(["framework", SYMMETRIC_PROPERTY]):
+            settings["LP_TRANSFORMS_MODE"] = False  # 8-bit weights saturate in the int8 kernels of CPUs without VNNI
         return _core().compile_model(graph, "CPU", settings).create_infer_request()
 
 

@@ -4,7 +4,7 @@ import contextlib
 import functools
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -12,6 +12,9 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
 from oasis.networks.state import patched
+
+_CALLS = ("FloatTensor", "HalfTensor", "LongTensor", "set_device", "synchronize")
+"""What research code calls in `torch.cuda`."""
 
 
 def is_cuda_error(error: BaseException) -> bool:
@@ -31,18 +34,49 @@ class _Redirection(TorchFunctionMode):
         return func(*map(self._redirect, args), **keywords)
 
     def _redirect(self, value: Any) -> Any:
-        if isinstance(value, torch.device) and value.type == "cuda":
-            return self.device
-        if isinstance(value, str) and value.partition(":")[0] == "cuda":
-            return str(self.device)
-        return value
+        if not _is_cuda(value):
+            return value
+        return str(self.device) if isinstance(value, str) else self.device
+
+
+class _Watch(TorchFunctionMode):
+    """Notices CUDA devices that code names itself, as opposed to those that it reads from a tensor."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.names_cuda = False
+        self._read: dict[int, torch.device] = {}
+
+    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        values = (*args, *(kwargs or {}).values())
+        self.names_cuda |= func is Tensor.cuda or any(_is_cuda(x) and id(x) not in self._read for x in values)
+        if isinstance(result := func(*args, **(kwargs or {})), torch.device):
+            self._read[id(result)] = result
+        return result
+
+    def noting(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            self.names_cuda = True
+            return function(*args, **kwargs)
+
+        return call
+
+
+def _is_cuda(value: Any) -> bool:
+    return isinstance(value, torch.device | str) and str(value).partition(":")[0] == "cuda"
+
+
+@contextlib.contextmanager
+def watched() -> Iterator[_Watch]:
+    """Run a block on CUDA; afterwards `names_cuda` tells whether it needs `redirected` on another device."""
+    with _Watch() as watch, patched(torch.cuda, {name: watch.noting(getattr(torch.cuda, name)) for name in _CALLS}):
+        yield watch
 
 
 @contextlib.contextmanager
 def redirected(device: torch.device) -> Iterator[None]:
     """Send tensors that a block moves to CUDA, or creates there, to `device` instead."""
-    replacements = {name: getattr(torch, name) for name in ("FloatTensor", "HalfTensor", "LongTensor")}
-    replacements |= {name: lambda *_, **__: None for name in ("synchronize", "set_device")}
+    replacements = {name: getattr(torch, name, lambda *_, **__: None) for name in _CALLS}
     with patched(torch.cuda, replacements), _Redirection(device):
         yield
 

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.networks import align_corners
+from oasis.networks import align_corners, cuda_calls
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import eager_mode
@@ -57,6 +57,11 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         fit = trial.with_lengths(fit)
         fit, problems = trial.with_ranges(fit) if trained else (fit, [])
         fit = trial.with_sizes(trial.as_single_frames(fit))  # in a wrong range, other frames may seem to have no effect
+        bordered = trial.mistaken_border(fit)
+        trial.find_cuda_calls(fit)
+    if bordered:
+        model.convention = replace(trial.declared, scale=bordered.scale, lost_pixels=bordered.lost_pixels)
+        return detect(model, trained=trained)
     detected = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
     model.convention = replace(
         detected, value_range=detected.value_range or "0..1", channels=detected.channels or "rgb"
@@ -68,7 +73,7 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
             f"{model.name} calls grid_sample without align_corners; if it was trained with PyTorch before 1.3, pass "
             "--align-corners"
         )
-    return problems
+    return [*trial.problems, *problems]
 
 
 class _Detection(Trial):
@@ -163,6 +168,19 @@ class _Detection(Trial):
             index = bisect.bisect_left(smaller, True, 1, key=lambda size: self.works(fit, length, size, size))
             minimum = smaller[index] if index < len(smaller) else side
         return replace(fit, convention=replace(fit.convention, size_multiple=multiple, min_size=minimum or 1))
+
+    def mistaken_border(self, fit: Fit) -> Convention | None:
+        """Notice a lost border that is a multiple of the trial's size, and so looked like a smaller scale."""
+        if self.declared.size_multiple or fit.convention.size_multiple != fit.inputs.shape[2]:
+            return None
+        return self.with_border(fit.convention, fit.inputs)
+
+    def find_cuda_calls(self, fit: Fit) -> None:
+        """Notice code that names CUDA while it runs there, since a copy of the model must also run on a CPU."""
+        if self.model.device.type == "cuda" and self.declared.redirect_cuda is None:
+            with cuda_calls.watched() as watch:
+                self.rerun(fit, trial_clip(_trial_length(fit.convention, _SHORT_CLIP), *fit.inputs.shape[2:]))
+            self.needs_cuda = watch.names_cuda
 
     def _allows_step(self, fit: Fit, step: int) -> bool:
         """Return whether sides can grow by `step`, in a short clip and in a longer one."""

@@ -7,7 +7,7 @@ it runs node by node, and small tensors such as these sizes are evaluated on the
 import contextlib
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,6 +16,9 @@ import onnx
 import onnx.inliner
 from onnx import NodeProto, TensorProto, helper, numpy_helper
 from onnx.reference import ReferenceEvaluator
+
+from oasis.deploy import runtime
+from oasis.networks.onnx_operators import attributes_of, standardized
 
 Shape = tuple[int, ...]
 _MAX_EVALUATED = 1024
@@ -27,7 +30,11 @@ _DATA_MOVEMENT = frozenset(
     """.split()  # noqa: SIM905
 )
 _EXPENSIVE = frozenset(("DFT", "GRU", "If", "Loop", "LSTM", "RNN", "Scan", "STFT"))
-_ONLY_FIRST_INPUT_IS_DATA = frozenset(("DequantizeLinear", "Pad", "QuantizeLinear", "Resize", "Upsample"))
+_DATA_INPUTS = {
+    **dict.fromkeys(("DequantizeLinear", "FakeQuantize", "Pad", "QuantizeLinear", "Resize", "Upsample"), 1),
+    **dict.fromkeys(("ConvInteger", "MatMulInteger"), 2),
+}
+"""The later inputs of these operators are settings, such as scales and zero points, and not weights."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,7 +63,7 @@ class OnnxGraph:
     """An ONNX model whose cost can be counted for any input shapes."""
 
     def __init__(self, model: onnx.ModelProto) -> None:
-        self.model = onnx.inliner.inline_local_functions(model) if model.functions else model
+        self.model = standardized(onnx.inliner.inline_local_functions(model) if model.functions else model)
         self._costs: dict[tuple[Shape, ...], GraphCost] = {}
 
     def __deepcopy__(self, memo: dict[int, Any]) -> "OnnxGraph":
@@ -84,7 +91,7 @@ class OnnxGraph:
             self._costs[key] = GraphCost(
                 by_operator=dict(tracer.flops),
                 uncounted=dict(tracer.uncounted),
-                parameters=sum(tracer.stored[name] for name in tracer.used_weights),
+                parameters=sum(tracer.stored[name] for name in tracer.used_weights - tracer.settings),
                 output_shapes=tuple(tracer.shape(value.name) for value in self.model.graph.output),
             )
         return self._costs[key]
@@ -100,6 +107,8 @@ class _Tracer:
         self.constants: set[str] = set()  # computed from weights and sizes alone
         self.stored: dict[str, int] = {}
         self.used_weights: set[str] = set()
+        self.settings: set[str] = set()
+        self.dynamic_scales: set[str] = set()
         self.flops, self.uncounted = Counter[str](), Counter[str]()
 
     def shape(self, name: str) -> Shape | None:
@@ -112,7 +121,7 @@ class _Tracer:
         for tensor in graph.initializer:
             self._add_stored(tensor.name, tensor)
         for node in graph.node:
-            if node.op_type == "Constant" and (tensor := _attribute(node, "value")) is not None:
+            if node.op_type == "Constant" and (tensor := attributes_of(node).get("value")) is not None:
                 self._add_stored(node.output[0], tensor)
             elif node.op_type == "If" and node.input[0] in self.values:
                 self._trace_branch(node)
@@ -132,15 +141,19 @@ class _Tracer:
 
     def _trace_branch(self, node: NodeProto) -> None:
         is_true = numpy_helper.to_array(self.values[node.input[0]]).all()
-        branch = _attribute(node, "then_branch" if is_true else "else_branch")
+        branch = attributes_of(node)["then_branch" if is_true else "else_branch"]
         self.trace(branch)
         for inner, outer in zip(branch.output, node.output, strict=True):
             self._trace_node(helper.make_node("Identity", [inner.name], [outer]))
 
     def _trace_node(self, node: NodeProto) -> None:
         inputs = [name for name in node.input if name]
-        data = inputs[:1] if node.op_type in _ONLY_FIRST_INPUT_IS_DATA else inputs
-        self.used_weights.update(name for name in data if name in self.stored)
+        self.used_weights.update(name for name in inputs if name in self.stored)
+        self.settings.update(node.input[_DATA_INPUTS.get(node.op_type, len(node.input)) :])
+        if node.op_type == "DynamicQuantizeLinear":
+            self.dynamic_scales.add(node.output[1])
+        elif node.op_type == "Mul" and self.dynamic_scales.intersection(inputs):  # by the scales of the weights
+            self.settings.update(inputs)
         # An unknown operator or an impossible shape leaves the outputs unknown, which `_count` reports.
         with contextlib.suppress(Exception):
             self._infer(node, inputs)
@@ -152,8 +165,14 @@ class _Tracer:
             self._count(node)
 
     def _infer(self, node: NodeProto, inputs: list[str]) -> None:
-        schema = onnx.defs.get_schema(node.op_type, self.opsets[node.domain], node.domain)
         types = {name: self.types[name] for name in inputs}
+        if not onnx.defs.has(node.op_type, node.domain):  # OpenVINO knows many operators of other vendors
+            constants = {name: self.values[name] for name in inputs if name in self.values}
+            results = runtime.output_types(model_of(node, types, constants, self.opsets))
+            for name, (dtype, shape) in zip(filter(None, node.output), results, strict=True):
+                self.types[name] = helper.make_tensor_type_proto(helper.np_dtype_to_tensor_dtype(dtype), shape)
+            return
+        schema = onnx.defs.get_schema(node.op_type, self.opsets[node.domain], node.domain)
         opsets = [helper.make_opsetid(*opset) for opset in self.opsets.items()]
         self.types |= onnx.shape_inference.infer_node_outputs(schema, node, types, self.values, opset_imports=opsets)
         if not schema.has_type_and_shape_inference_function:  # normalisations that are defined as functions
@@ -169,9 +188,7 @@ class _Tracer:
             arrays = {name: numpy_helper.to_array(self.values[name]) for name in inputs}
         else:
             return
-        untyped = helper.make_empty_tensor_value_info
-        graph = helper.make_graph([node], "node", list(map(untyped, arrays)), list(map(untyped, node.output)))
-        results = ReferenceEvaluator(graph, opsets=self.opsets).run(None, arrays)
+        results = evaluator_of(node, arrays, self.opsets).run(None, arrays)
         for name, result in zip(node.output, results, strict=True):
             self._add_constant(name, numpy_helper.from_array(np.asarray(result), name))
 
@@ -186,23 +203,37 @@ class _Tracer:
             self.uncounted[node.op_type] += 1
 
 
-def _attribute(node: NodeProto, name: str) -> Any:
-    return next((helper.get_attribute_value(item) for item in node.attribute if item.name == name), None)
+def evaluator_of(node: NodeProto, inputs: Iterable[str], opsets: dict[str, int]) -> ReferenceEvaluator:
+    """Return ONNX's reference implementation of one node."""
+    untyped = helper.make_empty_tensor_value_info
+    graph = helper.make_graph([node], "node", list(map(untyped, inputs)), list(map(untyped, node.output)))
+    return ReferenceEvaluator(graph, opsets=opsets)
+
+
+def model_of(
+    node: NodeProto, types: Mapping[str, onnx.TypeProto], constants: Mapping[str, TensorProto], opsets: dict[str, int]
+) -> bytes:
+    """Return a serialised model of one node, whose inputs are those of `types` that are not constants."""
+    inputs = [helper.make_value_info(name, kind) for name, kind in types.items() if name not in constants]
+    outputs = list(map(helper.make_empty_tensor_value_info, filter(None, node.output)))
+    nodes = [helper.make_node("Constant", [], [name], value=value) for name, value in constants.items()]
+    graph = helper.make_graph([*nodes, node], "node", inputs, outputs)
+    model = helper.make_model(graph, opset_imports=[helper.make_opsetid(*opset) for opset in opsets.items()])
+    return bytes(model.SerializeToString())
 
 
 def _convolution(node: NodeProto, output: Shape, *inputs: Shape) -> int:
-    weight = inputs[3 if node.op_type == "QLinearConv" else 1]
     positions = inputs[0] if node.op_type == "ConvTranspose" else output
-    return math.prod(positions) * math.prod(weight[1:])
+    return math.prod(positions) * math.prod(inputs[1][1:])
 
 
 def _matrix_product(node: NodeProto, output: Shape, left: Shape, *_: Shape) -> int:
-    return math.prod(output) * left[0 if _attribute(node, "transA") else -1]
+    return math.prod(output) * left[0 if attributes_of(node).get("transA") else -1]
 
 
 def _einsum(node: NodeProto, output: Shape, *inputs: Shape) -> int:
     """Return the size of the output times that of all axes that are summed over."""
-    operands, arrow, result = _attribute(node, "equation").decode().replace(" ", "").partition("->")
+    operands, arrow, result = attributes_of(node)["equation"].replace(" ", "").partition("->")
     sizes: dict[str, int] = {}
     for operand, shape in zip(operands.split(","), inputs, strict=True):
         leading, _, trailing = operand.partition("...")
@@ -217,8 +248,8 @@ def _attention(_: NodeProto, output: Shape, query: Shape, key: Shape, *__: Shape
 
 
 _FORMULAS: dict[str, Callable[..., int]] = {
-    **dict.fromkeys(("Conv", "ConvInteger", "ConvTranspose", "DeformConv", "QLinearConv"), _convolution),
-    **dict.fromkeys(("Gemm", "MatMul", "MatMulInteger", "QLinearMatMul"), _matrix_product),
+    **dict.fromkeys(("Conv", "ConvInteger", "ConvTranspose", "DeformConv"), _convolution),
+    **dict.fromkeys(("Gemm", "MatMul", "MatMulInteger"), _matrix_product),
     "Einsum": _einsum,
     "Attention": _attention,
 }

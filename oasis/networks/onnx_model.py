@@ -1,9 +1,11 @@
-"""Load an ``.onnx`` file as a model. It runs on the CPU in OpenVINO, and its FLOPs are counted from the graph."""
+"""Load an ``.onnx`` file as a model. It runs on the CPU, in OpenVINO where that is correct."""
 
+import contextlib
 import copy
 import hashlib
 import itertools
 import json
+import math
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -14,14 +16,17 @@ from torch import Tensor, nn
 
 from oasis import files, runs
 from oasis.deploy import runtime
+from oasis.deploy.deployment import OPENVINO
 from oasis.errors import UserError, one_line
 from oasis.networks import detection
 from oasis.networks.base import OVERLAP
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.onnx_graph import GraphCost, OnnxGraph
+from oasis.networks.onnx_reference import ReferenceSession, checked
 from oasis.networks.sources import with_absolute_paths
-from oasis.networks.spec import Convention, ModelSpec, describe
+from oasis.networks.spec import RANGES, Convention, ModelSpec, describe
+from oasis.networks.state import seeded
 
 CONVENTION_KEY = "oasis.convention"
 """The metadata entry in which a file states fields of `Convention`, as JSON."""
@@ -40,8 +45,10 @@ class OnnxModule(nn.Module):
 
     def __init__(self, model: bytes) -> None:
         super().__init__()
-        self.session = runtime.Session(model)
-        self.graph = OnnxGraph(onnx.load_model_from_string(model))
+        given = onnx.load_model_from_string(model)
+        self.graph = OnnxGraph(given)
+        model = model if self.graph.model is given else self.graph.model.SerializeToString()
+        self.session: runtime.Session | ReferenceSession = runtime.Session(model)
 
     def forward(self, *inputs: Tensor) -> list[Tensor]:
         """Run the graph on the CPU, and return its outputs on the device of the first input."""
@@ -63,11 +70,12 @@ class OnnxUpscaler(nn.Module):
     Attributes:
         dims: The sizes of the input that the file fixes; None for the free ones.
         spatial_axes: The axes of height and width, counted from the end.
+        scale: The scale that was declared; by default the smallest that covers a tile's output.
     """
 
-    def __init__(self, model: bytes, path: Path) -> None:
+    def __init__(self, model: bytes, path: Path, scale: int | None = None) -> None:
         super().__init__()
-        self.graph, self.path = OnnxModule(model), path
+        self.graph, self.path, self.scale = OnnxModule(model), path, scale
         self.input_type, self.dims = _input_type_and_dims(self.graph.graph, path)
         self.spatial_axes = (-3, -2) if self.dims[-1] in (1, 3) else (-2, -1)
 
@@ -88,14 +96,22 @@ class OnnxUpscaler(nn.Module):
         axis, tile, length = axes[0], self.dims[axes[0]], frames.shape[axes[0]]
         if tile is None or tile == length:
             return self._run_tiled(frames, axes[1:])
-        pieces = []
-        for start, first, stop in _tile_spans(length, tile):
+
+        def run_tile(start: int) -> Tensor:
             indices = torch.arange(start, start + tile).clamp(max=length - 1)
-            output = self._run_tiled(frames.index_select(axis, indices), axes[1:])
-            scale = output.shape[axis] // tile
-            if not scale or output.shape[axis] != scale * tile:
-                raise UserError(f"{self.path} maps {tile} pixels to {output.shape[axis]}, which is no integer scale")
-            pieces.append(output.narrow(axis, scale * (first - start), scale * (stop - first)))
+            return self._run_tiled(frames.index_select(axis, indices), axes[1:])
+
+        output = run_tile(0)
+        scale = self.scale or math.ceil(output.shape[axis] / tile)
+        lost = scale * tile - output.shape[axis]
+        border = math.ceil(lost / scale)
+        if not 0 <= border < min(tile, length):
+            raise UserError(f"{self.path} maps {tile} pixels to {output.shape[axis]}, and cannot upscale {length}")
+        pieces = []
+        for start, first, stop in _tile_spans(length - border, tile - border):
+            output = run_tile(start) if start else output
+            end = scale * length - lost if stop == length - border else scale * stop
+            pieces.append(output.narrow(axis, scale * (first - start), end - scale * first))
         return torch.cat(pieces, dim=axis)
 
     def _run(self, frames: Tensor) -> Tensor:
@@ -128,19 +144,15 @@ def load_onnx(
     path = files.existing_path(spec.source)
     _check_options(spec, torch.device(device), dtype)
     content, stored = _read(path)
-    upscaler = OnnxUpscaler(content, path)
     declared = replace(stored, **spec.declared())
+    upscaler = OnnxUpscaler(content, path, declared.scale and declared.scale // (declared.pre_upsample or 1))
     model = CustomNetwork(name or path.stem, upscaler, _with_input_shape(declared, upscaler)).eval()
-    if model.convention.is_complete:
-        side = model.convention.padded_side(_TRIAL_SIDE)
-        model(torch.zeros(1, 3, 1, side, side))
-        problems = []
-    else:
-        problems = _detect(model, path)
+    runs_in, problems = _choose_runtime(model, path)
     upscaler.graph.session = copy.copy(upscaler.graph.session)  # forgets the sizes of the trial
-    tiles = [upscaler.dims[axis] for axis in upscaler.spatial_axes]
+    tiles, outputs = [upscaler.dims[axis] for axis in upscaler.spatial_axes], upscaler.graph.graph.model.graph.output
     how = f", in tiles of its fixed size {_format_dims(tiles)}" if any(tiles) else ""
-    line = f"{model.name}: {describe(model.convention, declared)}; runs on the CPU in OpenVINO{how}"
+    which = f", the first of the largest of its {len(outputs)} outputs (assumed)" if len(outputs) > 1 else ""
+    line = f"{model.name}: {describe(model.convention, declared)}{which}; runs on the CPU in {runs_in}{how}"
     convention = model.convention.declared()
     return LoadedModel(
         model,
@@ -148,8 +160,41 @@ def load_onnx(
         hashlib.sha256(content).hexdigest(),
         spec=with_absolute_paths(replace(spec, **convention)),
         assumed=(line, *(f"warning: {problem}" for problem in problems)),
-        code_sha256=runs.hash_of_values(convention=convention),
+        code_sha256=runs.hash_of_values(convention=convention | ({} if runs_in == OPENVINO else {"runtime": runs_in})),
     )
+
+
+def _choose_runtime(model: CustomNetwork, path: Path) -> tuple[str, list[str]]:
+    """Complete the convention, and choose a session that is correct; return its name, and warnings."""
+    upscaler: Any = model.network
+    graph, noise, reason = upscaler.graph, _trial_input(upscaler, model.convention), ""
+    try:
+        graph(noise)
+    except runtime.GraphError:
+        with contextlib.suppress(runtime.GraphError):  # the size may be the cause
+            graph.session, reason = checked(graph.session, noise)
+    problems = _detect(model, path)
+    try:
+        if not reason:
+            graph.session, reason = checked(graph.session, _probe(model))
+    except runtime.GraphError as error:
+        problems.append(f"{path} could not be checked against a second implementation: {error}")
+    if not reason:
+        return OPENVINO, problems
+    is_reference = isinstance(graph.session, ReferenceSession)
+    name = "ONNX's reference implementation" if is_reference else f"{OPENVINO} without int8 kernels"
+    return name, [*problems, f"{model.name} runs in {name}, which is slower, because {reason}"]
+
+
+def _probe(model: CustomNetwork) -> Tensor:
+    """Return what the graph gets for a small clip with fine grain, in which every filter shows."""
+    upscaler: Any = model.network
+    convention, inputs = model.convention, list[Tensor]()
+    frames = convention.window or (convention.padded_length(2) if convention.takes_clips else 1)
+    clip = detection.trial_clip(frames, *[convention.network_side(_TRIAL_SIDE + 2 * convention.margin)] * 2)
+    with seeded(), upscaler.graph.register_forward_pre_hook(lambda _, arguments: inputs.extend(arguments)):
+        model.call(torch.lerp(clip, torch.rand_like(clip), 0.2))
+    return inputs[0]
 
 
 def _check_options(spec: ModelSpec, device: torch.device, dtype: str | None) -> None:
@@ -188,7 +233,7 @@ def _read(path: Path) -> tuple[bytes, Convention]:
     try:
         stated = {key: value for key, value in json.loads(text).items() if value is not None}
         convention = Convention(**(_METADATA_DEFAULTS | stated))
-        if convention.padded_side(1) * (convention.pre_upsample or 1) > _MAX_SIDE:
+        if convention.network_side(1 + 2 * convention.margin) * (convention.pre_upsample or 1) > _MAX_SIDE:
             raise UserError(f"its smallest input would exceed {_MAX_SIDE} pixels")
     except (AttributeError, TypeError, ValueError) as error:
         raise UserError(f"{path}: the metadata {CONVENTION_KEY} is invalid ({error}); export the file again") from error
@@ -237,6 +282,10 @@ def _detect(model: CustomNetwork, path: Path) -> list[str]:
     """Complete the convention by trial, and return warnings."""
     upscaler: Any = model.network
     declared = model.convention
+    if declared.is_complete:
+        side = declared.padded_side(_TRIAL_SIDE)
+        model(torch.zeros(1, 3, 1, side, side))
+        return []
     if len(upscaler.dims) == 5 and not declared.min_frames:  # a fixed length is that of a window or of a clip
         lengths = [size for size in upscaler.dims[1 : upscaler.spatial_axes[0]] if size and size > 3]
         model.convention = replace(declared, min_frames=max(lengths, default=None))
@@ -252,16 +301,23 @@ def _detect(model: CustomNetwork, path: Path) -> list[str]:
     return problems
 
 
-def _describe_trial(upscaler: OnnxUpscaler, declared: Convention) -> str:
-    """Return what the graph does with an input of the shape that the file asks for."""
+def _trial_input(upscaler: OnnxUpscaler, declared: Convention) -> Tensor:
+    """Return noise of the shape that the file asks for."""
     shape = [1, *(size or 3 for size in upscaler.dims[1:])]
     for axis in upscaler.spatial_axes:
-        shape[axis] = upscaler.dims[axis] or declared.padded_side(2 * _TRIAL_SIDE)
+        shape[axis] = upscaler.dims[axis] or declared.network_side(2 * _TRIAL_SIDE)
+    with seeded():
+        return torch.rand(shape) * RANGES[declared.value_range or "0..1"][1]
+
+
+def _describe_trial(upscaler: OnnxUpscaler, declared: Convention) -> str:
+    """Return what the graph does with `_trial_input`."""
+    noise = _trial_input(upscaler, declared)
     try:
-        outputs = upscaler.graph(torch.zeros(shape))
+        outputs = upscaler.graph(noise)
     except runtime.GraphError as error:
         return str(error)
-    return f"it maps {_format_dims(shape)} to {' and '.join(_format_dims(output.shape) for output in outputs)}"
+    return f"it maps {_format_dims(noise.shape)} to {' and '.join(_format_dims(output.shape) for output in outputs)}"
 
 
 def _tile_spans(length: int, tile: int) -> list[tuple[int, int, int]]:

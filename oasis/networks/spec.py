@@ -20,7 +20,7 @@ _CHOICES = {
     "channels": ("rgb", "bgr", "y"),
     "window_padding": ("replicate", "reflection", "reflection_circle"),
 }
-_POSITIVE = ("scale", "pre_upsample", "window", "size_multiple", "min_size", "min_frames", "max_frames")
+_POSITIVE = ("scale", "pre_upsample", "window", "size_multiple", "min_size", "lost_pixels", "min_frames", "max_frames")
 
 
 def _choice(name: str, value: Any, allowed: tuple[str, ...]) -> str | None:
@@ -47,6 +47,8 @@ class Convention:
         window_padding: Fills windows at the ends of a clip; the modes are named as in BasicSR.
         size_multiple: Height and width are padded to a multiple of this, and the output is cropped.
         min_size: Smaller frames are padded.
+        lost_pixels: The output is this much lower and narrower than `scale` times the input, as without padding in the
+            convolutions. Frames get a border that makes up for it, half on each side.
         frame_multiple: Allowed clip lengths, such as ``4`` or ``"8n+1"``. The last frame is repeated to reach one.
         min_frames: Shorter clips are padded.
         max_frames: Longer clips are split into chunks.
@@ -70,6 +72,7 @@ class Convention:
     window_padding: str | None = None
     size_multiple: int | None = None
     min_size: int | None = None
+    lost_pixels: int | None = None
     frame_multiple: int | str | None = None
     min_frames: int | None = None
     max_frames: int | None = None
@@ -134,8 +137,19 @@ class Convention:
         frames = max(frames, self.min_frames or 1)
         return frames + (int(rule[2] or 0) - frames) % int(rule[1])
 
+    @property
+    def margin(self) -> int:
+        """The input pixels that are added on each side to make up for `lost_pixels`."""
+        return -(-(self.lost_pixels or 0) // (2 * (self.scale or 1)))
+
     def padded_side(self, pixels: int) -> int:
-        """Return the smallest allowed height or width of at least `pixels`."""
+        """Return the smallest allowed height or width of at least `pixels`, without the `margin`."""
+        if self.margin:
+            return self.network_side(pixels + 2 * self.margin) - 2 * self.margin
+        return self.network_side(pixels)
+
+    def network_side(self, pixels: int) -> int:
+        """Return the smallest height or width of at least `pixels` that the network itself takes."""
         pixels = max(pixels, self.min_size or 1)
         return pixels + -pixels % (self.size_multiple or 1)
 
@@ -197,23 +211,25 @@ def format_layout(layout: str) -> str:
 
 
 def describe(convention: Convention, declared: Convention) -> str:
-    """Describe a convention as text, marking what was neither declared nor detected."""
-    channels, values = (convention.channels or "rgb").upper(), f"values in {convention.value_range}"
-    if channels == "RGB" and not declared.channels:
-        channels += " (assumed; see --channels)"
-    if convention.value_range == "0..1" and not declared.value_range:
-        values += " (assumed; see --value-range)"
-    window = f"index {convention.target_index}, {convention.window_padding or 'replicate'} padding"
+    """Describe a convention as text, marking as assumed all that was neither declared nor established by shapes."""
+
+    def guess(text: str, field: str, option: str = "") -> str:
+        is_declared = getattr(declared, field) is not None
+        return text if is_declared else f"{text} (assumed; see --{(option or field).replace('_', '-')})"
+
+    target = guess(f"index {convention.target_index}", "window_target")
+    padding = guess(f"{convention.window_padding or 'replicate'} padding", "window_padding")
     rule = str(convention.frame_multiple)
-    cell_note = "" if declared.cell else " (assumed; see --cell)"
-    cell = f"a recurrent cell with the arguments {convention.cell}{cell_note}"
     optional = {
-        cell: convention.cell,
-        f"one frame from a window of {convention.window} ({window})": convention.window,
+        guess(f"a recurrent cell with the arguments {convention.cell}", "cell"): convention.cell,
+        f"one frame from a window of {convention.window} ({target}, {padding})": convention.window,
         "on bicubically upsampled input": convention.pre_upsample,
-        f"output in {convention.output_range}": convention.output_range,
+        guess(f"output in {convention.output_range}", "output_range"): convention.output_range,
         f"output as {format_layout(str(convention.output_layout))}": convention.output_layout,
-        f"frames at [{convention.output_key}] of the result": convention.output_key is not None,
+        guess(f"frames at [{convention.output_key}] of the result", "output_key"): convention.output_key is not None,
+        f"edges repeated for the {convention.lost_pixels} output pixels that it loses (assumed half on each side)": (
+            convention.lost_pixels
+        ),
         f"sides padded to a multiple of {convention.size_multiple}": (convention.size_multiple or 1) > 1,
         f"sides padded to at least {convention.min_size}": (convention.min_size or 1) > 1,
         f"clip lengths padded to {rule + 'n' if rule.isdecimal() else rule}": convention.frame_multiple,
@@ -223,5 +239,11 @@ def describe(convention: Convention, declared: Convention) -> str:
         "its CUDA calls run on the chosen device": convention.redirect_cuda,
         "grid_sample aligns corners by default": convention.align_corners,
     }
-    required = [format_layout(str(convention.layout)), f"x{convention.scale}", channels, values]
+    scale = f"x{convention.scale}"
+    required = [
+        format_layout(str(convention.layout)),
+        guess(scale, "scale", "pre_upsample") if convention.scale == 1 and not declared.pre_upsample else scale,
+        guess((convention.channels or "rgb").upper(), "channels"),
+        guess(f"values in {convention.value_range}", "value_range"),
+    ]
     return ", ".join([*required, *filter(optional.get, optional)])

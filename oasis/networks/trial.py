@@ -1,23 +1,25 @@
 """Run a model on tiny synthetic clips until one way of calling it returns upscaled frames."""
 
+import contextlib
 import dataclasses
 import functools
 import math
 import re
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
 import torch.nn.functional as F
-from torch import Tensor
+from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.networks import cells, cuda_calls, custom
+from oasis.networks import border, cells, cuda_calls, custom
 from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.spec import LAYOUTS, RANGES, Convention, format_layout
 from oasis.networks.state import seeded
-from oasis.runs.user_code import describe_error
+from oasis.runs.user_code import describe_error, is_library_file
 from oasis.score.metrics.psnr import psnr_from_mse
 
 _LAYOUTS = ("tchw", "btchw", "bcthw", "bchw")
@@ -26,6 +28,8 @@ _SIDES = (32, 64, 96, 56, 60, 128)
 _OUTPUT_NAMES = ("output", "out", "sr", "pred", "prediction", "result", "sample", "frames", "video")
 BROKEN_DB = 20.0
 """PSNR between the input and the downscaled output below which they are different images."""
+_Progress = tuple[int, list[int]]
+"""How far a call got: the number of modules that finished, and the lines of the user's code in its traceback."""
 
 
 class NoConventionError(UserError):
@@ -47,6 +51,8 @@ class Fit:
         inputs = self.inputs[convention.target_index][None] if convention.window else self.inputs
         inputs = custom.luma(inputs) if convention.channels == "y" else inputs
         output = output.flip(1) if convention.channels == "bgr" else output
+        if margin := convention.margin:
+            output, inputs = border.trim(output, convention), inputs[..., margin:-margin, margin:-margin]
         difference = F.avg_pool2d(output, convention.scale or 1) - inputs
         error = float((difference - centred * difference.mean(dim=(2, 3), keepdim=True)).square().mean())
         return psnr_from_mse(error, data_range=1, max_psnr=100.0) if math.isfinite(error) else -math.inf
@@ -75,19 +81,25 @@ class Trial:
     def __init__(self, model: CustomNetwork) -> None:
         self.model, self.declared = model, model.convention
         self.is_function = isinstance(model.network, FunctionModule)
-        self.failures: dict[str, str] = {}  # the first for each layout
+        self.failures: dict[str, tuple[_Progress, str]] = {}  # for each layout, that of the call that got furthest
+        self.messages: set[str] = set()
+        self.largest_result: tuple[int, ...] = ()  # its shape in the last call
         self.wrong_results: dict[str, str] = {}
+        self.problems: list[str] = []
         self.needs_cuda = False
+        self._tried_borders: set[tuple[Convention, int]] = set()
 
     def run(self, convention: Convention, inputs: Tensor) -> list[Fit]:
         """Call the model once, and return every way to read its result as upscaled frames."""
         convention = replace(convention, redirect_cuda=True) if self.needs_cuda else convention
         self.model.convention = convention
+        self.largest_result, finished = (), set[int]()
+        size = f"{len(inputs)} frames of {inputs.shape[3]}x{inputs.shape[2]}"
         try:
-            with self.model.running(), seeded():
+            with self.model.running(), seeded(), _noting_finished_modules(finished):
                 result = self.model.call(inputs)
         except (Exception, SystemExit) as error:
-            self.failures.setdefault(str(convention.layout), describe_error(error))
+            self._note_failure(str(convention.layout), error, len(finished), size)
             if self._may_redirect(convention, error):
                 self.needs_cuda, self.failures = True, {}
                 return self.run(convention, inputs)
@@ -103,10 +115,32 @@ class Trial:
         fits = (_interpret(replace(convention, output_key=key), inputs, part) for key, part in tensors.items())
         shapes = ", ".join(str(tuple(part.shape)) for part in tensors.values()) or f"a {type(result).__name__}"
         valid = [fit for fit in fits if fit]
+        self.largest_result = max((tuple(part.shape) for part in tensors.values()), key=math.prod, default=())
         if not valid:
-            size = f"{len(inputs)} frames of {inputs.shape[3]}x{inputs.shape[2]}"
             self.wrong_results.setdefault(str(convention.layout), f"returned {shapes} for {size}")
         return valid
+
+    def _note_failure(self, layout: str, error: BaseException, modules: int, size: str) -> None:
+        """Keep the error that comes latest in the model; earlier ones only reject the size or the channels."""
+        frames = traceback.extract_tb(error.__traceback__)
+        progress = modules, [frame.lineno or 0 for frame in frames if not is_library_file(frame.filename)]
+        self.messages.add(message := describe_error(error))
+        if layout not in self.failures or progress > self.failures[layout][0]:
+            self.failures[layout] = progress, f"{message} for {size}"
+
+    def with_border(self, convention: Convention, inputs: Tensor) -> Convention | None:
+        """Return the convention with the scale and the border that the model loses, if it loses a constant one."""
+        if convention.lost_pixels or convention.cell:
+            return None
+        frames, _, side, _ = inputs.shape
+        shapes = []
+        for width in (side, 2 * side):
+            self.run(convention, trial_clip(frames, side, width))
+            shapes.append(self.largest_result)
+        scale, lost = border.measure(side, *shapes) or (0, 0)
+        if not lost or self.declared.scale not in (None, scale):
+            return None
+        return replace(convention, scale=scale, lost_pixels=lost)
 
     def _may_redirect(self, convention: Convention, error: BaseException) -> bool:
         is_undecided = convention.redirect_cuda is None and self.model.device.type != "cuda"
@@ -160,20 +194,22 @@ class Trial:
             if fit and (frames > 1 or "t" not in str(fit.convention.layout)):
                 return fit
             single_frame = single_frame or fit
+        if single_frame and (failure := self.failures.get(str(single_frame.convention.layout))):
+            self.problems.append(f"{self.model.name} gets one frame at a time, because it raises {failure[1]}")
         return single_frame
 
     def _sizes(self) -> Iterator[tuple[int, int]]:
         """Yield lengths and sides to try, the cheap ones first, and then the numbers that error messages mention."""
         declared = self.declared
-        sides = list(dict.fromkeys(map(declared.padded_side, _SIDES)))
+        sides = list(dict.fromkeys(map(declared.network_side, _SIDES)))
         lengths = [declared.window] if declared.window else list(dict.fromkeys(map(declared.padded_length, _LENGTHS)))
         lengths = [length for length in lengths if length <= (declared.max_frames or length)]
         yield from ((length, side) for side in sides[:2] for length in lengths[:6])
         yield from ((length, side) for side in sides[:2] for length in lengths[6:])
         yield from ((length, side) for side in sides[2:] for length in lengths[:6])
-        messages = re.sub(r"\(\S+, line \d+\)", "", " ".join(self.failures.values()))
+        messages = re.sub(r"\(\S+, line \d+\)", "", " ".join(self.messages))
         for number in sorted({int(match) for match in re.findall(r"\b[1-9]\d{1,2}\b", messages) if int(match) <= 256}):
-            yield lengths[0], declared.padded_side(number)
+            yield lengths[0], declared.network_side(number)
             if not declared.window and number <= 100:
                 yield declared.padded_length(number), sides[0]
 
@@ -181,12 +217,20 @@ class Trial:
         """Return the first layout that works, unless a later one gives a clearly more faithful result."""
         best = None
         for layout in [convention.layout] if convention.layout else _LAYOUTS:
-            if fits := self.run(replace(convention, layout=layout), inputs):
+            if fits := self._fits_with_any_border(replace(convention, layout=layout), inputs):
                 fit = self._select_output(fits)
                 best = fit if best is None or fit.best_fidelity() > best.best_fidelity() + 3 else best
                 if best.best_fidelity() > 40:
                     break
         return best
+
+    def _fits_with_any_border(self, convention: Convention, inputs: Tensor) -> list[Fit]:
+        fits, attempt = self.run(convention, inputs), (convention, inputs.shape[2])
+        if fits or not self.largest_result or attempt in self._tried_borders:
+            return fits
+        self._tried_borders.add(attempt)
+        bordered = self.with_border(convention, inputs)
+        return self.run(bordered, inputs) if bordered else []
 
     def _select_output(self, fits: list[Fit]) -> Fit:
         largest = max(fit.output.numel() for fit in fits)
@@ -216,7 +260,9 @@ class Trial:
 
     def _causes(self) -> str:
         layouts: dict[str, list[str]] = {}
-        for layout, cause in (self.failures | self.wrong_results).items():
+        furthest_first = sorted(self.failures.items(), key=lambda item: item[1][0], reverse=True)
+        failures = {layout: message for layout, (_, message) in furthest_first}
+        for layout, cause in (failures | self.wrong_results).items():
             layouts.setdefault(cause, []).append(format_layout(layout))
         return "; ".join(f"{', '.join(names)}: {cause}" for cause, names in layouts.items())
 
@@ -254,6 +300,12 @@ class Trial:
             header = f"class Wrapper({type(self.model.network).__name__}):\n    def forward(self, clip):"
         lines = [" " * indent + line.format(call=call) for line in body]
         return "\n".join([f"{header}  # (b, t, 3, h, w) to (b, t, 3, scale * h, scale * w)", *lines])
+
+
+@contextlib.contextmanager
+def _noting_finished_modules(finished: set[int]) -> Iterator[None]:
+    with nn.modules.module.register_module_forward_hook(lambda module, *_: finished.add(id(module))):
+        yield
 
 
 def _cell_conventions(convention: Convention) -> Iterator[Convention]:
@@ -301,7 +353,10 @@ def _interpret(convention: Convention, inputs: Tensor, result: Tensor) -> Fit | 
 
 def _scale_of(convention: Convention, inputs: Tensor, output: Tensor) -> int:
     """Return the scale if `output` has the shape of one or of all upscaled frames, else 0."""
-    scale = convention.scale or output.shape[2] // inputs.shape[2]
-    frame = (1 if convention.channels == "y" else 3, scale * inputs.shape[2], scale * inputs.shape[3])
+    lost = convention.lost_pixels or 0
+    scale = convention.scale or (output.shape[2] + lost) // inputs.shape[2]
+    if min(inputs.shape[2:]) <= 2 * replace(convention, scale=scale or 1).margin:
+        return 0
+    frame = (1 if convention.channels == "y" else 3, scale * inputs.shape[2] - lost, scale * inputs.shape[3] - lost)
     has_all_frames = convention.takes_clips and len(output) == len(inputs)
     return scale if output.shape[1:] == frame and (has_all_frames or len(output) == 1) else 0

@@ -254,3 +254,28 @@ def test_a_dtype_may_be_a_torch_dtype() -> None:
 def test_a_routing_for_a_model_in_memory_is_not_silently_ignored() -> None:
     with pytest.raises(UserError, match="routing"):
         load(nn.Upsample(scale_factor=4), routing=packaged_routing("tiny-routed"))
+
+
+@pytest.mark.parametrize("channels", [3, 1])
+def test_the_error_shown_is_the_one_behind_the_checks_of_size_and_channels(channels: int) -> None:
+    class Broken(nn.Conv2d):
+        def forward(self, clip: Tensor) -> Tensor:
+            assert clip.ndim == 5 and clip.shape[1] == 7, "needs seven frames"
+            assert clip.shape[-1] >= 64, "too small"
+            super().forward(clip[0])
+            raise KeyError("the cause")
+
+    with pytest.raises(UserError, match="the cause") as error:
+        load(Broken(channels, 1, 1))
+    assert "too small" not in str(error.value)
+
+
+def test_every_guess_is_marked_until_it_is_declared() -> None:
+    def centre(window: Tensor) -> tuple[None, Tensor]:
+        return None, window.view(1, 5, 3, *window.shape[-2:])[:, 2]
+
+    options = {"window_target": 2, "window_padding": "replicate", "output_key": 1, "channels": "rgb"}
+    options |= {"value_range": "0..1", "pre_upsample": 2}
+    (line,) = load(centre).assumed
+    assert all(f"assumed; see --{name.replace('_', '-')}" in line for name in options)
+    assert "assumed" not in load(centre, window=5, **options).assumed[0]

@@ -7,20 +7,24 @@ from typing import Any
 
 import numpy as np
 import onnx
+import onnxruntime
 import pytest
 import torch
 import torch.nn.functional as F
 from mini_models import moving
 from onnx import TensorProto, helper, numpy_helper
+from onnxruntime import quantization
 from torch import Tensor, nn
 
 import oasis
 from oasis import networks, video
 from oasis.cli import main
+from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.onnx_graph import OnnxGraph
 from oasis.networks.onnx_model import CONVENTION_KEY, OnnxModule
+from oasis.networks.onnx_reference import ReferenceSession
 from oasis.profiling.flops import count_flops
 
 
@@ -232,3 +236,128 @@ def test_bench_scores_counts_and_times_a_file(
     assert len(scores) == 3 and scores.max() - scores.min() < 0.01
     assert list(result.rows.costs["flops"]) == [2 * 2 * 24 * 32 * 12 * 15 * 9] * 3
     assert set(result.rows.timings["subject"]) == set(methods)
+
+
+def in_onnxruntime(model: bytes | Path, image: Tensor) -> Tensor:
+    options = onnxruntime.SessionOptions()
+    options.add_session_config_entry("session.x64quantprecision", "1")  # no saturation without VNNI
+    session = onnxruntime.InferenceSession(model, options)
+    return torch.from_numpy(session.run(None, {session.get_inputs()[0].name: image.numpy()})[0])
+
+
+def one_node(operator: str, *constants: Any, opset: int = 19, **attributes: Any) -> bytes:
+    names = ["" if value is None else f"constant{index}" for index, value in enumerate(constants)]
+    weights = [numpy_helper.from_array(value, name) for name, value in zip(names, constants, strict=True) if name]
+    ports = [helper.make_tensor_value_info(name, TensorProto.FLOAT, [1, 3, name + "h", name + "w"]) for name in "xy"]
+    graph = helper.make_graph(
+        [helper.make_node(operator, ["x", *names], ["y"], **attributes)], "node", *zip(ports), weights
+    )
+    return helper.make_model(graph, opset_imports=[helper.make_opsetid("", opset)], ir_version=9).SerializeToString()
+
+
+KERNEL = np.random.default_rng(0).normal(size=(3, 3, 4, 3)).astype(np.float32)
+
+
+@pytest.mark.parametrize("padding", [{"auto_pad": "SAME_UPPER"}, {"auto_pad": "SAME_LOWER"}, {"pads": [1, 0, 2, 1]}])
+def test_the_second_implementation_agrees_with_onnx_runtime(padding: dict[str, Any]) -> None:
+    window = {"kernel_shape": [4, 3], "strides": [2, 2], **padding}
+    models = [one_node(name, KERNEL, **window) for name in ("Conv", "ConvTranspose")]
+    models += [one_node("MaxPool", **window), *(one_node("AveragePool", count_include_pad=n, **window) for n in (0, 1))]
+    models += [one_node("Softmax", opset=11), one_node("Upsample", np.float32([1, 1, 2, 2]), opset=9, mode="linear")]
+    image = clip(10, 13)[:, :, 0]
+    for model in models:
+        torch.testing.assert_close(ReferenceSession(model)(image)[0], in_onnxruntime(model, image), atol=1e-5, rtol=0)
+
+
+def test_an_attribute_that_openvino_ignores_is_computed_and_named(tmp_path: Path) -> None:
+    pillow = {"mode": "cubic", "cubic_coeff_a": -0.5, "exclude_outside": 1}
+    (tmp_path / "net.onnx").write_bytes(one_node("Resize", None, np.float32([1, 1, 4, 4]), **pillow))
+    loaded = loader.load(tmp_path / "net.onnx")
+    torch.testing.assert_close(loaded.model(clip()), loader.load("bicubic").model(clip()), atol=1e-5, rtol=0)
+    assert isinstance(loaded.model.network.graph.session, Session) or "exclude_outside=1" in loaded.assumed[-1]
+
+
+class Unpadded(nn.Module):
+    """Enlarges frames, and loses a border."""
+
+    def __init__(self, scale: int, lost: int) -> None:
+        super().__init__()
+        self.scale, self.kept = scale, slice(lost // 2, lost // 2 - lost)
+
+    def forward(self, frames: Tensor) -> Tensor:
+        return F.interpolate(frames, scale_factor=self.scale)[..., self.kept, self.kept]
+
+
+@pytest.mark.parametrize(
+    ("scale", "lost", "source"),
+    [*((*case, "module") for case in ((1, 12), (2, 1), (3, 8), (2, 32), (2, 72))), (2, 28, "free"), (3, 7, "fixed")],
+)
+def test_a_lost_border_is_made_up_for_in_place(tmp_path: Path, scale: int, lost: int, source: str) -> None:
+    net: Any = Unpadded(scale, lost)
+    if source != "module":
+        net = export(net, tmp_path / "net.onnx", (1, 3, 24, 32), (2, 3) if source == "free" else ())
+    loaded = loader.load(net)
+    assert (loaded.model.scale, loaded.model.convention.lost_pixels, len(loaded.assumed)) == (scale, lost, 1)
+    for frames in (clip(41, 45), clip(5, 9)):
+        torch.testing.assert_close(loaded.model(frames), F.interpolate(frames, scale_factor=(1, scale, scale)))
+
+
+class Attentive(nn.Module):
+    """Has most of the layers for which ONNX Runtime has quantised operators of its own."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        torch.manual_seed(0)
+        self.first, self.last = nn.Conv2d(3, 8, 3, padding=1), nn.Conv2d(16, 12, 3, padding=1)
+        self.gate, self.mix = nn.Linear(8, 8), nn.Linear(8, 8)
+
+    def forward(self, frames: Tensor) -> Tensor:
+        features = F.leaky_relu(self.first(frames), 0.1)
+        gated = features * self.gate(F.adaptive_avg_pool2d(features, 1).flatten(1)).sigmoid()[..., None, None]
+        mixed = self.mix(features.permute(0, 2, 3, 1)).softmax(-1).permute(0, 3, 1, 2)
+        return F.pixel_shuffle(self.last(torch.cat([gated + features, mixed], 1)), 2)
+
+
+class Calibration(quantization.CalibrationDataReader):
+    def __init__(self) -> None:
+        self.frames = iter(clip().unbind(2))
+
+    def get_next(self) -> Any:
+        return next(({"input": (frame.numpy() + 1) / 2} for frame in self.frames), None)
+
+
+@pytest.mark.parametrize("kind", ["QOperator", *(pytest.param(k, marks=pytest.mark.slow) for k in ("QDQ", "dynamic"))])
+def test_a_graph_that_onnx_runtime_quantised_runs_and_is_counted_fully(tmp_path: Path, kind: str) -> None:
+    net, path, image = Attentive(), tmp_path / "int8.onnx", (clip()[:, :, 0] + 1) / 2
+    source = export(net, tmp_path / "float.onnx", (1, 3, 8, 8))
+    options = {"per_channel": True, "weight_type": quantization.QuantType.QUInt8}
+    if kind == "dynamic":
+        quantization.quantize_dynamic(source, path, **options)
+    else:
+        options |= {"quant_format": quantization.QuantFormat[kind], "activation_type": quantization.QuantType.QUInt8}
+        quantization.quantize_static(source, path, Calibration(), **options)
+    graph = loader.load(path, scale=2, value_range="0..1", size_multiple=1, min_size=1).model.network.graph
+    cost, expected = graph.external_cost(image), in_onnxruntime(path, image)
+    assert (cost.flops, cost.parameters) == (count_flops(net, image).total, sum(x.numel() for x in net.parameters()))
+    assert (graph(image)[0] - expected).std() < 0.02 * expected.std()
+
+
+def test_packed_weights_and_fused_layers_run_and_are_counted() -> None:
+    random = np.random.default_rng(0)
+    weights = {"kernel": KERNEL, "packed": random.integers(256, size=(5, 2, 8), dtype=np.uint8)}
+    weights |= {"scales": random.random(10, np.float32), "zeros": random.integers(256, size=5, dtype=np.uint8)}
+    vendor = {"domain": "com.microsoft"}
+    nodes = [
+        helper.make_node(
+            "FusedConv", ["x", "kernel"], ["a"], activation="LeakyRelu", activation_params=[0.2], **vendor
+        ),
+        helper.make_node("Gelu", ["a"], ["b"], **vendor),
+        helper.make_node("MatMulNBits", ["b", "packed", "scales", "zeros"], ["y"], K=32, N=5, block_size=16, **vendor),
+    ]
+    model = graph_of(nodes, {"x": [1, 3, 6, 34]}, **weights)
+    model.opset_import.append(helper.make_opsetid("com.microsoft", 1))
+    model.opset_import[0].version, model.ir_version = 19, 9
+    graph, image = OnnxModule(model.SerializeToString()), clip(6, 34)[:, :, 0]
+    torch.testing.assert_close(graph(image)[0], in_onnxruntime(model.SerializeToString(), image), atol=1e-3, rtol=1e-3)
+    cost = graph.external_cost(image)
+    assert (cost.flops, cost.parameters) == (2 * 3 * 32 * (KERNEL.size + 3 * 5), KERNEL.size + 32 * 5)
