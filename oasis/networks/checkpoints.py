@@ -1,4 +1,4 @@
-"""Load checkpoints as BasicSR, mmagic, KAIR and Lightning save them, without running code from the file."""
+"""Load checkpoints as common trainers save them, without running code from the file."""
 
 import pickle
 import re
@@ -13,23 +13,22 @@ from torch import Tensor, nn
 from oasis.errors import UserError, one_line
 from oasis.files.pth import read_archive, read_pth
 from oasis.model import tensors
+from oasis.networks import averaged_weights
+from oasis.networks.averaged_weights import State as State
 
-State = dict[str, Tensor]
 _WRAPPERS = ("module", "_orig_mod", "_forward_module")  # added by DataParallel, torch.compile and Lightning
 _BOOKKEEPING = ("num_batches_tracked", "total_ops", "total_params", "step_counter", "n_averaged")
 _CONTAINER = re.compile(
-    r"((ema|averaged|generator|gen|g|model|module|netg?|network|orig|mod|params)_?)+", re.IGNORECASE
+    r"((ema|swa|avg|averaged|online|generator|gen|g|model|module|net[ge]?|network|orig|mod|params)_?)+", re.IGNORECASE
 )
 """Names under which a training framework keeps a whole network, such as ``generator_ema`` and ``net_g``."""
-_SWAPPED = "ema_state_dict"
-"""Where mmengine's EMAHook stores the raw weights; it saves the averaged ones as ``state_dict``."""
 
 
 def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
     """Find the state dict in a checkpoint that fits a module exactly, and load it.
 
     The state dict may be nested (``params``, ``state_dict``) and its names may have a prefix (``generator.``). If the
-    checkpoint has both plain and EMA weights, the EMA weights are used.
+    checkpoint has both raw and averaged (EMA or SWA) weights, the averaged ones are used.
 
     Args:
         module: The module to fill.
@@ -46,31 +45,37 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
     expected = _normalized(initial)
     if not expected:
         raise UserError(f"{path}: the model has no parameters to load these weights into")
-    content = read_checkpoint(path)
-    stored = _normalized(_without_step_counters(dict(_flatten(content))))
+    everything = dict(_flatten(read_checkpoint(path)))
+    stored = _normalized(_without_step_counters(everything))
     if not stored:
         raise UserError(f"{path} contains no named tensors; save the model's state_dict(), not the model itself")
     candidates = dict(_candidates(stored, expected))
     fitting = {name: state for name, state in candidates.items() if not _mismatches(state, expected)}
+    parameters = list(_normalized(dict(module.named_parameters())))
+    stored = _without(stored, fitting)
+    completed = averaged_weights.completed(stored, next(iter(fitting.values()), expected), parameters)
+    fitting = {name: state for name, state in completed if _is_all_loaded(state, expected)} | fitting
     if not fitting:
         problems = min((_mismatches(state, expected) for state in candidates.values()), key=len)
         raise UserError(
             f"{path} does not fit {type(module).__name__}: {'; '.join(problems[:3])} ({len(problems)} mismatches). "
             "If the model needs constructor arguments, name it as 'file.py:Name(key=value)'"
         )
-    chosen = _choose(fitting, _preferred(fitting, content) if key is None else _selected(fitting, key))
+    averaged = averaged_weights.averaged(fitting, everything)
+    chosen = _choose(fitting, _preferred(fitting, averaged) if key is None else _selected(fitting, key))
     if chosen is None:
         problem = "several state dicts fit the model"
         if key is not None and not _selected(fitting, key):
             problem = f"no state dict called {key!r} fits the model"
         raise UserError(f"{path}: {problem}; choose with --weights-key from {', '.join(map(repr, fitting))}")
     state = fitting[chosen]
-    tensors.check_finite({name: state[name] for name in _normalized(dict(module.named_parameters()))}, str(path))
+    tensors.check_finite({name: state[name] for name in parameters}, str(path))
     module.load_state_dict({name: state.get(_plain_name(name), value) for name, value in initial.items()})
     others = ", ".join(name or "the top level" for name in fitting if name != chosen)
     where = f" from {chosen!r}" if chosen else ""
-    weights = "EMA weights" if _is_swapped(content) and chosen.startswith("state_dict") else "weights"
-    return f"{weights}{where} in {path.name}" + (f" (--weights-key selects {others})" if others else "")
+    weights = "EMA weights" if chosen in averaged and not averaged_weights.is_averaged_name(chosen) else "weights"
+    remark = "" if averaged or key else averaged_weights.unused(path, stored)
+    return f"{weights}{where} in {path.name}" + (f" (--weights-key selects {others})" if others else "") + remark
 
 
 def find_network(path: Path, is_known: Callable[[State], bool]) -> tuple[State, str] | None:
@@ -93,7 +98,13 @@ def find_network(path: Path, is_known: Callable[[State], bool]) -> tuple[State, 
     known = dict(_known_states(content, "", is_known))
     if not known:
         return None
-    names = _preferred(known, content)
+    everything, raw = dict(_flatten(content)), next(iter(known.values()))
+    stored = _without(_normalized(everything), known)
+    if not averaged_weights.averaged(known, everything):
+        parameters = [name for name in raw if not re.search("running_(mean|var)$|num_batches_tracked$", name)]
+        known = dict(averaged_weights.completed(stored, raw, parameters)) | known
+    averaged = averaged_weights.averaged(known, everything)
+    names = _preferred(known, averaged)
     usual = [name for name in names if name.partition(".")[0] in ("state_dict", "model_state_dict", "params", "model")]
     chosen = _choose(known, usual or names)
     if chosen is None:
@@ -102,7 +113,9 @@ def find_network(path: Path, is_known: Callable[[State], bool]) -> tuple[State, 
             f"or name the architecture as file.py:Name and pass --weights {path} --weights-key KEY"
         )
     others = ", ".join(repr(name) for name in known if name != chosen)
-    return known[chosen], f"weights from {chosen!r} in {path.name}, not from {others}" if others else ""
+    line = f"weights from {chosen!r} in {path.name}, not from {others}" if others else ""
+    remark = "" if averaged else averaged_weights.unused(path, stored)
+    return known[chosen], (line or f"weights in {path.name}") + remark if remark else line
 
 
 def read_checkpoint(path: Path) -> Any:
@@ -140,9 +153,15 @@ class _Placeholder:
     __setstate__ = __setitem__ = __call__ = append = extend = add = _ignore
 
 
-def _flatten(content: Any, prefix: str = "", depth: int = 4) -> Iterator[tuple[str, Tensor]]:
+def _flatten(content: Any, prefix: str = "", depth: int = 5) -> Iterator[tuple[str, Tensor]]:
+    if isinstance(content, list | tuple) and (
+        prefix == "optimizer_states." or averaged_weights.is_averaged_name(prefix)
+    ):
+        content = dict(enumerate(content))
     if isinstance(content, Tensor):
         yield prefix[:-1], content
+    elif isinstance(content, int) and prefix.endswith("n_averaged."):
+        yield prefix[:-1], torch.tensor(content)
     elif isinstance(content, Mapping) and depth:
         for name, value in content.items():
             yield from _flatten(value, f"{prefix}{name}.", depth - 1)
@@ -208,17 +227,19 @@ def _without_step_counters(state: State) -> State:
     return {name: value for name, value in state.items() if name not in counters}
 
 
-def _is_swapped(content: Any) -> bool:
-    """Return whether mmengine's EMAHook saved a checkpoint."""
-    swapped = content.get(_SWAPPED) if isinstance(content, Mapping) and "state_dict" in content else None
-    return isinstance(swapped, Mapping) and "steps" in swapped
+def _without(stored: State, states: Mapping[str, State]) -> State:
+    """Return the tensors that belong to none of some state dicts, whose own layers may be called ``ema``."""
+    taken = {id(value) for state in states.values() for value in state.values()}
+    return {name: value for name, value in stored.items() if id(value) not in taken}
 
 
-def _preferred(names: Collection[str], content: Any) -> list[str]:
-    """Return the names of the averaged (EMA) state dicts, or all names if there are none."""
-    if _is_swapped(content):
-        names = [name for name in names if not name.startswith(_SWAPPED)] or names
-    return [name for name in names if "ema" in re.split(r"[._-]", name.lower())] or list(names)
+def _is_all_loaded(state: State, initial: State) -> bool:
+    return all(value is not initial[name] for name, value in state.items())
+
+
+def _preferred(names: Collection[str], averaged: list[str]) -> list[str]:
+    """Return the averaged state dicts; without any, leave out averages that were never updated."""
+    return averaged or [name for name in names if not averaged_weights.is_averaged_name(name)] or list(names)
 
 
 def _selected(names: Collection[str], key: str) -> list[str]:

@@ -68,6 +68,58 @@ FORMATS: dict[str, Callable[[dict, dict], Any]] = {
 }
 
 
+def parameters(state: dict) -> dict:
+    return {name: value for name, value in state.items() if name.endswith(("weight", "bias"))}
+
+
+def with_buffers(state: dict, source: dict) -> dict:
+    return source | parameters(state)
+
+
+def swa_callback(state: dict, updates: int) -> dict:
+    return {"StochasticWeightAveraging": {"n_averaged": updates, "average_model_state": prefixed("net.", state)}}
+
+
+FORMATS |= {
+    "timm": lambda right, other: {"state_dict": other, "state_dict_ema": prefixed("module.", right)},
+    "AveragedModel": lambda right, other: {
+        "model": other,
+        "smooth": prefixed("module.", right) | {"n_averaged": torch.tensor(3)},
+    },
+    "AveragedModel without updates": lambda right, other: {
+        "model": right,
+        "swa_model": prefixed("module.", other) | {"n_averaged": torch.tensor(0)},
+    },
+    "Lightning's WeightAveraging": lambda right, other: {
+        "state_dict": prefixed("net.", right),
+        "current_model_state": prefixed("net.", other),
+    },
+    "Lightning's SWA": lambda right, other: {
+        "state_dict": prefixed("net.", other),
+        "callbacks": swa_callback(right, 2),
+    },
+    "Lightning before SWA": lambda right, other: {"state_dict": right, "callbacks": swa_callback(other, 0)},
+    "ema-pytorch": lambda right, other: {
+        "model": other,
+        "ema": prefixed("online_model.", other) | prefixed("ema_model.", right) | {"step": torch.tensor(5)},
+    },
+    "netE": lambda right, other: {"netG": other, "netE": right},
+    "diffusers and torch-ema": lambda right, other: {
+        "model": with_buffers(other, right),
+        "ema": {"decay": 0.99, "shadow_params": [*parameters(right).values()], "collected_params": [*other.values()]},
+    },
+    "NeMo": lambda right, other: {
+        "state_dict": with_buffers(other, right),
+        "optimizer_states": [{"ema": tuple(parameters(right).values())}],
+    },
+    "latent diffusion": lambda right, other: {
+        "state_dict": prefixed("model.", with_buffers(other, right))
+        | {f"model_ema.{name.replace('.', '')}": value for name, value in parameters(right).items()}
+        | {"model_ema.decay": torch.tensor(0.99)}
+    },
+}
+
+
 def assert_has(module: nn.Module, state: dict) -> None:
     torch.testing.assert_close(module.state_dict(), state, rtol=0, atol=0)
 
@@ -134,3 +186,19 @@ def test_a_checkpoint_is_never_loaded_in_part(content: Callable[[], Any], messag
     torch.save(content(), tmp_path / "net.pth")
     with pytest.raises(UserError, match=message):
         load_weights(network(), tmp_path / "net.pth")
+
+
+def test_averaged_weights_that_are_not_loaded_are_named(tmp_path: Path) -> None:
+    state = network().state_dict()
+    for name in ("100_G.pth", "100_E.pth"):
+        torch.save(state, tmp_path / name)
+    assert "100_E.pth" in load_weights(network(), tmp_path / "100_G.pth")
+    torch.save({"model": state, "ema": {"shadow_params": [torch.ones(3)]}}, tmp_path / "short.pth")
+    assert "shadow_params" in load_weights(network(), tmp_path / "short.pth")
+
+
+def test_a_layer_called_ema_is_no_average(tmp_path: Path) -> None:
+    saved, loaded = (nn.ModuleDict({"ema": nn.ModuleDict({"conv": network()}), "conv": network()}) for _ in range(2))
+    torch.save(saved.state_dict(), tmp_path / "net.pth")
+    assert "averaged" not in load_weights(loaded, tmp_path / "net.pth")
+    assert_has(loaded, saved.state_dict())
