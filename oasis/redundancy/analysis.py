@@ -20,8 +20,7 @@ from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.loader import LoadedModel
-from oasis.networks.reduced.folding import apply_folds, find_folds
-from oasis.redundancy import quality, temporal
+from oasis.redundancy import exact, quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.cache import Cache
@@ -82,7 +81,7 @@ def run_analysis(
     """Rank the units of a model on calibration clips, and score variants of it on held-out clips.
 
     Args:
-        loaded: The model. Its computed weights are folded in place, and it gets the type in which users run it.
+        loaded: The model. Its exact redundancy is removed in place, and it gets the type in which users run it.
         data: The clips.
         options: What to analyse.
         work: The cache. Each combination of model, clips and options gets its own subfolder.
@@ -102,11 +101,10 @@ def run_analysis(
     frames = min(len(sample.lq) for sample in held_out)
     options, held_out = replace(options, frames=frames), [sample.part(slice(frames)) for sample in held_out]
     network = OriginalModel(model, [sample.with_length(frames) for sample in calibration], options)
-    folds = find_folds(model, network.small_example)
-    apply_folds(model, folds)
     if not any(network.selects(name) for name, _ in network.root.named_modules()):
         names = ", ".join(name for name, _ in network.root.named_children())
         raise UserError(f"--modules {options.modules!r} matches no module; the top-level modules are {names}")
+    folds = exact.simplify(network)
     evaluator = _evaluator(network, held_out)
     record = identity | _record(network, evaluator)
     key = runs.hash_of_values(**record, folds=folds)[:12]
@@ -115,13 +113,15 @@ def run_analysis(
         stored = cache.record("plans", lambda: _plans_and_parts(network, profile), profile=profile)
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
         if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
+            if network.is_simplified:
+                use_default_dtype(network.given, options.device)
             evaluator = _evaluator(network, held_out)
         pool = Workers(key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
         results = _execute(network, plans, evaluator, cache, pool)
     sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
     timer = Timer(network, cache, workload or Workload(), sources.sizes[0])
     verifier = Verifier(network, sources, timer, cache, record["ground_truth"], evaluator.lpips_device)
-    costs = {"flops": network.count.total, "parameters": network.count.parameters}
+    costs = {"flops": network.given_count.total, "parameters": network.given_count.parameters}
     return Analysis(
         loaded=loaded,
         record={**record, **costs, "dtype": str(model.dtype).removeprefix("torch."), "folded": bool(folds)},

@@ -11,11 +11,12 @@ from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import merging
 from oasis.networks.reduced.folding import Folds, apply_folds, environment, find_folds, folded_copy
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, outermost
+from oasis.networks.state import eager_mode
 from oasis.redundancy.dataflow import Usage, trace_usage
 from oasis.redundancy.op_graph import OperatorGraph
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.removable_modules import describe_zeros, filter_by_bisection
-from oasis.runs.failures import is_out_of_memory
+from oasis.runs import failures
 
 MAX_NAMED = 6
 _LINEAR = frozenset(
@@ -41,27 +42,33 @@ def simplify(network: OriginalModel) -> Folds:
     If there are any, `network.given` is a copy from before. `network.exact_findings` says what was removed, and what
     else could be if the user changed the code.
     """
-    folds, done, remaining = Folds(), list[str](), list[str]()
+    folds, lines = Folds(), {"exact": list[str](), "by hand": list[str]()}
     _apply(network, find_folds(network.model, network.small_example), folds)
-    if next(network.root.parameters(), None) is None:
-        return folds
-    merged = "merged {} into one convolution each"
-    steps = {_unused: "removed {}, whose result is never used", _within_modules: merged, _across_modules: merged}
+    lines["exact"] += ["folded the weights that the model computes into plain layers"] * bool(folds)
     try:
-        graph = OperatorGraph(network.model, network.example)
-        total = graph.total
-        for find, text in steps.items():
-            if found := _keeping_output(network, find(network, graph)):
-                _apply(network, found, folds)
-                before, graph = graph.total, OperatorGraph(network.model, network.example)
-                done.append(f"{text.format(_named(list(found.values())))} ({_share(before - graph.total, total)})")
-        remaining += _remaining(network, graph, total)
+        with eager_mode():
+            for label, text in _search(network, folds) if list(network.root.parameters()) else ():
+                lines[label].append(text)
     except (RuntimeError, MemoryError) as error:  # such as a TorchScript module, which takes no hooks
-        remaining.append(f"not analysed: the search for exact redundancy failed ({one_line(error, 200)})")
-    done += ["the output is unchanged, and all FLOPs below include this saving"] * bool(done)
-    lines = {"exact": done, "by hand": remaining}
+        if failures.is_out_of_memory(error):
+            failures.note()
+        lines["by hand"].append(f"not analysed: the search for exact redundancy failed ({one_line(error, 200)})")
+    lines["exact"] += ["the output is unchanged, and FLOPs below include the saving"] * bool(lines["exact"])
     network.exact_findings = {label: "; ".join(parts) for label, parts in lines.items() if parts}
     return folds
+
+
+def _search(network: OriginalModel, folds: Folds) -> Iterator[tuple[str, str]]:
+    """Apply what keeps the output, add it to `folds`, and yield the findings with their labels."""
+    graph = OperatorGraph(network.model, network.example)
+    total, merged = graph.total, "merged {} into one convolution each"
+    steps = {_unused: "removed {}, whose result is never used", _within_modules: merged, _across_modules: merged}
+    for find, text in steps.items():
+        if found := _keeping_output(network, find(network, graph)):
+            _apply(network, found, folds)
+            before, graph = graph.total, OperatorGraph(network.model, network.example)
+            yield "exact", f"{text.format(_named(list(found.values())))} ({_share(before - graph.total, total)})"
+    yield from (("by hand", text) for text in _remaining(network, graph, total))
 
 
 def _apply(network: OriginalModel, more: Folds, folds: Folds) -> None:
@@ -169,7 +176,7 @@ def _merge(network: OriginalModel, graph: OperatorGraph, names: list[str]) -> _M
             saving = graph.flops(graph.operators_of(names)) - flops
             is_equal, mode = merging.compare(modules, convolution, scale) if saving > 0 else (False, None)
     except Exception as error:  # the user's modules may reject synthetic inputs in any way
-        if is_out_of_memory(error):
+        if failures.is_out_of_memory(error):
             raise
         return None
     fold = {"kind": "merged", "modules": names, "convolution": convolution | {"padding_mode": mode}, "scale": scale}

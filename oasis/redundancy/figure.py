@@ -94,7 +94,7 @@ def draw(
 
 def describe_original(network: OriginalModel, rows: pd.DataFrame) -> str:
     """Return the PSNR, parameters and FLOPs of the original model, as far as they are known."""
-    count, (frames, height, width), facts = network.count, network.example.shape[2:], []
+    count, (frames, height, width), facts = network.given_count, network.example.shape[2:], []
     if len(psnr := rows["psnr_original"].dropna()):
         facts.append(f"{psnr.iloc[0]:.2f} dB PSNR-Y on the test crops")
     if count.parameters:

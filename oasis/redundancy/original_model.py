@@ -70,6 +70,9 @@ class OriginalModel:
     Attributes:
         model: The original model, in the loader's calling convention. Variants are built from copies.
         root: The user's module inside it.
+        given: The model as the user gave it, to which FLOPs, speed and verification refer. It is `model` itself, unless
+            `exact.simplify` has changed that.
+        exact_findings: What `exact.simplify` found, by label.
         frame_slice: The frames of each sample that are needed: all, or only one for a single-image model.
         calibration: The calibration samples, cut to these frames.
         clip_length: The number of frames in each held-out clip.
@@ -79,12 +82,19 @@ class OriginalModel:
 
     def __init__(self, model: nn.Module, calibration: Sequence[Sample], options: Options) -> None:
         self.model, self.root, self.options = model, root_of(model), options
+        self.given = model
+        self.exact_findings: dict[str, str] = {}
         self.frame_slice = slice(1) if is_frame_wise(model) else slice(None)
         self.calibration = [sample.part(self.frame_slice) for sample in calibration]
         self.clip_length = options.frames or len(calibration[0].lq)
         self.cached_statistics: dict[tuple[str, ...], InputStatistics] = {}
         self.int8_parameters: Mapping[str, Int8Parameters] | None = None
         self._outputs: dict[tuple[str, object], Tensor] = {}
+
+    @property
+    def is_simplified(self) -> bool:
+        """Whether exact redundancy was removed from `model`."""
+        return self.given is not self.model
 
     def copy(self) -> nn.Module:
         """Return an independent copy of the model."""
@@ -140,6 +150,11 @@ class OriginalModel:
     def count(self) -> FlopCount:
         """The FLOPs of the model on `example`."""
         return count_flops(self.model, self.example)
+
+    @functools.cached_property
+    def given_count(self) -> FlopCount:
+        """The FLOPs of `given` on `example`."""
+        return count_flops(self.given, self.example) if self.is_simplified else self.count
 
     @functools.cached_property
     def flops(self) -> dict[str, int]:

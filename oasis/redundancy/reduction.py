@@ -120,14 +120,15 @@ class Reducer:
         return {key: self._timing(variants[key], 0, final=False) for key in keys}
 
     def flops_as_timed(self, variant: Variant, result: Result) -> float:
-        """Return a variant's share of the FLOPs in the runtime that times it; `result` has the count in PyTorch."""
+        """Return a variant's share of the given FLOPs in the runtime that times it; `result` counts in PyTorch."""
+        total = max(self.network.given_count.total, 1)
         if not variant.name.startswith(BRANCH) or not self._is_one_graph(self.timer.baseline["mode"]):
-            return float(result["flops_ratio"])
+            return float(result["flops_ratio"] * (self.network.count.total / total))
 
         def count() -> dict[str, Any]:
             return {"flops": flops_in_graph(self.network, self.build(variant, 0))}
 
-        return float(self.cache.record("flops", count, model=key_of(variant))["flops"] / self.network.count.total)
+        return float(self.cache.record("flops", count, model=key_of(variant))["flops"] / total)
 
     def search(self, tolerance: Tolerance, finetune: int = 0, *, as_module: bool = False) -> Reduction:
         """Return the fastest model that passes verification; the unchanged one if no change does.
@@ -228,7 +229,7 @@ class Reducer:
 
     def _lossless(self, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
         """Return the unchanged model in its fastest runtime; None if that is the original as it is, without a file."""
-        if self.timer.baseline["mode"] == EAGER and not self.timer.export_plan.whole:
+        if self.timer.baseline["mode"] == EAGER and not (self.timer.export_plan.whole or self.network.is_simplified):
             return None
         candidate = self._verified(UNCHANGED.variant, 0)
         if (used := verification.largest_share_used(candidate.verification, _LOSSLESS)) > 1:
@@ -283,9 +284,9 @@ class Reducer:
         """Save a model, and verify it. The verification is cached under the hashes of the saved files."""
 
         def verify() -> dict[str, Any]:
-            total, runnable = self.network.count.total, self._runnable(variant, finetune)
+            total, runnable = self.network.given_count.total, self._runnable(variant, finetune)
             mode = runnable.deployment.mode
-            if self._is_one_graph(mode) and any(step.axis == "blocks" for step in variant.steps):
+            if self._is_one_graph(mode):
                 flops = flops_in_graph(self.network, runnable.model)
             else:
                 flops = count_flops(runnable.model, self.network.example).total

@@ -61,13 +61,15 @@ def _describe_baseline(reducer: Reducer, best: Candidate | None) -> str:
     slower = "".join(f"; {mode} does not beat that" for mode in others)
     if reducer.timer.export_plan.reason == exporting.ALREADY_ONNX:
         return "the ONNX file runs as it is, in OpenVINO"
-    if fastest == EAGER:
+    if fastest == EAGER and not reducer.network.is_simplified:
         return f"eager PyTorch is the fastest way to run the original{slower}"
     timing = best.result["timing"] if best else reducer.lossless_timing()
+    network = "the network after the exact changes" if reducer.network.is_simplified else "the unchanged network"
     if "error" in timing:
-        return f"the unchanged network in {fastest}, whose timing failed ({timing['error']})"
+        return f"{network} in {fastest}, whose timing failed ({timing['error']})"
     speed = describe_speed(ratios_of(*(timing[name] for name in TIMES)))
-    return f"the unchanged network in {fastest} is {speed} as fast as in eager PyTorch{slower}"
+    given = "the given one " * reducer.network.is_simplified
+    return f"{network} in {fastest} is {speed} as fast as {given}in eager PyTorch{slower}"
 
 
 def _describe_model(best: Candidate, reducer: Reducer) -> str:
@@ -76,12 +78,16 @@ def _describe_model(best: Candidate, reducer: Reducer) -> str:
     threads = f"{timer.threads} thread{'s' * (timer.threads > 1)}"
     hardware = threads if reducer.network.options.device == "cpu" else "CUDA, TF32 off"
     workload = f"timed on {frames} frame{'s' * (frames > 1)} of {height}x{width} LQ pixels with {hardware}"
+    flops = f" ({100 * (1 - ratio):.0f} % fewer FLOPs)" if (ratio := best.result["flops_ratio"]) < 0.995 else ""
+    if not best.variant.steps and reducer.network.is_simplified:
+        speed = "" if "error" in timing else f": {describe_speed(timing['time_ratio'])} as fast as eager PyTorch"
+        return f"only the exact changes{flops}, in {best.mode}{speed}; {workload}"
     if not best.variant.steps:
         return f"nothing within the tolerance is faster, so this is the unchanged network in {best.mode}; {workload}"
     to_eager, to_lossless = (describe_speed(timing[name]) for name in TIMES)
-    flops = f" ({100 * (1 - ratio):.0f} % fewer FLOPs)" if (ratio := best.result["flops_ratio"]) < 0.995 else ""
+    exact = "the exact changes, " * reducer.network.is_simplified
     return (
-        f"{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, "
+        f"{exact}{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, "
         f"{to_lossless} as fast as the lossless baseline; {workload}{_describe_float_layers(best, reducer)}"
     )
 

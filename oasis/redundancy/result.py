@@ -115,13 +115,11 @@ class RedundancyReport:
 
     @cached_property
     def findings(self) -> dict[str, str]:
-        """Lines on each axis, on the lossless baseline, and on the reduced model and its verification."""
-        lines: dict[str, str] = {}
+        """Lines on exact redundancy, each axis, the lossless baseline, and the reduced model and its verification."""
+        lines = dict(self._analysis.reducer.network.exact_findings)
         for axis, plan in self._analysis.plans.items():
             failed = {variant.description: why for variant, why in self._analysis.failures if variant.axis == axis}
             notes = [plan.note, *(f"{what} failed: {why}" for what, why in list(failed.items())[:2])]
-            if axis == "precision" and self._analysis.record["folded"]:
-                notes.append("weights that the model computes were folded into plain layers first")
             lines |= axis_findings.describe_plan(axis, plan, self.variants, self.clips, "; ".join(filter(None, notes)))
         return lines | describe_reduction(self._reduction, self._analysis.reducer)
 
@@ -172,8 +170,8 @@ class RedundancyReport:
 
         It is the fastest verified combination of pruning and 16-bit autocast; int8 exists only in the ONNX graphs of
         `export` and of the reduced folder. If a module was analysed, the result is called like that module. Otherwise
-        it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size. If nothing saves measured time, it is a
-        copy of the original, and a warning says so.
+        it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size. It never has the original's exact
+        redundancy. If there is none and nothing saves measured time, it is a copy of the original, with a warning.
 
         Args:
             max_psnr_drop: Largest loss of PSNR-Y against the ground truth, in dB. Defaults to the report's.
@@ -181,7 +179,7 @@ class RedundancyReport:
             finetune: Steps of distillation on the calibration clips.
         """
         best, reducer = self._best(max_psnr_drop, min_psnr, finetune, as_module=True), self._analysis.reducer
-        if best is None or not best.variant.steps:
+        if (best is None or not best.variant.steps) and not reducer.network.is_simplified:
             warnings.warn(
                 "no pruning within the tolerance is measurably faster, so this is a copy of the original; allow a "
                 "larger loss, pass finetune=300, or use `export` for int8",

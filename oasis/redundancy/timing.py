@@ -148,21 +148,22 @@ class Timer:
         return {"time_ratio_lossless": ratios_of(seconds["variant"], seconds["lossless"]), "size": self.size}
 
     def compare_with_both(self, variant: Runnable | None, *, final: bool = True) -> Timing:
-        """Time a variant for the report, in the same rounds as eager PyTorch and the lossless baseline.
+        """Time a variant for the report, in the same rounds as the given network and the lossless baseline.
 
         Args:
             variant: The variant; None for the lossless baseline itself.
             final: It is the reduced model, which gets a longer clip and more rounds than a variant of one axis.
         """
         mode, name = self.lossless.mode, "variant" if variant else self.lossless.mode
+        given = "given" if self.network.is_simplified else EAGER
         runnables = {
-            EAGER: Runnable(self.network.model, Deployment()),
+            given: Runnable(self.network.given, Deployment()),
             mode: Runnable(self.network.model, self.lossless),
         }
         runnables |= {name: variant} if variant else {}
 
         def to_lossless(seconds: Seconds) -> list[list[float]]:
-            return [ratios_of(seconds[name], seconds[mode if variant else EAGER])]
+            return [ratios_of(seconds[name], seconds[mode if variant else given])]
 
         if final:
             seconds = self._rounds_to_decide(runnables, self.final_size, to_lossless, self.workload.budget / 20)
@@ -170,7 +171,7 @@ class Timer:
             seconds = self._rounds(runnables, self.size, lambda _: self.workload.budget / 100)
         else:
             return {}
-        references = {"time_ratio": EAGER, "time_ratio_lossless": mode}
+        references = {"time_ratio": given, "time_ratio_lossless": mode}
         ratios = {column: ratios_of(seconds[name], seconds[other]) for column, other in references.items()}
         return {**ratios, "size": self.final_size if final else self.size}
 

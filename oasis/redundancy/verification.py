@@ -12,6 +12,7 @@ from safetensors.torch import load_file, save_file
 from tqdm import tqdm
 
 from oasis import runs
+from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError, one_line
 from oasis.redundancy import fresh_process, generated_clips, quality, samples
 from oasis.redundancy.aggregation import mean_scores
@@ -81,6 +82,7 @@ class Verifier:
     def groups(self) -> dict[str, list[Sample]]:
         """The clips by group."""
         pixels = self.timer.workload.budget / self.timer.seconds_per_pixel(self.network.scoring_deployment.mode)
+        pixels *= max(self.network.count.total, 1) / max(self.network.given_count.total, 1)  # the given network runs
         affordable = (
             GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(generated_clips.SMOOTH_CLIPS["test"]) + 1)
         )
@@ -143,8 +145,9 @@ class Verifier:
 
     def _original_frames(self, clip: Sample) -> Frames:
         def write(path: Path) -> None:
-            with self.network.scoring_deployment.installed(self.network.model):
-                frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
+            network = self.network
+            with (Deployment() if network.is_simplified else network.scoring_deployment).installed(network.given):
+                frames = fresh_process.upscale(network.given, clip.lq, network.options.device)
             save_file({"frames": frames.contiguous()}, path)
 
         return load_file(self.cache.file("original-frames", write, clip=clip.digest))["frames"]

@@ -33,7 +33,7 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module, eager_mode, seeded
 from oasis.runs.failures import is_out_of_memory
 
 Folds = dict[str, dict[str, Any]]
@@ -54,7 +54,7 @@ def find_folds(model: nn.Module, example: Tensor) -> Folds:
     """
     if next(root_of(model).parameters(), None) is None:
         return {}
-    with warnings.catch_warnings():
+    with warnings.catch_warnings(), eager_mode():
         warnings.simplefilter("ignore")  # the model has given its warnings before
         candidates, rewritten = _find_candidates(model, example)
         folds, rewritten = _select_folds(model, example, candidates, rewritten) if candidates or rewritten else ({}, [])
@@ -173,7 +173,7 @@ def _find_candidates(model: nn.Module, example: Tensor) -> tuple[Folds, list[str
 
 def _probe_shape(module: nn.Module, shape: list[int] | None, name: str, rewritten: list[str]) -> list[int] | None:
     """Return a small input shape for a module that is one layer with computed weights; None for any other module."""
-    is_standard = type(module).forward.__module__.startswith("torch.nn.")
+    is_standard = (type(module).forward.__module__ or "").startswith("torch.nn.")
     if not name or not shape or is_standard or next(module.parameters(), None) is None:
         return None
     for channel_dim in (1, len(shape) - 1):
