@@ -47,7 +47,7 @@ def add(commands: Commands) -> None:
         --per-layer         list every module, not only the top-level ones
         --csv OUT.csv       also write all modules to this file
         --time              also measure latency, throughput, time to first frame and peak memory
-        --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 3)
+        --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 6)
         --dtype DTYPE       float32, bfloat16 or float16 (default: the model's; bfloat16 for the bytes of OASIS models)
         {DEVICE_OPTION}
         [only for OASIS models]

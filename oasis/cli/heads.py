@@ -5,8 +5,10 @@ import json
 import sys
 import textwrap
 import warnings
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -162,16 +164,26 @@ def _route(args: argparse.Namespace) -> None:
     Reads heads.csv, writes routing.json, and prints the attention mass that each restricted head loses. The default
     rule meets a FLOP budget at any loss; threshold:tau=0.5 restricts only heads that are already local.
     """
+    from oasis.routing.heads import path_for_shape, read_heads_by_shape
+
+    by_shape, out = read_heads_by_shape(args.heads_csv), args.out or args.heads_csv.with_name("routing.json")
+    for index, (shape, heads) in enumerate(by_shape.items()):
+        if len(by_shape) > 1:
+            print(f"\nThe layers with {shape}, numbered from 0:")
+        _route_layers(args, heads, partial(path_for_shape, shape=shape) if index else Path, out)
+
+
+def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Callable[[Path], Path], out: Path) -> None:
+    """Route layers of one shape; `rename` gives their files a name of their own."""
     from oasis.routing import decide
     from oasis.routing.needs import Needs
 
-    heads = decide.read_heads(args.heads_csv)
     statistic = _statistic_of_arguments(args)
     if args.rule == "all":
         _compare_rules(args, heads, statistic)
         return
-    out = check_result_file(args.out or args.heads_csv.with_name("routing.json"), RoutingTable.load)
-    dense_layers = out.with_name("dense_layers.json")
+    out = check_result_file(rename(out), RoutingTable.load)
+    dense_layers = rename(out.with_name("dense_layers.json"))
     if args.dense_layers:
         check_result_file(
             dense_layers, lambda path: records.parse_file(path, lambda file: file.record(("dense_layers",)))
@@ -268,18 +280,20 @@ def _plot(args: argparse.Namespace) -> None:
 
 
 def _plot_table(heads_csv: Path, out: Path) -> None:
-    from oasis.routing.heads import read_heads
+    from oasis.routing.heads import path_for_shape, read_heads_by_shape
     from oasis.routing.needs import Needs
 
-    needs = Needs.of(read_heads(heads_csv))
+    by_shape = read_heads_by_shape(heads_csv)
     if find_spec("matplotlib") is None:
         raise UserError("plotting needs matplotlib: pip install matplotlib")
     from oasis.report import head_map
 
-    files.check_file_or_folder(out, folder=False)
-    files.check_overwrite([out], [heads_csv], may_replace=head_map.is_head_map)
-    head_map.save(needs, out)
-    print(needs, out, sep="\n")
+    for index, (shape, heads) in enumerate(by_shape.items()):
+        needs, path = Needs.of(heads), path_for_shape(out, shape) if index else out
+        files.check_file_or_folder(path, folder=False)
+        files.check_overwrite([path], [heads_csv], may_replace=head_map.is_head_map)
+        head_map.save(needs, path)
+        print(needs, path, sep="\n")
 
 
 def _print_routing(table: RoutingTable) -> None:

@@ -19,6 +19,7 @@ from oasis.heads.tokens import Tokens
 from oasis.heads.trace import AttentionTrace
 from oasis.heads.watching import watch
 from oasis.networks.pipelines.loading import DiffusersOptions
+from oasis.runs.kernels.stand_ins import stand_ins
 
 __all__ = [
     "PREFIX",
@@ -36,5 +37,6 @@ __all__ = [
     "default_patterns",
     "load",
     "parse_local_patterns",
+    "stand_ins",
     "watch",
 ]

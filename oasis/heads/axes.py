@@ -83,6 +83,10 @@ class Axes:
         """Forget all tensors."""
         self._axes.clear()
 
+    def forget(self, tensor: Tensor) -> None:
+        """Forget the axes of one tensor."""
+        self._axes.put(tensor, None)
+
     def of(self, tensor: Tensor) -> Shape:
         """Return the axes of a tensor."""
         axes = self._axes.get(tensor)
@@ -140,6 +144,16 @@ class Axes:
                 if tensor.shape[axis] == shape[axis] and certainty(axes[axis]) > certainty(best[axis]):
                     best[axis] = axes[axis]
         return tuple(best)
+
+    def of_sequences(self, axis: Axis, tokens: slice, count: int) -> Axis:
+        """Return the axis of one sequence, where some tokens of a packed axis are `count` sequences of equal length."""
+        axis = self._slice(axis, tokens.start, tokens.stop)
+        if axis is None or count == 1:
+            return axis
+        length = axis_parts.length_of(axis) // count
+        if len(axis_parts.pieces_of(axis)) > 1:
+            return self._slice(axis, 0, length)
+        return axis_parts.regroup([axis], (count, length))[1]
 
     def _reshaped(self, call: TorchCall) -> list[Shape]:
         source, output = call.inputs[0], call.outputs[0]
@@ -310,7 +324,7 @@ def _of_length(axis: Axis, length: int) -> Axis:
 
 
 _NAMES_BY_RULE: dict[Callable[[Axes, TorchCall], list[Shape]], str] = {
-    Axes._like_first: "to type_as expand_as setitem",
+    Axes._like_first: "to type_as expand_as setitem fused_attention",
     Axes._broadcast: "add radd iadd sub rsub isub mul rmul imul div truediv addcmul lerp where complex polar copy",
     Axes._reshaped: "reshape view flatten unflatten squeeze unsqueeze view_as reshape_as",
     Axes._permuted: "permute transpose swapaxes swapdims movedim moveaxis mT",

@@ -10,12 +10,13 @@ from jaxtyping import Bool, Float, Int
 from torch import Tensor, nn
 
 from oasis.errors import UserError
+from oasis.heads.streaming import Cache
 from oasis.heads.tokens import Contents as Contents
 from oasis.heads.tokens import Tokens
 from oasis.model import attention
 from oasis.model.attention.biased import MASKED, Bias, attend_in_biased_cells
 from oasis.model.attention.folded import dense_attention
-from oasis.model.attention.masked import Heads, pattern_mask
+from oasis.model.attention.masked import Heads, mask_between
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 
@@ -44,6 +45,11 @@ class AttentionCall:
         logits: The scores before the softmax, if the model computes them explicitly.
         timestep: The largest timestep that the forward pass received, if any.
         dropout: The model's attention dropout, which applies to global heads only.
+        score_rows: Returns the scores of the queries with some indices, if a fused kernel applies a mask or bias that
+            would be too large to store.
+        cache: The frames of the keys, if they include earlier chunks of a stream. `tokens` describes the queries.
+        left_out: Why the call is not a layer.
+        rest: For a `whole_layers` observer, the layer's windows that have another layout than this call.
     """
 
     module: str
@@ -61,10 +67,15 @@ class AttentionCall:
     logits: Float[Tensor, "b heads n m"] | None = None
     timestep: float | None = None
     dropout: float = 0.0
+    score_rows: Callable[[Int[Tensor, "r"]], Tensor] | None = None
+    cache: Cache | None = None
+    left_out: str = ""
+    rest: Sequence["AttentionCall"] = ()
 
     def part(self, layer: int, heads: slice) -> "AttentionCall":
         """Return the call restricted to a slice of its heads, renumbered as `layer`."""
         tensors = {name: getattr(self, name)[:, heads] for name in ("query", "key", "value")}
+        tensors["score_rows"] = self.score_rows and functools.partial(self.scores, heads=heads)
         logits = None if self.logits is None else self.logits[:, heads]
         mask = self._mask_of(heads)
         return replace(self, layer=layer, logits=logits, mask=mask, compute=lambda: self.output()[:, heads], **tensors)
@@ -87,6 +98,22 @@ class AttentionCall:
         """The token grid. Raises UserError if it is unknown."""
         return self.known_tokens.grid
 
+    @property
+    def key_tokens(self) -> Tokens:
+        """The layout of the keys, including any cache. Raises UserError if no grid is known."""
+        return self.known_tokens if self.cache is None else self.cache.tokens
+
+    def allowed(self, pattern: Pattern, rows: slice | Int[Tensor, "r"] = slice(None)) -> Bool[Tensor, "r m"]:
+        """Return the keys that a pattern allows to some queries; tokens outside the grid see and are seen by all."""
+        device = self.query.device
+        queries, keys = self.known_tokens.positions.to(device)[rows], self.key_tokens.positions.to(device)
+        is_outside = (queries[:, :1] < 0) | (keys[:, 0] < 0)
+        if self.cache is not None:
+            frames = torch.tensor(self.cache.frames, device=device)
+            queries = torch.cat([frames[list(self.cache.own)][queries[:, :1]], queries[:, 1:]], dim=1)
+            keys = torch.cat([frames[keys[:, :1]], keys[:, 1:]], dim=1)
+        return mask_between(pattern, queries, keys) | is_outside
+
     def output(self) -> Float[Tensor, "b heads n e"]:
         """Return the output of the unchanged attention."""
         return self.compute().reshape(*self.query.shape[:3], self.value.shape[-1])
@@ -94,7 +121,12 @@ class AttentionCall:
     @property
     def is_plain(self) -> bool:
         """Whether the scores are products of queries and keys alone, without position bias or mask."""
-        return self.logits is None and self.mask is None and not self.causal
+        return not self.has_own_scores and self.mask is None and not self.causal
+
+    @property
+    def has_own_scores(self) -> bool:
+        """Whether the scores cannot be expressed by a mask for torch's kernel."""
+        return self.logits is not None or self.score_rows is not None
 
     @property
     def masks_keys_alone(self) -> bool:
@@ -115,6 +147,9 @@ class AttentionCall:
         """
         if self.logits is not None:
             return self.logits[:, heads][:, :, rows].to(_precision(self.logits))
+        if self.score_rows is not None:
+            scores = self.score_rows(torch.arange(self.query.shape[2], device=self.query.device)[rows])
+            return scores.reshape(*self.query.shape[:2], *scores.shape[-2:])[:, heads]
         query, key = (x[:, heads].to(_precision(x)) for x in (self.query, self.key))
         scores = self.scale * (query[:, :, rows] @ key.mT)
         if self.mask is not None:
@@ -152,6 +187,8 @@ class AttentionCall:
         subset = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, indices], **tensors)
         if self.logits is not None:
             return replace(subset, logits=self.scores(indices)[items][..., indices])
+        if self.score_rows is not None:
+            return replace(subset, score_rows=lambda rows: self.scores(indices[rows])[items][..., indices])
         if self.is_plain:
             return subset
         bias = Bias(mask=self._mask_by_head, causal=self.causal, order=indices)
@@ -160,12 +197,12 @@ class AttentionCall:
         return replace(subset, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
     def in_raster(self) -> "AttentionCall":
-        """Return the same call with the grid's tokens in raster order."""
-        if self.tokens is None or self.tokens.order is None:
+        """Return the same call with the grid's tokens in raster order; a call with a cache stays as it is."""
+        if self.tokens is None or self.tokens.order is None or self.cache is not None:
             return self
         indices = torch.arange(self.query.shape[2], device=self.query.device)
         indices[self.tokens.video] = self.tokens.video.start + torch.tensor(self.tokens.order).argsort().to(indices)
-        return self._subset(slice(None), indices, replace(self.tokens, order=None))
+        return self._subset(slice(None), indices, replace(self.tokens, order=None, window=None))
 
     def products(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
         """Return q, k and v such that softmax(q k^T / sqrt(d)) v equals this attention, including bias and masks.
@@ -196,7 +233,7 @@ class AttentionCall:
 
     def for_kernels(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads, Bias | None]:
         """Like `ordered`, but return the mask separately for fused kernels, instead of as extra channels."""
-        if self.is_plain or self.logits is not None:
+        if self.is_plain or self.has_own_scores:
             return *self.ordered(heads), None
         query, key, value = (self.in_order(x[:, heads]) for x in (self.query, self.key, self.value))
         if query.device.type == "cpu":
@@ -239,7 +276,7 @@ class AttentionCall:
             return self._attend_densely(heads)
         order, grid = self._video_last, self.grid
         pattern = replace(pattern, text=int(self.query.shape[2]) - grid.tokens)
-        if self.logits is not None:
+        if self.has_own_scores or self.cache is not None:
             return self._attend_to_logits(pattern, heads)
         query, key, value, bias = self.for_kernels(heads) if backend == "folded" else (*self.ordered(heads), None)
         if bias is None:
@@ -251,32 +288,23 @@ class AttentionCall:
 
     def _attend_densely(self, heads: slice | list[int]) -> Float[Tensor, "b h n e"]:
         """Return the unchanged attention of some heads without computing that of the others."""
-        if self.logits is not None or heads == slice(None):
+        if self.has_own_scores or heads == slice(None):
             return self.output()[:, heads]
         query, key, value = (x[:, heads] for x in (self.query, self.key, self.value))
         mask = self._mask_of(heads)
         return F.scaled_dot_product_attention(query, key, value, mask, self.dropout, self.causal, scale=self.scale)
 
     def _attend_to_logits(self, pattern: Pattern, heads: slice | list[int]) -> Float[Tensor, "b h n e"]:
-        """Apply a pattern as a mask, because a model with explicit attention has already computed all scores."""
-        allowed = pattern_mask(pattern, self.grid, self.query.device)
-        if (order := self._video_last) is not None:
-            inverse = order.argsort()
-            allowed = allowed[inverse][:, inverse]
-        weights = self.scores(heads=heads).clamp(min=MASKED).masked_fill(~allowed, -torch.inf).softmax(-1)
+        """Apply a pattern as a mask on all scores, for calls that the kernels of local patterns do not take."""
+        weights = self.scores(heads=heads).clamp(min=MASKED).masked_fill(~self.allowed(pattern), -torch.inf).softmax(-1)
         return (weights @ self.value[:, heads].to(weights)).to(self.value)
 
     @functools.cached_property
     def _video_last(self) -> Int[Tensor, "n"] | None:
         """The order in which the grid's tokens come last, row by row; None if they do."""
-        indices = torch.arange(self.query.shape[2], device=self.query.device)
-        video, order = self.known_tokens.video, self.known_tokens.order
-        if video.stop == len(indices) and order is None:
-            return None
-        raster = indices[video]
-        if order is not None:
-            raster = raster[torch.tensor(order, device=indices.device).argsort()]
-        return torch.cat([indices[: video.start], indices[video.stop :], raster])
+        tokens = self.known_tokens
+        is_in_order = tokens.video.stop == self.query.shape[2] and tokens.order is None
+        return None if is_in_order else tokens.video_last.to(self.query.device)
 
 
 Observer = Callable[[AttentionCall], Tensor | None]
@@ -376,7 +404,8 @@ def attend_by_head(
         outputs[pattern] = call.output()[:, index] if is_reused else call.attend(pattern, index, backend=backend)
     # Models call `view` on the result, so it has the dtype (autocast) and memory layout that their own would have.
     layout = torch.preserve_format if call.logits is None else torch.contiguous_format
-    output = torch.empty_like(call.value, dtype=outputs.get(GLOBAL, call.value).dtype, memory_format=layout)
+    like = call.value[:, :, : call.query.shape[2]] if call.cache else call.value
+    output = torch.empty_like(like, dtype=outputs.get(GLOBAL, call.value).dtype, memory_format=layout)
     for pattern, heads in groups.items():
         output[:, _as_index(heads)] = outputs[pattern].to(output.dtype)
     return output

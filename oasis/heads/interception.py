@@ -1,24 +1,30 @@
 """Detect attention among the torch functions that a forward pass calls.
 
-Attention is either `scaled_dot_product_attention` or a softmax between two matrix products. A `TorchFunctionMode`
-intercepts both.
+Attention is `scaled_dot_product_attention`, a softmax between two matrix products, or a fused kernel of another
+package. A `TorchFunctionMode` intercepts all three.
 """
 
 import functools
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from types import FunctionType
+from types import FrameType, FunctionType
 from typing import Any, NamedTuple, Protocol
 
 import torch
 from torch import Tensor
+from torch._ops import OpOverload, OpOverloadPacket
 from torch.overrides import TorchFunctionMode
 
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor, TorchCall
 from oasis.heads.axis_parts import Axis
+from oasis.heads.omissions import CUSTOM_OPERATOR
 from oasis.heads.sequences import is_other_input
+from oasis.heads.tokens import Tokens
+from oasis.model.attention.biased import MASKED
 from oasis.networks.inference import tensors_in
+from oasis.runs.kernels.calls import KernelCall, Segment
 
 OTHER_KERNELS = (
     "flash_attn.flash_attn_interface",
@@ -30,10 +36,12 @@ OTHER_KERNELS = (
     "sageattn",
     "spas_sage_attn",
     "xformers.ops.fmha",
+    "mslk.attention",
+    "block_sparse_attn",
     "natten",
-    "torch.nn.attention.flex_attention",
 )
-"""Modules with fused kernels whose queries and keys cannot be intercepted."""
+"""Modules with fused kernels. Torch functions that they call are seen only if the kernel itself was not recognised."""
+_ATTENTION_OPERATOR = re.compile(r"attn|attention")
 INPUTS = ("input", "x", "a", "x1")
 """Keywords of torch's first argument, with the NumPy spellings that it accepts."""
 OPERANDS = (*INPUTS, "tensors", "query", "key", "value", "other", "x2", "mat1", "batch1", "mat2", "batch2", "weight")
@@ -44,12 +52,15 @@ class Origin(NamedTuple):
     """The origin of the queries of an attention call.
 
     `crosses`: they attend to another sequence, such as a prompt, which may have the same length. `follows`: they were
-    computed from the previous layer's output. `axis`: the composition of their sequence.
+    computed from the previous layer's output. `axis`: the composition of their sequence, and `keys` that of the keys.
+    `sequence`: their index among the sequences that a kernel call packs.
     """
 
     crosses: bool
     follows: bool
     axis: Axis
+    keys: Axis = None
+    sequence: int = 0
 
 
 class AttentionListener(Protocol):
@@ -68,6 +79,12 @@ class AttentionListener(Protocol):
     ) -> Tensor | None:
         """Receive an attention call, and return a replacement for its output, if any."""
 
+    def declared_tokens(self) -> Sequence[Tokens] | Tokens | str | None:
+        """Return the layout that the user declared for the running module, or one for each of its sequences."""
+
+    def leave_out(self, reason: str) -> None:
+        """Note that the running module attends in a way that cannot be shown."""
+
 
 class AttentionMode(TorchFunctionMode):
     """Intercepts the torch functions of a forward pass to detect attention and to track tensor axes."""
@@ -84,12 +101,7 @@ class AttentionMode(TorchFunctionMode):
 
     def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Call a function, by its own handler if it has one."""
-        caller = sys._getframe(1).f_globals.get("__name__", "")
-        if caller.startswith(OTHER_KERNELS):
-            raise UserError(
-                f"{self.watcher.name} computes attention with {caller}, whose queries and keys cannot be intercepted; "
-                "switch the model to torch's scaled_dot_product_attention"
-            )
+        self._check_readable(function, sys._getframe(1))
         handler, kwargs = HANDLERS.get(getattr(function, "__name__", "")), _in_signature_order(kwargs or {})
         output = function(*args, **kwargs) if handler is None else handler(self, function, *args, **kwargs)
         if handler is AttentionMode.project_and_attend:
@@ -97,6 +109,7 @@ class AttentionMode(TorchFunctionMode):
         inputs = tensors_in([*args, *(value for name, value in kwargs.items() if name != "out")])
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
         outputs = tensors_in(changed)
+        self._note_write(function, inputs)
         for descendants, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
             descends = attended or any(tensor in descendants for tensor in inputs)
             for tensor in outputs:
@@ -106,12 +119,33 @@ class AttentionMode(TorchFunctionMode):
             self.watcher.axes.follow(TorchCall(function, args, kwargs, inputs, outputs))
         return output
 
+    def _check_readable(self, function: Callable[..., Any], frame: FrameType) -> None:
+        """Raise UserError inside a kernel that was not recognised, and note operators that hide their attention."""
+        caller = frame.f_globals.get("__name__", "")
+        if caller.startswith(OTHER_KERNELS) and not caller.endswith(".attn_bias"):
+            raise UserError(
+                f"{self.watcher.name} computes attention with {frame.f_code.co_name} of {caller}, whose queries and "
+                "keys cannot be intercepted; switch the model to torch's scaled_dot_product_attention, or to a plain, "
+                "packed or variable-length kernel of FlashAttention, SageAttention or xformers"
+            )
+        if isinstance(function, OpOverload | OpOverloadPacket) and _ATTENTION_OPERATOR.search(str(function)):
+            self.watcher.leave_out(f"{CUSTOM_OPERATOR}: {function}")
+
+    def _note_write(self, function: Callable[..., Any], inputs: Sequence[Tensor]) -> None:
+        """Note if a buffer, such as a cache of keys, receives values that come from the clip."""
+        if function not in (Tensor.copy_, Tensor.__setitem__) or inputs[-1] not in self.watcher.from_clip:
+            return
+        buffer = inputs[0] if inputs[0]._base is None else inputs[0]._base
+        self.watcher.from_clip.put(buffer, True)
+        if any(map(is_other_input, self.watcher.axes.of(buffer))):
+            self.watcher.axes.forget(buffer)
+
     def _origin(self, query: Tensor, key: Tensor, query_axis: int, key_axis: int) -> Origin:
         """Return where queries come from; the two numbers say along which axes the tokens lie."""
         watcher = self.watcher
         queries, keys = watcher.axes.of(query)[query_axis], watcher.axes.of(key)[key_axis]
         is_prompt = key not in watcher.from_clip or (is_other_input(keys) and not is_other_input(queries))
-        return Origin(query in watcher.from_clip and is_prompt, query in watcher.from_layer, queries)
+        return Origin(query in watcher.from_clip and is_prompt, query in watcher.from_layer, queries, keys)
 
     def attend(
         self,
@@ -131,6 +165,48 @@ class AttentionMode(TorchFunctionMode):
         )
         fields: dict[str, Any] = {"mask": attn_mask, "causal": is_causal, "scale": scale or query.shape[-1] ** -0.5}
         return self._report(query, key, value, call, self._origin(query, key, -2, -2), dropout=dropout_p, **fields)
+
+    def run_kernel(
+        self, function: Callable[..., Any], query: Tensor, key: Tensor, value: Tensor, call: KernelCall
+    ) -> Any:
+        """Handle a call of another package's kernel. The sequences that it packs are shown one after the other."""
+        self.attended = True
+        compute = functools.cache(lambda: function(query, key, value, call))
+        origin, segments = self._origin(query, key, call.token_axis, call.token_axis), self._segments(call)
+        outputs = [self._show_segment(call, segment, origin, compute) for segment in segments]
+        replaced = [(segment, x) for segment, x in zip(segments, outputs, strict=True) if x is not None]
+        if not replaced:
+            return compute()
+        result = call.new_output() if len(replaced) == len(segments) and call.returns_tensor else compute()
+        output = tensors_in([result])[0].clone()
+        for segment, replacement in replaced:
+            part = call.part_of(output, segment)
+            part.copy_(replacement.reshape(part.shape))
+        return output if isinstance(result, Tensor) else (output, *result[1:])
+
+    def _segments(self, call: KernelCall) -> list[Segment]:
+        """Return the sequences of a call as the declared layout describes them: one by one, as a batch, or as one."""
+        declared = self.watcher.declared_tokens()
+        if isinstance(declared, Tokens) and len(call.spans) > 1 and call.spans[-1][0].stop == declared.count:
+            return [call.joined()]
+        return call.segments(batched=not isinstance(declared, list))
+
+    def _show_segment(
+        self, call: KernelCall, segment: Segment, origin: Origin, compute: Callable[[], Any]
+    ) -> Tensor | None:
+        if segment.tokens != slice(None):
+            axis = self.watcher.axes.of_sequences(origin.axis, segment.tokens, len(segment.query))
+            index = segment.extent.items.start
+            origin = Origin(origin.crosses, origin.follows and not index, axis, sequence=index)
+        fields = dict(segment.as_torch or {"score_rows": functools.partial(_scores_of_rows, segment)})
+        query, key, value = segment.query, segment.key, segment.value
+        if call.token_axis == 1 and call.operands[0].ndim == 3:  # the heads are in the batch axis
+            query, key, value = query[:, 0], key[:, 0], value[:, 0]
+            fields["mask"] = None if fields.get("mask") is None else fields["mask"][:, 0]
+        fields |= {"scale": segment.scale, "dropout": call.options.get("dropout_p", 0.0)}
+        return self.watcher.show(
+            query, key, value, lambda: call.part_of(tensors_in([compute()])[0], segment), origin, **fields
+        )
 
     def normalise(self, function: Callable[..., Tensor], *args: Any, **kwargs: Any) -> Tensor:
         """Keep the scores of a softmax over the last product."""
@@ -193,11 +269,19 @@ class AttentionMode(TorchFunctionMode):
 
 HANDLERS: Mapping[str, Callable[..., Any]] = {
     "scaled_dot_product_attention": AttentionMode.attend,
+    "fused_attention": AttentionMode.run_kernel,
     **dict.fromkeys(("softmax", "special_softmax"), AttentionMode.normalise),
     **dict.fromkeys(("matmul", "__matmul__", "linalg_matmul", "bmm", "baddbmm", "einsum"), AttentionMode.multiply),
     "multi_head_attention_forward": AttentionMode.project_and_attend,
 }
 """The handler of each intercepted torch function, by name."""
+
+
+def _scores_of_rows(segment: Segment, rows: Tensor) -> Tensor:
+    """Return the scores of some queries. Hidden keys are lowered by `MASKED`, as under a mask for torch's kernel."""
+    products = segment.products(rows)
+    scores = segment.modify(products, rows)
+    return torch.where(scores.isneginf(), products + MASKED, scores)
 
 
 def _in_signature_order(kwargs: Mapping[str, Any]) -> Mapping[str, Any]:

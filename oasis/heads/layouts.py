@@ -54,11 +54,6 @@ def join_parts(parts: Sequence[CallFields], heads: int, name: str) -> CallFields
     queries = [part["query"] for part in parts]
     if len(parts) == 1 and _has_whole_heads(queries[0], heads):
         return first
-    if len(sizes := dict.fromkeys(query.shape[-2] for query in queries)) > 1:
-        raise UserError(
-            f"{name} attends to windows of different sizes ({' and '.join(map(str, sizes))} tokens), which a "
-            "HeadTable does not support; use an input size that is a multiple of the window size"
-        )
     axis = _axis_of_parts(queries, heads, name)
     order = _order_of_rows(queries, heads, name)
 

@@ -88,15 +88,18 @@ class LayerNumbers:
         """Return whether a module was named as a layer."""
         return self.names is not None and path in self.names
 
-    def number_of(self, path: str, *, forward: int, is_recomputed: bool) -> int | None:
+    def number_of(self, path: str, *, forward: int, is_recomputed: bool, is_chunk: bool = False) -> int | None:
         """Return the number of a layer; those of a module that attends several times follow each other.
 
-        `forward`: counted from 1. `is_recomputed`: whether the module runs once more, for gradients.
+        `forward`: counted from 1. `is_recomputed`: whether the module runs once more, for gradients. `is_chunk`:
+        whether it has cached keys, and so continues its last layer if a forward pass loops over chunks.
         """
         if self.names is not None and path not in self.names:
             return None
         if is_recomputed:
             return self._only_number(path)
+        if is_chunk and self.attended[path]:
+            return self.numbers[path, self.attended[path] - 1]
         key = path, self.attended[path]
         self.attended[path] += 1
         if key not in self.numbers:

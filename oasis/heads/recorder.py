@@ -10,10 +10,12 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.heads import rowwise
 from oasis.heads.calls import AttentionCall
 from oasis.model.attention import narrow
 from oasis.model.attention.biased import MASKED, Bias
 from oasis.model.attention.lse import (
+    AttentionStatistics,
     AttentionWithLse,
     attention_lse,
     attention_statistics,
@@ -69,31 +71,46 @@ class HeadProbe:
         if call.layer is None:
             return None
         layer, grid = call.layer, call.grid
+        heads = range(call.query.shape[1]) if self.head_order is None else self.head_order[layer]
+        if call.rest or call.cache is not None or call.score_rows is not None:
+            self._record_rowwise(call, layer, heads)
+            return None
         query, key, value, bias = call.for_kernels()
         reuses_output = self.returns_output and bias is None and _can_reuse_output(call, query, value)
         query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
         _check_finite(layer, query=query, key=key, value=value)
-        heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
         text = query.shape[2] - grid.tokens
         dense, attend_locally = self._attend(query, key, value, grid, bias)
         video = slice(text, None)
         dense_norm = _norm_per_head(dense.out[:, :, video])
         diagnostics = attention_statistics(query, key, dense.lse, grid, self.queries, bias)
-        if text:
-            masses = zip(heads, diagnostics.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
-            self.text_rows += [{"layer": layer, "head": head, "text_mass": mass} for head, mass in masses]
         for pattern in (replace(pattern, text=text) for pattern in self.patterns):
             local = attend_locally(pattern)
             kl = (dense.lse - local.lse)[:, :, video].double()
             _check_divergence(kl, layer, pattern)
             error = _norm_per_head((dense.out - local.out)[:, :, video]) / dense_norm
-            columns = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
-            self._add_head_rows(
-                columns, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, diagnostics
-            )
+            uniform = _kl_of_uniform_head(call, pattern, bias)
+            self._add_head_rows(_columns(call, pattern), heads, kl.clamp_min(0), uniform, error, diagnostics)
+        self._finish_layer(layer, heads, diagnostics, text)
+        return dense.out if reuses_output else None
+
+    def _record_rowwise(self, call: AttentionCall, layer: int, heads: Sequence[int]) -> None:
+        calls, text = [call, *call.rest], call.query.shape[2] - call.grid.tokens
+        for part in calls:
+            _check_finite(layer, query=part.query, key=part.key, value=part.value)
+        kls, uniform_kls, errors, norm = rowwise.divergences(calls, self.patterns)
+        diagnostics = rowwise.diagnostics(calls, self.queries)
+        for pattern, kl, uniform, error in zip(self.patterns, kls, uniform_kls, errors, strict=True):
+            columns, error = _columns(call, replace(pattern, text=text)), (error.sum(-1) / norm[0].sum(-1)).sqrt()
+            self._add_head_rows(columns, heads, kl[None].clamp_min(0), uniform.mean().item(), error, diagnostics)
+        self._finish_layer(layer, heads, diagnostics, text)
+
+    def _finish_layer(self, layer: int, heads: Sequence[int], diagnostics: AttentionStatistics, text: int) -> None:
+        if text:
+            masses = zip(heads, diagnostics.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
+            self.text_rows += [{"layer": layer, "head": head, "text_mass": mass} for head, mass in masses]
         self._add_profile_rows(layer, heads, diagnostics.frame_mass.double().mean(0))
         self.tick()
-        return dense.out if reuses_output else None
 
     def _attend(
         self, query: Tensor, key: Tensor, value: Tensor, grid: Grid, bias: Bias | None
@@ -131,6 +148,10 @@ class HeadProbe:
             row["queries"] = diagnostics.entropy[:, index].numel()
             row[DENSITY] = diagnostics.density[:, index].double().mean().item()
             self.head_rows.append(row)
+
+
+def _columns(call: AttentionCall, pattern: Pattern) -> dict[str, Any]:
+    return {"layer": call.layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
 
 
 def _can_reuse_output(call: AttentionCall, query: Tensor, value: Tensor) -> bool:

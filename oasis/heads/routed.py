@@ -144,6 +144,12 @@ class HookRouting:
         self._last_forward[call.module] = call.forward
         if self._is_new(call.grid):
             warn_if_far(call.grid, profiled_grid(self.settings.table))
+        if (call.cache or call.score_rows) and self._is_new("masked"):
+            warnings.warn(
+                f"{call.module} has cached keys or a kernel's own mask, so patterns are applied as masks on all "
+                "scores. Routing changes its output but saves no time.",
+                stacklevel=1,
+            )
         if call.logits is not None and self._is_new("logits"):
             warnings.warn(
                 f"{call.module} computes all attention scores itself, so routing changes its output but saves no "

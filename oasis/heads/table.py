@@ -1,7 +1,10 @@
 """`HeadTable`: collect head statistics from any model while it runs, and save or plot them."""
 
+import html
 import warnings
+from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
@@ -16,10 +19,11 @@ from oasis.heads.adapters import PATTERNS, parse_local_patterns
 from oasis.heads.calls import AttentionCall
 from oasis.heads.hooks import unwrap
 from oasis.heads.notebook import html_of_needs
+from oasis.heads.omissions import Omissions
 from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
 from oasis.heads.weight_hash import weights_sha256
 from oasis.routing.grid import Grid
-from oasis.routing.heads import COLUMNS, DENSITY, check_heads
+from oasis.routing.heads import COLUMNS, DENSITY, path_for_shape, split_by_shape
 from oasis.routing.needs import Needs
 
 if TYPE_CHECKING:
@@ -33,7 +37,10 @@ class HeadTable:
     """An observer for `watch` that collects the head statistics of your own model, as `oasis profile` does.
 
     Each forward pass counts as one clip; in a padded batch of texts, each text does. Printing the table shows how many
-    heads are local, and a notebook shows which.
+    heads are local and which calls were left out, and a notebook shows the heads.
+
+    Layers may differ in their grid and number of heads. For a streaming model, the table's grid has the most frames
+    that any chunk attended to; for windows of several sizes, it is the largest window.
 
     Args:
         model: The model to profile.
@@ -42,8 +49,8 @@ class HeadTable:
         queries: Queries sampled per frame for diagnostics (entropy, distance); None uses all.
 
     Raises:
-        UserError: While the model is watched, if its weights differ from those at construction, or if layers differ in
-            their number of heads or token grid.
+        UserError: While the model is watched, if its weights differ from those at construction, or if the input size
+            changes.
     """
 
     layers = 1  # at least, see `Observer`
@@ -63,12 +70,17 @@ class HeadTable:
         self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}
         self.parameter_versions, self.parameter_ids = _parameter_versions(self.model), _parameter_ids(self.model)
         self.rows: list[dict[str, Any]] = []
-        self.first_layer: tuple[str, int, Grid] | None = None
-        """Module name, number of heads and grid of the first layer."""
+        self.omissions = Omissions()
+        self._grids: dict[int, list[Grid]] = {}
+        """The grids of each layer's keys."""
+        self._input_grids: dict[int, Grid] = {}
+        """The grid of each layer in its first call without a cache."""
+        self._ragged: set[int] = set()
+        """The layers with windows of several sizes."""
         self.forwards = 0
         self._forward = -1
         """The index that `watch` gave to the last forward pass; every `watch` counts from 0."""
-        self._layers_of_forward: set[int] = set()
+        self._layers_of_forward = Counter[int]()
         self.path = ""
         """The name of the table's model inside the one that is watched."""
 
@@ -88,42 +100,52 @@ class HeadTable:
     def __call__(self, call: AttentionCall) -> None:
         """Add the rows of one layer."""
         if call.layer is None:
+            self.omissions.add(call.left_out, call.module)
             return
         if self.path and not f"{call.module}.".startswith(f"{self.path}."):
             raise UserError(
                 f"{call.module} is outside {self.path}, the submodule that this HeadTable was created for; pass that "
                 "submodule to watch()"
             )
-        if call.forward != self._forward or call.layer in self._layers_of_forward:
-            self._forward, self._layers_of_forward = call.forward, set()
+        if call.forward != self._forward or (call.layer in self._layers_of_forward and call.cache is None):
+            self._forward, self._layers_of_forward = call.forward, Counter()
             self.forwards += 1
             self._check_weights()
-        self._layers_of_forward.add(call.layer)
-        self._check_size(call)
-        for clip, part in call.texts(f"forward {self.forwards - 1}"):
+        chunk = self._layers_of_forward[call.layer]
+        self._layers_of_forward[call.layer] += 1
+        self._note_size(call, call.layer)
+        for clip, part in call.texts(f"forward {self.forwards - 1}" + (f", chunk {chunk}" if chunk else "")):
             probe = HeadProbe(self.patterns, queries=self.queries, bit_identical=False)
             probe(part)
-            columns = {**self.columns, "backend": "sdpa", "clip": clip, **grid_columns(part.grid)}
+            columns = {**self.columns, "backend": "sdpa", "clip": clip, **grid_columns(part.key_tokens.grid)}
             columns["timestep"] = call.timestep or 0.0
             self.rows += [{**columns, **row} for row in probe.head_rows]
 
-    def _check_size(self, call: AttentionCall) -> None:
-        heads, grid = call.query.shape[1], call.grid
-        self.first_layer = self.first_layer or (call.module, heads, grid)
-        module, first_heads, first_grid = self.first_layer
-        if call.is_masked_text:  # texts may differ in length
-            grid = first_grid
-        if grid != first_grid and module == call.module and self.forwards > 1 and len(self._layers_of_forward) == 1:
+    def _note_size(self, call: AttentionCall, layer: int) -> None:
+        if call.is_masked_text:  # texts may differ in length here
+            return
+        grids = self._grids.setdefault(layer, [])
+        grids.append(call.key_tokens.grid)
+        earlier = self._input_grids.setdefault(layer, call.grid) if call.cache is None else call.grid
+        earlier = replace(grids[0], t=earlier.t)
+        if call.grid != earlier:
             raise UserError(
-                f"this forward pass has a token grid of {grid}, but earlier ones had {first_grid}; create one "
+                f"this forward pass has a token grid of {call.grid}, but earlier ones had {earlier}; create one "
                 "HeadTable per input size"
             )
-        for what, one, other in (("numbers of heads", first_heads, heads), ("grids", first_grid, grid)):
-            if one != other:
-                raise UserError(
-                    f"{module} and {call.module} have different {what} ({one} and {other}), but all layers of a "
-                    "HeadTable must match; select matching layers with heads.watch(..., layers=[...])"
-                )
+        if any(part.grid != call.grid for part in call.rest):
+            self._ragged.add(layer)
+
+    def _with_common_grids(self, heads: pd.DataFrame) -> pd.DataFrame:
+        """Give all rows of a layer its largest grid. Windows of several sizes count as the largest that holds them."""
+        largest = {layer: max(grids, key=lambda grid: grid.tokens) for layer, grids in self._grids.items()}
+        counts = heads.groupby("layer")["head"].max()
+        for layer, grid in largest.items():
+            alike = [other for n, other in largest.items() if layer in self._ragged and counts[n] == counts[layer]]
+            holding = [other for other in alike if other.t >= grid.t and other.h >= grid.h and other.w >= grid.w]
+            common = max([grid, *holding], key=lambda grid: grid.tokens)
+            heads.loc[heads["layer"] == layer, ["T", "H", "W"]] = common.t, common.h, common.w
+        return heads
 
     def _check_weights(self, always: bool = False) -> None:
         if (versions := _parameter_versions(self.model)) != self.parameter_versions or always:
@@ -147,7 +169,7 @@ class HeadTable:
         """
         if not self.rows:
             raise UserError("the table has no rows; run the model inside `with heads.watch(model, table):`")
-        heads = pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY])
+        heads = self._with_common_grids(pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY]))
         layers = heads.groupby("clip", sort=False)["layer"].nunique()
         if (incomplete := layers[layers < heads["layer"].nunique()]).size:
             warnings.warn(
@@ -156,7 +178,7 @@ class HeadTable:
                 stacklevel=3,
             )
             heads = heads[~heads["clip"].isin(incomplete.index)]
-        check_heads(heads)
+        split_by_shape(heads)  # checks them
         return heads
 
     def save(self, path: Path | str) -> None:
@@ -164,30 +186,51 @@ class HeadTable:
 
         Args:
             path: The output file; its folder is created if needed. The suffixes .png, .svg and .pdf select the figure
-                of `draw`.
+                of `draw`. If layers differ in shape, each further shape gets a figure with a suffix in its name.
         """
         path, heads = Path(path), self.dataframe()
         if path.suffix.lower() in FIGURE_SUFFIXES:
-            _head_map().save(Needs.of(heads), path)
+            for index, (shape, rows) in enumerate(split_by_shape(heads).items()):
+                _head_map().save(Needs.of(rows), path_for_shape(path, shape) if index else path)
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             files.write_csv(path, heads, 9)
 
-    def draw(self) -> "Figure":
-        """Return a matplotlib figure of the pattern that each head needs, by layer."""
-        return _head_map().draw(Needs.of(self.dataframe()))
+    def draw(self, shape: str | None = None) -> "Figure":
+        """Return a matplotlib figure of the pattern that each head needs, by layer.
+
+        Args:
+            shape: Which layers to draw if they differ, as the printed table names them, such as "5 heads over 1x64x64".
+
+        Returns:
+            The figure.
+
+        Raises:
+            UserError: If the layers differ and `shape` is not one of theirs.
+        """
+        needs = self._needs()
+        if shape not in needs and (shape is not None or len(needs) > 1):
+            raise UserError(f"shape is {shape!r}; choose the layers to draw from {', '.join(map(repr, needs))}")
+        return _head_map().draw(needs[shape or next(iter(needs))])
+
+    def _needs(self) -> dict[str, Needs]:
+        return {shape: Needs.of(rows) for shape, rows in split_by_shape(self.dataframe()).items()}
 
     def __repr__(self) -> str:
         try:
-            return str(Needs.of(self.dataframe()))
+            needs = self._needs()
         except ValueError as error:
             return f"HeadTable of {self.columns['model']}: {error}"
+        lines = [f"{part} ({shape})" if len(needs) > 1 else str(part) for shape, part in needs.items()]
+        return "\n".join([*lines, str(self.omissions)]).rstrip()
 
     def _repr_html_(self) -> str | None:
         try:
-            return html_of_needs(Needs.of(self.dataframe()))
+            needs = self._needs()
         except ValueError:
             return None  # a notebook then shows the text, which says why
+        parts = [f"<p>{shape}</p>" * (len(needs) > 1) + html_of_needs(part) for shape, part in needs.items()]
+        return "".join(parts) + f"<p>{html.escape(str(self.omissions))}</p>" * bool(self.omissions)
 
 
 def _head_map() -> ModuleType:

@@ -1,12 +1,15 @@
 """The layout of a token sequence: which tokens lie on a grid, and where the others (text, class tokens) are."""
 
+import functools
 import itertools
 import warnings
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
 import torch
+from jaxtyping import Int
+from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.routing import RoutingTable
@@ -27,12 +30,14 @@ class Tokens:
         on_grid: The kind whose tokens form the grid.
         grid: The frames, rows and columns of that kind.
         order: The indices of the grid's tokens in sequence order, or None for raster order.
+        window: The (frames, rows, columns) of the windows that give this order, if known.
     """
 
     parts: Mapping[str, int]
     on_grid: str
     grid: Grid
     order: tuple[int, ...] | None = None
+    window: tuple[int, ...] | None = field(default=None, compare=False)
 
     @classmethod
     def of(cls, sizes: Mapping[str, int | Sequence[int]]) -> "Tokens":
@@ -51,8 +56,9 @@ class Tokens:
         """Return the same tokens in another order; `order`: see `watch`; UserError unless it has every token once."""
         numbers = torch.arange(self.grid.tokens)
         sides = (self.grid.t, self.grid.h, self.grid.w)
-        indices = torch.as_tensor(order)
-        if len(indices) == 3 != self.grid.tokens and bool((indices > 0).all()):
+        indices, window = torch.as_tensor(order), None
+        if len(indices) == 3 and bool((indices > 0).all()):
+            window = tuple(indices.tolist())
             cells = [
                 position // size for position, size in zip(torch.unravel_index(numbers, sides), indices, strict=True)
             ]
@@ -63,7 +69,34 @@ class Tokens:
                 f"order= has {len(indices)} entries; it must be a permutation of 0 to {self.grid.tokens - 1}, or the "
                 "(frames, rows, columns) of a window"
             )
-        return replace(self, order=tuple(indices.tolist()))
+        return replace(self, order=tuple(indices.tolist()), window=window)
+
+    def of_length(self, count: int) -> "Tokens | None":
+        """Return the layout with as many frames as make it `count` tokens long; None if no number of frames does."""
+        if count == self.count:
+            return self
+        frames, rest = divmod(count - self.count + self.grid.tokens, self.grid.frame)
+        if rest or frames < 1 or (self.order and not self.window and frames % self.grid.t):
+            return None
+        grid = replace(self.grid, t=frames)
+        tokens = Tokens({**self.parts, self.on_grid: grid.tokens}, self.on_grid, grid)
+        if self.order is None:
+            return tokens
+        starts = range(0, grid.tokens, self.grid.tokens)
+        return tokens.sorted_as(self.window or [start + index for start in starts for index in self.order])
+
+    @functools.cached_property
+    def video_last(self) -> Int[Tensor, "n"]:
+        """The indices that put the grid's tokens last, in raster order."""
+        indices = torch.arange(self.count)
+        raster = indices[self.video] if self.order is None else indices[self.video][torch.tensor(self.order).argsort()]
+        return torch.cat([indices[: self.video.start], indices[self.video.stop :], raster])
+
+    @functools.cached_property
+    def positions(self) -> Int[Tensor, "n 3"]:
+        """The frame, row and column of each token; -1 outside the grid."""
+        raster = torch.cartesian_prod(*map(torch.arange, (self.grid.t, self.grid.h, self.grid.w)))
+        return torch.cat([raster.new_full((self.count - len(raster), 3), -1), raster])[self.video_last.argsort()]
 
     @property
     def contents(self) -> dict[str, int | tuple[int, int, int]]:

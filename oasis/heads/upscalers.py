@@ -1,15 +1,16 @@
 """Model adapter for super-resolution transformers: any that spandrel loads (SwinIR, HAT, DAT, ...), or user code.
 
-Their heads attend inside windows of pixels, so patterns are smaller windows, down to the pixel itself. A layer is one
-call of attention; where calls differ in their number of heads, each is cut into several layers of equal size.
+Their heads attend inside windows of pixels or over the whole frame, so patterns are smaller windows, down to the token
+itself. A layer is one call of attention; where calls differ in their number of heads, each is cut into several layers
+of equal size. A pattern must cost the same in all layers, so an adapter holds the layers of one token grid.
 """
 
 import contextlib
 import math
-import statistics
 import sys
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -22,6 +23,7 @@ from tqdm import tqdm
 from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall, Observer, change
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
+from oasis.heads.omissions import Omissions
 from oasis.heads.routed import attend_by
 from oasis.heads.watching import watch
 from oasis.model.spandrel import SpandrelNetwork
@@ -34,18 +36,36 @@ from oasis.routing.grid import Grid
 
 PATTERNS = ("window-4x4", "window-1x1")
 """Default candidate patterns. With a 1x1 window, a pixel attends only to itself."""
+_REMEDY = "`oasis redundancy` analyses any network, and oasis.heads.watch records any attention in Python"
 
 
 class HeadGroup(NamedTuple):
-    """A slice of the heads of one attention module, which tables list as one layer."""
+    """A slice of the heads of one attention module, which tables list as one layer.
+
+    `call` tells apart the calls of a module that attends several times in a forward pass.
+    """
 
     module: str
     heads: slice
+    call: int = 0
+
+
+class _Call(NamedTuple):
+    """One self-attention call, without its tensors; `shape` is that of its queries."""
+
+    module: str
+    call: int
+    grid: Grid
+    shape: torch.Size
 
 
 @dataclass(frozen=True, kw_only=True)
 class UpscalerAdapter(VideoAdapter):
-    """Model adapter for an image upscaler, which takes a clip as a batch. `window` is its attention window."""
+    """Model adapter for an image upscaler, which takes a clip as a batch.
+
+    `window` is its token grid on the clip that it was made for, and `text` the number of other tokens. `left_out`
+    describes the attention calls that are not among its layers.
+    """
 
     name: str
     weights_sha256: str
@@ -55,6 +75,9 @@ class UpscalerAdapter(VideoAdapter):
     head_dim: int
     trained: bool = True
     code_sha256: str = ""
+    text: int = 0
+    left_out: str = ""
+    _traces: dict[torch.Size, tuple[list[_Call], Omissions]] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def description(self) -> AdapterDescription:
@@ -70,9 +93,11 @@ class UpscalerAdapter(VideoAdapter):
             head_order=(tuple(range(heads.stop - heads.start)),) * len(self.layers),
             head_dim=self.head_dim,
             token=(1, 1),
+            text=self.text,
             scale=self.network.scale,
             record={
                 **({"code_sha256": self.code_sha256} if self.code_sha256 else {}),
+                **({"left out": self.left_out} if self.left_out else {}),
                 "network": type(self.network.network).__name__,
                 "layer names": [f"{layer.module}, heads from {layer.heads.start}" for layer in self.layers],
             },
@@ -95,19 +120,76 @@ class UpscalerAdapter(VideoAdapter):
         )
         yield self
 
+    def by_grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> list["UpscalerAdapter"]:
+        """Return an adapter for each token grid of the network on a clip; that with the most calls comes first."""
+        calls, omissions = self._trace(frames)
+        groups = defaultdict[tuple[int, ...], list[_Call]](list)
+        for call in calls:
+            groups[call.shape[2], call.grid.t, *sorted((call.grid.h, call.grid.w))].append(call)
+        ranked = sorted(groups.values(), key=lambda group: (-len(group), -group[0].shape[2]))
+        return [self._with_layers(group, str(omissions)) for group in ranked]
+
+    def _with_layers(self, calls: Sequence[_Call], left_out: str) -> "UpscalerAdapter":
+        size, first = math.gcd(*(call.shape[1] for call in calls)), calls[0]
+        layers = tuple(
+            HeadGroup(call.module, slice(start, start + size), call.call)
+            for call in calls
+            for start in range(0, call.shape[1], size)
+        )
+        text = first.shape[2] - first.grid.tokens
+        return replace(self, layers=layers, window=first.grid, head_dim=first.shape[3], text=text, left_out=left_out)
+
+    def _trace(self, frames: UInt8[Tensor, "t 3 h w"]) -> tuple[list[_Call], Omissions]:
+        """Return the self-attention calls on clips of a size, and what else attends."""
+        if frames.shape not in self._traces:
+            calls: dict[int, _Call] = {}
+
+            def note(call: AttentionCall) -> None:
+                if call.layer in calls:
+                    raise UserError(f"{call.module} attends to windows or chunks one after the other")
+                if call.layer is not None:
+                    earlier = sum(other.module == call.module for other in calls.values())
+                    calls[call.layer] = _Call(call.module, earlier, call.grid, call.query.shape)
+
+            try:
+                with torch.inference_mode(), watch(self.network.network, note) as seen:
+                    self._upscale(frames)
+            except UserError as error:
+                raise UserError(f"{error}; {_REMEDY}") from error
+            if not calls:
+                raise UserError(f"{self.name} has no self-attention over a token grid ({seen.omissions}); {_REMEDY}")
+            self._traces[frames.shape] = [*calls.values()], seen.omissions
+        return self._traces[frames.shape]
+
+    def _first_call(self, frames: UInt8[Tensor, "t 3 h w"]) -> _Call:
+        first = self.layers[0]
+        for call in self._trace(frames)[0]:
+            if (call.module, call.call) == (first.module, first.call):
+                return call
+        raise UserError(
+            f"{first.module} has no token grid on frames of {frames.shape[2]}x{frames.shape[3]}; raise --crop"
+        )
+
     def grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> Grid:
-        """Return the grid of a window, whatever the size of the clip."""
-        return self.window
+        """Return the grid of a window, or that of the whole frame or clip. The model runs once for each size."""
+        return self._first_call(frames).grid
 
     def background_images(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
-        """Return the mean of all windows of the first frame, as the background of attention maps."""
-        windows = frames[0].unfold(1, self.window.h, self.window.h).unfold(2, self.window.w, self.window.w)
-        return [windows.float().mean(dim=(1, 2)).to(torch.uint8)]
+        """Return the backgrounds of attention maps: frames, or for window attention the mean of their windows."""
+        _, _, grid, shape = self._first_call(frames)
+        shown = [frames[t * len(frames) // grid.t] for t in range(grid.t)]
+        if shape[0] <= len(frames) or grid.h > frames.shape[2] or grid.w > frames.shape[3]:
+            return shown
+        windows = (frame.unfold(1, grid.h, grid.h).unfold(2, grid.w, grid.w) for frame in shown)
+        return [frame.float().mean(dim=(1, 2)).to(torch.uint8) for frame in windows]
+
+    def _upscale(self, frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "t 3 y x"]:
+        return self.network(frames.to(next(self.network.parameters(), frames).device) / 255)
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Float[Tensor, "t 3 y x"]:
         """Return the upscaled frames in [0, 1]; `observe` is called for every layer."""
         with watch(self.network.network, self._by_layer(observe or change({}))):
-            return self.network(frames.to(next(self.network.parameters()).device) / 255)
+            return self._upscale(frames)
 
     def dense(self, frames: UInt8[Tensor, "t 3 h w"]) -> "DenseUpscaler":
         """Return the dense forward of a clip."""
@@ -118,8 +200,14 @@ class UpscalerAdapter(VideoAdapter):
         return lambda: self.run(frames, None if table is None else attend_by(table))
 
     def _by_layer(self, observe: Observer) -> Observer:
+        calls = Counter[str]()
+
         def observe_groups(call: AttentionCall) -> Tensor | None:
-            groups = [(layer, group.heads) for layer, group in enumerate(self.layers) if group.module == call.module]
+            if call.layer is None:
+                return None
+            key = call.module, calls[call.module]
+            calls[call.module] += 1
+            groups = [(n, group.heads) for n, group in enumerate(self.layers) if (group.module, group.call) == key]
             outputs = [(heads, observe(call.part(layer, heads))) for layer, heads in groups]
             if all(output is None for _, output in outputs):
                 return None
@@ -142,7 +230,7 @@ class DenseUpscaler:
     def __init__(self, model: UpscalerAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> None:
         self.model = model
         self.frames = frames
-        self.grid = model.window
+        self.grid = model.grid(frames)
         self._layers: list[AttentionLayer] = []
         self._outputs: dict[str, Any] = {}
         network = model.network.network
@@ -252,60 +340,50 @@ class _BatchOfFrames(nn.Module):
         return torch.cat(list(self.upscale_frames(frames)))
 
 
-def _window_attention(network: SpandrelNetwork | _BatchOfFrames, frames: int, device: str) -> list[AttentionCall]:
-    calls: list[AttentionCall] = []
-    image = torch.linspace(0, 1, 3 * 64 * 64, device=device).view(1, 3, 64, 64)
-    with torch.inference_mode(), watch(network.network, calls.append):
-        network(image.repeat(frames, 1, 1, 1))
-    return [call for call in calls if call.layer is not None]
-
-
 def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     """Load a super-resolution transformer by its name, its weights file or its code.
 
+    The adapter holds the layers of the most common token grid; `by_grid` returns the others as well.
+
     Raises:
-        UserError: If it has no attention over windows of pixels, or if its attention depends on the clip length.
+        UserError: If it has no self-attention over a token grid, or keeps a state between frames.
     """
     loaded = loader.load(model, device=device)
     for line in loaded.assumed:
         tqdm.write(line, file=sys.stderr)
-    remedy = "`oasis redundancy` analyses any network, and oasis.heads.watch records any attention in Python"
     network: Any = _BatchOfFrames(loaded.model) if isinstance(loaded.model, CustomNetwork) else loaded.model.network
     if not isinstance(network, SpandrelNetwork | _BatchOfFrames):
-        raise UserError(f"{loaded.name} has no attention heads that this command can measure; {remedy}")
-    try:
-        windows = _window_attention(network, 1, device)
-    except UserError as error:
-        raise UserError(f"{error}; {remedy}") from error
-    if not windows:
-        raise UserError(f"{loaded.name} does not use spatial window attention, which this command requires; {remedy}")
-    if isinstance(loaded.model, CustomNetwork):
-        longer = _window_attention(network, loaded.model.convention.padded_length(1) + 1, device)
-        shapes = [[(call.module, call.query.shape[1:]) for call in calls] for calls in (windows, longer)]
-        if shapes[0] != shapes[1] or loaded.model.convention.stateful:
-            raise UserError(
-                f"the attention layers or windows of {loaded.name} change with the clip length, which this command "
-                f"does not support; {remedy}"
-            )
-    # A pattern must cost the same in all layers, so only layers with the most common window size are used.
-    tokens = statistics.mode(call.query.shape[2] for call in windows)
-    windows = [call for call in windows if call.query.shape[2] == tokens]
-    size = math.gcd(*(call.query.shape[1] for call in windows))
-    layers = [
-        HeadGroup(call.module, slice(first, first + size))
-        for call in windows
-        for first in range(0, call.query.shape[1], size)
-    ]
-    return UpscalerAdapter(
+        raise UserError(f"{loaded.name} has no attention heads that this command can measure; {_REMEDY}")
+    if isinstance(loaded.model, CustomNetwork) and loaded.model.convention.stateful:
+        raise UserError(f"{loaded.name} keeps a state between frames, which this command does not support; {_REMEDY}")
+    whole = UpscalerAdapter(
         name=loaded.name,
         weights_sha256=loaded.weights_sha256,
         trained=loaded.trained,
         code_sha256=loaded.code_sha256,
         network=network,
-        layers=tuple(layers),
-        window=windows[0].grid,
-        head_dim=windows[0].query.shape[3],
+        layers=(),
+        window=Grid(1, 1, 1),
+        head_dim=0,
     )
+    image = torch.linspace(0, 255, 3 * 64 * 64).view(1, 3, 64, 64).to(torch.uint8)
+    adapter, *others = whole.by_grid(image)
+    if isinstance(loaded.model, CustomNetwork):
+        longer = image.repeat(loaded.model.convention.padded_length(1) + 1, 1, 1, 1)
+        if len(whole._trace(longer)[0]) != len(whole._trace(image)[0]):
+            raise UserError(
+                f"the number of attention layers of {loaded.name} changes with the clip length, which this command "
+                f"does not support; {_REMEDY}"
+            )
+    if adapter.left_out:
+        tqdm.write(f"{loaded.name}: {adapter.left_out}", file=sys.stderr)
+    if others:
+        tqdm.write(
+            f"{loaded.name} attends over {len(others) + 1} token grids. `oasis profile` measures each; other commands "
+            f"leave out all but that of {adapter.layers[0].module}.",
+            file=sys.stderr,
+        )
+    return adapter
 
 
 def _block_name(network: nn.Module, name: str) -> str:

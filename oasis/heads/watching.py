@@ -9,28 +9,36 @@ import inspect
 import logging
 import sys
 import types
-from collections import Counter
+import warnings
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
+from oasis.heads import omissions
 from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, CombinedObserver, Observer
-from oasis.heads.grids import GridFinder
+from oasis.heads.grids import GridFinder, Layouts
 from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, CallPatcher, owner_of, unwrap
 from oasis.heads.interception import AttentionMode, Origin
 from oasis.heads.layouts import SLICES, CallFields, by_head, heads_of, join_parts
 from oasis.heads.numbering import LayerNumbers, StepCounter
-from oasis.heads.tokens import Contents, Tokens
+from oasis.heads.streaming import FrameHistory
+from oasis.heads.tokens import Tokens
 from oasis.networks.inference import tensors_in
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.networks.state import eager_mode
+from oasis.runs.kernels.interception import intercepting_kernels
 
 logger = logging.getLogger("oasis")
+DETECTED = (
+    "only scaled_dot_product_attention, a softmax between two matrix products and the kernels of known packages are "
+    "detected, not custom kernels"
+)
 
 
 @contextlib.contextmanager
@@ -38,7 +46,7 @@ def watch(
     model: nn.Module,
     observe: Observer | Sequence[Observer],
     *,
-    tokens: Contents | None = None,
+    tokens: Layouts | None = None,
     layers: Sequence[str] | None = None,
     order: Sequence[int] | None = None,
 ) -> Iterator["Watcher"]:
@@ -48,20 +56,24 @@ def watch(
     `nn.MultiheadAttention` leaves its fused path). Compiled models run in eager mode.
 
     Args:
-        model: Any module that calls `scaled_dot_product_attention`, or a softmax between two matrix products.
+        model: Any module that calls `scaled_dot_product_attention`, a softmax between two matrix products,
+            FlashAttention, SageAttention, xformers, `block_sparse_attn_func` or `flex_attention`.
         observe: An `Observer`, or a list of them. A tensor that it returns replaces the attention's output.
         tokens: The parts of the self-attention's sequence, in order, such as {"text": 256, "video": (13, 30, 45)}, or
-            "text" for text or audio of any length. By default they are inferred from the forward pass.
-        layers: The names of the modules that are layers 0, 1, ...; each must attend once per forward. By default all
-            self-attentions over a grid, in the order of their calls.
+            "text" for text or audio of any length. -1 frames stands for any number. A function gets the name of each
+            module that attends, and returns its layout, a list with one for each sequence that it packs, or None. By
+            default the layout is inferred from the forward pass.
+        layers: The names of the modules that are, or contain, layers 0, 1, ...; each must attend once per forward. By
+            default all self-attentions over a grid, in the order of their calls.
         order: For a model that sorts its tokens: their indices in the order of the sequence, or the (frames, rows,
             columns) of the windows into which it sorts them.
 
     Yields:
-        The watcher, whose `str` summarises the layers, grids and forwards that were seen.
+        The watcher, whose `str` summarises the layers, grids and forwards that were seen, and the calls that are not
+        layers.
 
     Raises:
-        UserError: If the model calls an attention kernel of another package, has no attention, or has fewer layers
+        UserError: If the model calls a kernel whose arguments cannot be read, has no attention, or has fewer layers
             than the observer needs.
     """
     watcher = Watcher(model, observe if callable(observe) else CombinedObserver(observe), tokens, layers, order)
@@ -87,8 +99,8 @@ class Layer:
 
     running: RunningModule
     site: tuple[Any, ...]
-    number: int | None
-    tokens: Tokens | None
+    number: int | None = None
+    tokens: Tokens | None = None
     parts: list[dict[str, Any]] = field(default_factory=list)
 
 
@@ -99,7 +111,7 @@ class Watcher:
         self,
         model: nn.Module,
         observe: Observer,
-        tokens: Contents | None = None,
+        tokens: Layouts | None = None,
         layers: Sequence[str] | None = None,
         order: Sequence[int] | None = None,
     ) -> None:
@@ -111,6 +123,8 @@ class Watcher:
         self.name = type(self.model).__name__
         if layers is None and self.name in FAMILIES:  # stored tables number layers by name, not as VACE runs them
             layers = list(attention_modules(self.model))
+        if unknown := sorted(set(layers or ()) - {name for name, _ in self.model.named_modules()}):
+            raise UserError(f"layers= names {unknown[0]!r}, which {self.name} lacks; use names of named_modules()")
         self.observe = observe
         self.min_layers: int = getattr(observe, "layers", 0)
         self.step_counter = StepCounter()
@@ -120,6 +134,9 @@ class Watcher:
         self.from_clip = ByTensor[bool]()
         self.from_layer = ByTensor[bool]()
         self.calls = 0
+        self.omissions = omissions.Omissions()
+        self.histories = defaultdict[str, FrameHistory](FrameHistory)
+        """The frames that each module with a layer has attended to."""
         self.sizes: Counter[str] = Counter()
         """The number of heads and the grid of every layer so far, as text."""
         self.before_changes: set[str] = set()
@@ -170,14 +187,17 @@ class Watcher:
 
     def __str__(self) -> str:
         layers = f"{len(self.numbers)} layers ({', '.join(self.sizes)})" if self.numbers else "no layer over a grid"
-        return f"{self.name}: {layers}, {self.forwards} forward passes in {self.step + 1} steps"
+        summary = f"{self.name}: {layers}, {self.forwards} forward passes in {self.step + 1} steps"
+        return f"{summary}; {self.omissions}" if self.omissions else summary
 
     def check_recorded(self) -> None:
-        """Log a summary; UserError if the model did not run or has too few layers."""
+        """Log a summary, and warn of self-attention that was left out; UserError if there are too few layers."""
         if not self.forwards:
             raise UserError(f"nothing was recorded, because this {self.name} did not run inside the watch() block")
         self._check_layer_count()
         logger.info("%s", self)
+        if self.min_layers and self.omissions.are_unexpected:
+            warnings.warn(f"{self.name}: {self.omissions}", stacklevel=4)
 
     def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a module of the model."""
@@ -195,7 +215,7 @@ class Watcher:
             return output
         self._enter_outermost(path, module, args, kwargs)
         try:
-            with eager_mode(), AttentionMode(self):  # a submodule may be compiled, too
+            with eager_mode(), intercepting_kernels(), AttentionMode(self):  # a submodule may be compiled, too
                 output = call(*args, **kwargs)
             self._finish_layer()
             if not is_backward_pass():
@@ -256,10 +276,7 @@ class Watcher:
             self._check_part(path)
             return
         if not self.calls:
-            raise UserError(
-                f"no attention was found in {self.name}; only scaled_dot_product_attention and a softmax between two "
-                "matrix products are detected, not custom kernels"
-            )
+            raise UserError(f"no attention was found in {self.name}; {self.omissions or DETECTED}")
         if self.numbering.names is None:
             self.grids.check_no_late_grids()
         else:
@@ -268,7 +285,7 @@ class Watcher:
 
     def _check_part(self, path: str) -> None:
         """Raise UserError if the token grid of a submodule that a pipeline calls directly cannot be inferred."""
-        lacks_grid = self.grids.declared is None and self.grids.without_grid
+        lacks_grid = self.grids.tokens is None and self.grids.without_grid
         if self.min_layers and lacks_grid and not self.numbering.current_layers:
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
@@ -297,14 +314,29 @@ class Watcher:
             return
         if not self.grids.lengths:
             raise UserError(
-                f"{self.name} has 0 self-attention layers, but needs at least {self.min_layers}; only "
-                "scaled_dot_product_attention and a softmax between two matrix products are detected"
+                f"{self.name} has 0 self-attention layers, but needs at least {self.min_layers}; "
+                f"{self.omissions or DETECTED}"
             )
         skipping = ". The first forward pass must not skip any layers" if self.numbers else ""
         raise UserError(
             f"{self.name} has {len(self.numbers)} layers with a known token grid, but needs at least "
             f"{self.min_layers}; {self.grids.remedy}{skipping}"
         )
+
+    def declared_tokens(self) -> list[Tokens] | Tokens | str | None:
+        """Return the layout that the user declared for the running module."""
+        self.grids.enter(self._path())
+        return self.grids.declared
+
+    def leave_out(self, reason: str) -> None:
+        """Count an attention call of the running module that is not a layer."""
+        if not is_backward_pass():
+            self.omissions.add(reason, self._path())
+
+    def _path(self) -> str:
+        """Return the name of the running module, or of the innermost one around it that `layers=` names."""
+        paths = [running.path for running in reversed(self.running)]
+        return next(filter(self.numbering.is_named, paths), paths[0])
 
     def show(
         self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **fields: Any
@@ -315,22 +347,26 @@ class Watcher:
         if self.running[0].path and not is_recomputed and self.arguments is not None:
             self._enter_block(self.arguments)
         running = self.running[-1]
-        layer, continues = self._layer_of(query, key, origin, is_recomputed)
+        layer, continues = self._layer_of(origin)
         fields |= {"query": query, "key": key, "value": value, "compute": compute}
-        if layer.number is not None and getattr(self.observe, "whole_layers", False):
-            if not is_recomputed:
-                layer.parts.append(fields)
+        fields |= self._classify(layer, query, value, origin)
+        if fields["layer"] is None:
+            self.leave_out(fields["left_out"])
+        elif getattr(self.observe, "whole_layers", False):
+            if "cache" in fields:
+                fields |= {"key": key.clone(), "value": value.clone()}  # the model may overwrite its cache
+            layer.parts += [] if is_recomputed else [fields]
             return None
         heads = heads_of(running.module)
         is_slice = len(query) % heads > 0 if query.ndim == 3 else continues and query.shape[-3] < heads
-        if layer.number is not None and is_slice:
+        if fields["layer"] is not None and is_slice:
             raise UserError(SLICES.format(running.path or self.name))
         output = self.observe(self._make_call(layer, fields))
         if output is not None:
             self.before_changes.update(running.called)
         return output
 
-    def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, is_recomputed: bool) -> tuple[Layer, bool]:
+    def _layer_of(self, origin: Origin) -> tuple[Layer, bool]:
         """Return the layer of a call, and whether the call continues that layer, for example with another window."""
         running, last = self.running[-1], self.last
         site = _call_site()
@@ -338,12 +374,33 @@ class Watcher:
             return last, True
         self._finish_layer()
         self.from_layer.clear()
-        tokens = self._tokens_for(running.path, query, key, origin)
-        number = None
-        if tokens is not None:
-            number = self.numbering.number_of(running.path, forward=self.forwards, is_recomputed=is_recomputed)
-        self.last = Layer(running, site, number, tokens)
+        self.grids.enter(self._path())
+        self.last = Layer(running, site)
         return self.last, False
+
+    def _classify(self, layer: Layer, query: Tensor, value: Tensor, origin: Origin) -> dict[str, Any]:
+        """Return the fields of `AttentionCall` that say which layer a call is, or why it is none."""
+        path, count, keys = self._path(), query.shape[-2], value.shape[-2]
+        tokens, reason = self._tokens_for(path, count, keys, origin)
+        if tokens is None and layer.tokens is not None and layer.tokens.count == count == keys:
+            tokens = layer.tokens  # a slice of the heads, whose axes are lost
+        key_tokens = tokens and tokens.of_length(keys)
+        if tokens is None or key_tokens is None:
+            tokens = None
+        elif layer.tokens is None:
+            layer.tokens = tokens
+            layer.number = self.numbering.number_of(
+                path, forward=self.forwards, is_recomputed=is_backward_pass(), is_chunk=keys > count
+            )
+        fields: dict[str, Any] = {"module": path, "tokens": tokens, "layer": layer.number}
+        if tokens is None or key_tokens is None or layer.number is None:
+            is_excluded = self.numbering.names is not None and not self.numbering.is_named(path)
+            reason = omissions.NOT_NAMED if is_excluded and reason != omissions.CROSS else reason
+            return fields | {"layer": None, "left_out": reason}
+        if keys > count:
+            return fields | {"cache": self.histories[path].locate(key_tokens, value, tokens.grid.t)}
+        self.histories[path].restart(tokens, value)
+        return fields
 
     def _enter_block(self, arguments: Mapping[str, Any]) -> None:
         """Begin a new forward pass if the block that attends has already attended in this one."""
@@ -356,37 +413,44 @@ class Watcher:
         self.blocks.add(path)
         self.arguments = None
 
-    def _tokens_for(self, path: str, query: Tensor, key: Tensor, origin: Origin) -> Tokens | None:
-        """Return the token layout of a new layer, or None unless it is self-attention over a grid."""
-        count = query.shape[-2]
-        if count != key.shape[-2]:
-            return None
+    def _tokens_for(self, path: str, count: int, keys: int, origin: Origin) -> tuple[Tokens | None, str]:
+        """Return the layout of `count` queries if they attend over a grid, or else None; and the reason for None."""
         is_named = self.numbering.is_named(path)
-        if not is_named and self.grids.is_prompt(origin, count, in_block=bool(self.running[0].path)):
-            return None
-        return self.grids.tokens_of_layer(path, origin.axis, count, is_named=is_named)
+        if count == keys:
+            if not is_named and self.grids.is_prompt(origin, count, in_block=bool(self.running[0].path)):
+                return None, omissions.CROSS if origin.crosses else omissions.PROMPT
+            tokens = self.grids.tokens_of_layer(path, origin, count, is_named=is_named)
+            is_of_channels = any(part.role == "channels" for part in origin.axis or ())
+            return tokens, omissions.CHANNELS if is_of_channels else omissions.NO_GRID
+        if origin.crosses:
+            return None, omissions.CROSS
+        may_have_cache = is_named or path in self.histories or self.grids.may_have_cache(origin)
+        if keys < count or isinstance(self.grids.declared, str) or not may_have_cache:
+            return None, omissions.OTHER_KEYS
+        return self.grids.tokens_of_layer(path, origin, count, is_named=is_named, is_chunk=True), omissions.OTHER_KEYS
 
     def _finish_layer(self) -> None:
         """Pass the buffered parts of the last layer to a `whole_layers` observer as one call."""
         last, self.last = self.last, None
-        if last is not None and last.parts:
-            fields = join_parts(last.parts, heads_of(last.running.module), last.running.path or "the model")
-            self.observe(self._make_call(last, fields).in_raster())
+        if last is None or not last.parts:
+            return
+        groups = defaultdict[object, list[CallFields]](list)
+        for index, part in enumerate(last.parts):
+            layout = part["tokens"].grid, part["tokens"].count, part["cache"][1:] if "cache" in part else None
+            groups[index if "score_rows" in part else layout].append(part)
+        heads, name = heads_of(last.running.module), last.running.path or "the model"
+        calls = [self._make_call(last, join_parts(parts, heads, name)).in_raster() for parts in groups.values()]
+        first, *rest = sorted(calls, key=lambda call: -call.key.shape[2])
+        self.observe(replace(first, rest=rest))
 
     def _make_call(self, layer: Layer, fields: CallFields) -> AttentionCall:
         """Build the `AttentionCall` that observers receive."""
         fields = by_head(fields, heads_of(layer.running.module))
-        if layer.number is not None and layer.tokens is not None:
-            self.sizes[f"{fields['query'].shape[1]} heads over {layer.tokens.grid}"] += 1
-        return AttentionCall(
-            module=layer.running.path,
-            layer=layer.number,
-            tokens=layer.tokens,
-            forward=self.forwards - 1,
-            step=self.step,
-            timestep=self.step_counter.timestep,
-            **fields,
-        )
+        call = AttentionCall(forward=self.forwards - 1, step=self.step, timestep=self.step_counter.timestep, **fields)
+        if call.layer is not None:
+            cached = f" and {call.key_tokens.grid.t - call.grid.t} cached frames" if call.cache else ""
+            self.sizes[f"{call.query.shape[1]} heads over {call.grid}{cached}"] += 1
+        return call
 
 
 def watcher_of(model: nn.Module) -> Watcher | None:

@@ -228,6 +228,7 @@ def _module_rows(model: nn.Module, count: FlopCount) -> Iterator[ModuleCost]:
 
 
 def _notes(count: FlopCount, size: Size, padded: Size) -> Iterator[str]:
+    yield from count.notes
     if padded != size:
         yield f"The input is padded to {format_size(padded)}, which is included."
     if count.stored_parameters > count.parameters:

@@ -1,7 +1,8 @@
 """Count the FLOPs and parameters of one forward pass of any module, with the formulas of torch's FLOP counter.
 
 Convolutions, matrix products and attention are counted, at 2 FLOPs per multiply-add (MAC). Other operators, such as
-normalisation, activations and interpolation, are listed by name and not counted, as is usual in papers.
+normalisation, activations and interpolation, are listed by name and not counted, as is usual in papers. Fused
+attention kernels of other packages are counted from their arguments, for the query-key pairs that their masks keep.
 
 A module that computes outside PyTorch declares the cost of a call with a method ``external_cost(*inputs)``, which
 returns an object like `oasis.networks.onnx_graph.GraphCost`.
@@ -12,16 +13,24 @@ import functools
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 
 import torch
+import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.nn.modules import module as module_hooks
+from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.flop_counter import conv_flop_count, flop_registry
 
+from oasis.errors import UserError
+from oasis.files import tables
 from oasis.networks.inference import tensors_in
+from oasis.networks.state import eager_mode, patched
+from oasis.profiling.attention import MaskedAttention
 from oasis.profiling.parameters import ParameterUse
+from oasis.runs.kernels.calls import KernelCall, fused_attention
+from oasis.runs.kernels.interception import intercepting_kernels
 
 _DATA_MOVEMENT = frozenset(
     """
@@ -47,6 +56,7 @@ class FlopCount:
         parameters: Number of parameters that the pass used.
         parameters_by_module: The same by module name, children included.
         stored_parameters: Number of all parameters, used or not.
+        notes: How attention with masks was counted.
     """
 
     total: int
@@ -56,24 +66,43 @@ class FlopCount:
     parameters: int = 0
     parameters_by_module: dict[str, int] = field(default_factory=dict)
     stored_parameters: int = 0
+    notes: tuple[str, ...] = ()
 
     @property
     def macs(self) -> int:
         """Multiply-adds: half of `total`. fvcore and most super-resolution papers call this number FLOPs."""
         return self.total // 2
 
+    def table(self, depth: int = 1) -> str:
+        """Return the parameters and FLOPs of the modules down to `depth` levels as text, with what was not counted."""
+        lines = [("module", "parameters", "GFLOPs", "share")]
+        for name in (
+            *(name for name, flops in self.by_module.items() if name and flops and name.count(".") < depth),
+            "",
+        ):
+            flops, parameters = self.by_module[name], self.parameters_by_module.get(name, 0)
+            lines.append(
+                (name or "total", f"{parameters:,}", f"{flops / 1e9:,.3f}", f"{flops / (self.total or 1):.1%}")
+            )
+        uncounted = f"Not counted: {', '.join(['biases', *self.uncounted])}."
+        return "\n".join([*tables.align_columns(lines, right=True), uncounted, *self.notes])
 
-def count_flops(model: nn.Module, *inputs: Any) -> FlopCount:
-    """Run `model(*inputs)` once without gradients and count what it computes.
+    def __str__(self) -> str:
+        return self.table()
+
+
+def count_flops(model: nn.Module, *inputs: Any, **keywords: Any) -> FlopCount:
+    """Run `model(*inputs, **keywords)` once without gradients and count what it computes.
 
     Args:
         model: Any module. It runs as it is, so put it into evaluation mode first.
         *inputs: Its positional arguments.
+        **keywords: Its keyword arguments.
 
     Returns:
-        FLOPs and parameters, in total and by module.
+        FLOPs and parameters, in total and by module; `print` shows them as a table.
     """
-    return FlopCounter(model).run(*inputs)
+    return FlopCounter(model).run(*inputs, **keywords)
 
 
 class FlopCounter(TorchDispatchMode):
@@ -93,12 +122,15 @@ class FlopCounter(TorchDispatchMode):
         self._by_operator = Counter[str]()
         self._uncounted = Counter[str]()
         self._external_parameters: dict[int, tuple[str, int]] = {}
+        self._masks = MaskedAttention()
+        self._phase: Literal["model", "kernel", "mask"] = "model"
+        """Whose operators run: those in a fused kernel are not counted, and those that read a mask are not seen."""
         self._register(model, "")
 
-    def run(self, *inputs: Any) -> FlopCount:
+    def run(self, *inputs: Any, **keywords: Any) -> FlopCount:
         """Call the model and return the count."""
-        with torch.no_grad(), self._following_modules(), self:
-            self.model(*inputs)
+        with torch.no_grad(), self._following_modules(), eager_mode(), intercepting_kernels(), _Attention(self), self:
+            self.model(*inputs, **keywords)
         parameters = Counter(dict.fromkeys(self._by_module, 0))
         for sources, size in self._use.used():
             owners = [set(_lineage(self._owners.get(source, [""])[0])) for source in sources]
@@ -113,7 +145,26 @@ class FlopCounter(TorchDispatchMode):
             parameters=parameters[""],
             parameters_by_module=dict(parameters),
             stored_parameters=self._use.stored + sum(size for _, size in self._external_parameters.values()),
+            notes=self._masks.notes(),
         )
+
+    def run_kernel(self, call: KernelCall, run: Callable[[], Any]) -> Any:
+        """Run a fused attention kernel, and count it from its arguments."""
+        try:
+            with patched(self, {"_phase": "mask"}):
+                flops = self._masks.count_kernel(call)
+        except UserError:  # its arguments cannot be read
+            self._uncounted[f"attention in {call.name}"] += 1
+            flops = 0
+        with patched(self, {"_phase": "kernel"}):
+            output = call.new_output() if call.operands[0].is_meta else run()
+        self._add(call.name, flops, ())
+        return output
+
+    def note_mask(self, *args: Any, **kwargs: Any) -> None:
+        """Note the mask among the arguments of torch's attention."""
+        with patched(self, {"_phase": "mask"}):
+            self._masks.note_dense(*args, **kwargs)
 
     def execute(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Run one operator; subclasses may compute only the shape of its result."""
@@ -162,6 +213,8 @@ class FlopCounter(TorchDispatchMode):
     ) -> Any:
         """Run and count one operator."""
         kwargs = kwargs or {}
+        if self._phase != "model":
+            return self.execute(func, args, kwargs) if self._phase == "kernel" else func(*args, **kwargs)
         name, formula, is_composite = _describe(func)
         if is_composite:  # in inference mode, conv2d and linear arrive undecomposed
             with self:
@@ -186,6 +239,21 @@ class FlopCounter(TorchDispatchMode):
             names.update(owner if self._stack[-1] in owner else ())
         self._by_module.update(dict.fromkeys(names, flops))
         self._by_operator[operator] += flops
+
+
+class _Attention(TorchFunctionMode):
+    """Passes attention calls to a counter, because their masks are lost on the way to the operators."""
+
+    def __init__(self, counter: FlopCounter) -> None:
+        super().__init__()
+        self.counter = counter
+
+    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        if func is fused_attention:
+            return self.counter.run_kernel(args[3], lambda: func(*args))
+        if func is F.scaled_dot_product_attention:
+            self.counter.note_mask(*args, **(kwargs or {}))
+        return func(*args, **(kwargs or {}))
 
 
 def is_external(module: nn.Module) -> bool:

@@ -20,7 +20,7 @@ from oasis.runs.precision import exact_float32, tf32_enabled
 from oasis.runs.timing import TOTAL, StoppingRule, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
 
-ROUNDS = StoppingRule(spread=0.02, seconds=10.0, min_rounds=3)
+ROUNDS = StoppingRule(spread=0.02, seconds=10.0)
 """By default, repeat until the median is known to 2 % or 10 seconds have been measured."""
 
 

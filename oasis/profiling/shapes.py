@@ -42,10 +42,10 @@ class _StateRestoringCounter(FlopCounter):
         super().__init__(model)
         self._saved: dict[int, tuple[dict[str, Any] | list[Any], Any]] = {}
 
-    def run(self, *inputs: Any) -> FlopCount:
+    def run(self, *inputs: Any, **keywords: Any) -> FlopCount:
         """Call the model, return the count, and restore the attributes of all modules that ran."""
         try:
-            return super().run(*inputs)
+            return super().run(*inputs, **keywords)
         finally:
             for container, content in self._saved.values():
                 container.clear()
@@ -93,11 +93,11 @@ class ShapeCounter(_StateRestoringCounter):
         self._answers, self._results = answers, results
         self._namespaces: dict[int, tuple[dict[str, Any], dict[str, Any]]] = {}
 
-    def run(self, *inputs: Any) -> FlopCount:
+    def run(self, *inputs: Any, **keywords: Any) -> FlopCount:
         """Call the model and return the count; no meta tensor stays behind in the caches of its source files."""
         try:
             with _MixedDevices():
-                return super().run(*inputs)
+                return super().run(*inputs, **keywords)
         finally:
             for namespace, before in self._namespaces.values():
                 _clear_caches(namespace, before)

@@ -13,7 +13,6 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads import AttentionCall, ModelAdapter, parse_local_patterns, watch
 from oasis.heads.calls import Contents
-from oasis.model.attention.masked import pattern_mask
 from oasis.redundancy.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 from oasis.routing import Pattern
 from oasis.routing.pairs import attended_pairs
@@ -64,18 +63,16 @@ class ImportanceProbe:
 def flops_saved_per_head(call: AttentionCall, pattern: Pattern) -> int:
     """Return the FLOPs that a kernel would save by restricting one head of a call to a pattern."""
     batch, _, tokens, width = call.query.shape
-    pairs = attended_pairs(replace(pattern, text=tokens - call.grid.tokens), call.grid)
-    return 2 * batch * (tokens**2 - pairs) * (width + call.value.shape[-1])
+    grid, keys = call.key_tokens.grid, call.key.shape[2]
+    pairs = attended_pairs(replace(pattern, text=keys - grid.tokens), grid)
+    return 2 * batch * (keys**2 - pairs) * tokens // keys * (width + call.value.shape[-1])
 
 
 def _kl_to_pattern(call: AttentionCall, pattern: Pattern) -> Tensor:
     """Return each head's mean of minus the log of the attention mass inside the pattern, over sampled queries."""
     tokens, device = call.query.shape[2], call.query.device
-    grid_index = call.in_order(torch.arange(tokens, device=device).view(1, 1, -1, 1)).flatten().argsort()
     rows = torch.randperm(tokens, generator=torch.Generator().manual_seed(0))[:KL_QUERIES].to(device)
-    mask = pattern_mask(replace(pattern, text=tokens - call.grid.tokens), call.grid, device)
-    inside = mask[grid_index[rows]][:, grid_index]
-    scores = call.scores(rows)
+    inside, scores = call.allowed(pattern, rows), call.scores(rows)
     return (scores.logsumexp(-1) - scores.masked_fill(~inside, -torch.inf).logsumexp(-1)).mean(dim=(0, 2)).cpu()
 
 

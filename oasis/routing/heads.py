@@ -41,6 +41,17 @@ def read_heads(path: Path) -> pd.DataFrame:
     Raises:
         UserError: If the file is invalid. The message names the line or the combination.
     """
+    (_, heads), *others = (tables := read_heads_by_shape(path)).items()
+    if others:
+        raise UserError(
+            f"{path}: its layers differ in shape ({', '.join(tables)}), which only `oasis route` and `oasis plot` "
+            "take; measure layers of one shape with layers="
+        )
+    return heads
+
+
+def read_heads_by_shape(path: Path) -> dict[str, pd.DataFrame]:
+    """Read a heads.csv whose layers may differ in their grid or number of heads; see `split_by_shape`."""
     numbers = {name: _COLUMN_FORMS.get(name, (float,))[0] is not str for name in COLUMNS}
     try:
         sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
@@ -51,11 +62,37 @@ def read_heads(path: Path) -> pd.DataFrame:
     try:
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
         columns = {name: _parse_column(name, column, sheet.lines) for name, column in texts}
-        heads = pd.DataFrame(columns, columns=sheet.header)
-        check_heads(heads)
+        _check_columns(list(sheet.header))
+        return split_by_shape(pd.DataFrame(columns, columns=sheet.header))
     except ValueError as error:
         raise UserError(f"{path}: {error}") from error
-    return heads
+
+
+def split_by_shape(heads: pd.DataFrame) -> dict[str, pd.DataFrame]:
+    """Return a checked table for each shape of layers, such as "5 heads over 1x64x64", in the order of the layers.
+
+    Each numbers its layers from 0, as a routing with `layers=` does.
+    """
+    by_layer = heads.groupby("layer").agg({"head": "max", "T": "first", "H": "first", "W": "first", "pattern": "first"})
+    names: dict[int, str] = {}
+    for layer, head, *sides, pattern in by_layer.itertuples():
+        text = parse_pattern(pattern).text
+        names[layer] = f"{head + 1} heads over {'x'.join(map(str, sides))}" + (
+            f" and {text} text tokens" if text else ""
+        )
+    if len(set(names.values())) < 2 or len(names) <= max(names):
+        check_heads(heads)
+        return {next(iter(names.values())): heads}
+    tables = {}
+    for name, rows in heads.groupby(heads["layer"].map(names)):
+        tables[str(name)] = rows.assign(layer=rows["layer"].rank(method="dense").astype(int) - 1)
+        check_heads(tables[str(name)])
+    return {name: tables[name] for name in names.values()}
+
+
+def path_for_shape(path: Path, shape: str) -> Path:
+    """Return the path of a file or folder for the layers of one shape."""
+    return path.with_stem(f"{path.stem}-{shape.replace(' ', '-')}")
 
 
 def share_of_specialised_heads(heads: pd.DataFrame) -> float:

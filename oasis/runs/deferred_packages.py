@@ -5,6 +5,7 @@ architecture needs. A deferred package starts empty, so its submodules can be im
 when a name is requested that is not a submodule, and statements that fail are then skipped.
 
 A framework that is not installed at all is often needed only for its registry of architectures, which gets a stand-in.
+So does a missing package of attention kernels.
 """
 
 import __future__
@@ -21,11 +22,18 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+from oasis.runs import kernels
+
 
 def failing_packages(error: BaseException) -> list[str]:
     """Return the packages whose ``__init__.py`` was running when an error was raised, outermost first."""
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>")
     return [frame.f_globals["__name__"] for frame in frames if "__path__" in frame.f_globals]
+
+
+def missing_kernels(error: BaseException) -> str | None:
+    """Return the package of attention kernels that was not found, if it has a stand-in."""
+    return error.name if isinstance(error, ModuleNotFoundError) and error.name in kernels.PACKAGES else None
 
 
 def missing_registry(error: BaseException) -> str | None:
@@ -65,15 +73,19 @@ class DeferredPackages(MetaPathFinder, Loader):
         if not self.names:
             yield
             return
-        sys.meta_path.insert(0, self)
-        try:
+        with contextlib.ExitStack() as undo:
+            if missing := self.names.intersection(kernels.PACKAGES):
+                from oasis.runs.kernels.stand_ins import StandInFinder  # imports torch
+
+                sys.meta_path.append(StandInFinder(missing))
+                undo.callback(sys.meta_path.remove, sys.meta_path[-1])
+            sys.meta_path.insert(0, self)
+            undo.callback(sys.meta_path.remove, self)
             yield
-        finally:
-            sys.meta_path.remove(self)
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a deferred package as Python would, and take over its loading."""
-        if name not in self.names:
+        if name not in self.names or name in kernels.PACKAGES:
             return None
         finders = (finder for finder in sys.meta_path if not isinstance(finder, DeferredPackages))
         spec = next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)

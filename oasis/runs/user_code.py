@@ -13,6 +13,7 @@ import pkgutil
 import re
 import sys
 import sysconfig
+import threading
 import traceback
 from collections.abc import Callable, Collection, Iterator, Sequence
 from importlib.machinery import PathFinder
@@ -21,7 +22,7 @@ from types import ModuleType
 from typing import Any, ClassVar
 
 from oasis.errors import UserError, one_line
-from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_registry
+from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_kernels, missing_registry
 from oasis.runs.registries import RegistryConflicts
 
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
@@ -30,6 +31,8 @@ _REPOSITORY_MARKERS = (".git", "setup.py", "pyproject.toml", "requirements.txt")
 _BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError)
 _PACKAGE = str(Path(__file__).parents[1]) + os.sep
 _LIBRARIES = (*(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")), _PACKAGE)
+SHARED_STATE = threading.RLock()
+"""Held while user code runs with state that other threads would see."""
 
 
 def split_reference(text: str) -> tuple[str, str] | None:
@@ -75,7 +78,12 @@ class ImportScope:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Run a block as if the user's file had been started as a script without arguments."""
+        """Run a block as if the user's file had been started as a script without arguments. Threads take turns."""
+        with SHARED_STATE if self.folders else contextlib.nullcontext(), self._installed():
+            yield
+
+    @contextlib.contextmanager
+    def _installed(self) -> Iterator[None]:
         if self._is_entered or not self.folders:
             yield
             return
@@ -203,15 +211,24 @@ def _import_deferring(
                 raise
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
-            failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
-            if failing and failing[0] not in deferred:
-                causes[failing[0]] = describe_error(error)
-                deferred |= {failing[0], *parents}
-            elif (registry := missing_registry(error)) and registry not in deferred:
-                causes[registry.partition(".")[0]] = describe_error(error)
-                deferred |= {registry, *_parents(registry)}
-            else:
+            if not _defer_more(error, deferred, parents, causes):
                 raise _import_failure(error, causes) from error
+
+
+def _defer_more(error: Exception, deferred: set[str], parents: Sequence[str], causes: dict[str, str]) -> bool:
+    """Add what an import failed on to `deferred`, with its cause; return whether another attempt may succeed."""
+    failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
+    if (package := missing_kernels(error)) and package not in deferred:
+        deferred.add(package)
+    elif failing and failing[0] not in deferred:
+        causes[failing[0]] = describe_error(error)
+        deferred |= {failing[0], *parents}
+    elif (registry := missing_registry(error)) and registry not in deferred:
+        causes[registry.partition(".")[0]] = describe_error(error)
+        deferred |= {registry, *_parents(registry)}
+    else:
+        return False
+    return True
 
 
 def _import_failure(error: Exception, causes: dict[str, str]) -> UserError:

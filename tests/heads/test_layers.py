@@ -123,8 +123,9 @@ def test_windows_that_attend_one_after_the_other_are_one_layer() -> None:
     with heads.watch(model, heads.change({(0, 0): FRAME, (0, 1): FRAME})):
         torch.testing.assert_close(torch.cat([model(clip) for clip in wide.split(4, dim=3)], dim=2), routed)
     assert (routed - model(wide)).abs().max() > 0.01
-    with pytest.raises(ValueError, match=r"windows .*64 and 32 tokens"):
-        kl_of(model, lambda: model(wide[:, :, :, :6]))
+    narrow = kl_of(model, lambda: model(wide[:, :, :, 4:6]))
+    expected = [(2 * whole + half) / 3 for whole, half in zip(parts[0], narrow, strict=True)]
+    assert kl_of(model, lambda: model(wide[:, :, :, :6])) == pytest.approx(expected, abs=1e-5)
 
 
 class Sorted(nn.Module):
@@ -212,10 +213,9 @@ class Uneven(nn.Module):
         return x
 
 
-def test_layers_that_no_table_holds_are_told_at_once_and_can_be_chosen() -> None:
+def test_layers_may_differ_in_their_heads_and_can_be_chosen() -> None:
     model = Uneven()
-    with pytest.raises(ValueError, match=r"blocks\.0 and blocks\.2 .* heads .2 and 4.* layers="):
-        kl_of(model, lambda: model(CLIP))
+    assert len(kl_of(model, lambda: model(CLIP))) == 8
     names = ["blocks.0", "blocks.1"]
     assert len(kl_of(model, lambda: model(CLIP), layers=names)) == 4
     assert not torch.equal(run_routed(model, layers=names), model(CLIP))

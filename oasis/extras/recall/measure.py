@@ -2,6 +2,7 @@
 
 import itertools
 import math
+import warnings
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -99,6 +100,11 @@ class RecallTable:
     def __call__(self, call: AttentionCall) -> None:
         """Add a row for each head, ignoring cross-attention and channel attention."""
         if call.layer is None:
+            return
+        if call.cache or call.rest:
+            what = "calls with cached keys" if call.cache else "windows that are smaller than the largest"
+            warnings.warn(f"a RecallTable leaves out {what}; a HeadTable measures them", stacklevel=1)
+        if call.cache:
             return
         first = self.first_steps.setdefault(self.clip, call.step)
         for clip, part in call.texts(self.clip):

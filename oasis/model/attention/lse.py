@@ -230,7 +230,7 @@ def attention_statistics(
         for heads in (slice(start, start + heads_at_once) for start in range(0, len(q), heads_at_once)):
             log_p = torch.bmm(q[heads, rows], k[heads].mT).sub_(subtracted[heads])
             log_p.clamp_(min=MIN_LOG_PROBABILITY)
-            statistics[heads, rows] = _statistics_of_queries(log_p, query_tokens[rows], distances, grid)
+            statistics[heads, rows] = statistics_of_queries(log_p, query_tokens[rows], distances, grid)
 
     statistics = rearrange(statistics, "(b heads) n x -> b heads n x", b=batch, heads=num_heads)
     entropy, dist_xy, self_mass, text_mass, density = statistics[..., :5].unbind(-1)
@@ -241,7 +241,7 @@ def attention_statistics(
     return AttentionStatistics(entropy, dist_t, dist_xy, self_mass, text_mass, density, by_frame.mean(dim=3))
 
 
-def _statistics_of_queries(
+def statistics_of_queries(
     log_p: Float[Tensor, "z m n"], query_tokens: Int[Tensor, "m"], distances: Float[Tensor, "m f"], grid: Grid
 ) -> Float[Tensor, "z m x"]:
     """Return entropy, dist_xy, self mass, text mass, density and the mass of every frame of some queries.

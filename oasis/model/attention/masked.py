@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import torch
 import torch.nn.functional as F
-from jaxtyping import Bool, Float
+from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
 from oasis.routing import Pattern
@@ -24,25 +24,28 @@ def pattern_mask(pattern: Pattern, grid: Grid, device: torch.device | str = "cpu
         video = pattern_mask(replace(pattern, text=0), grid, device)
         return F.pad(video, (pattern.text, 0, pattern.text, 0), value=True)
     token = torch.arange(grid.tokens, device=device)
-    frame = token // grid.frame
-    positions = (frame, token % grid.frame // grid.w, token % grid.w)
+    positions = torch.stack([token // grid.frame, token % grid.frame // grid.w, token % grid.w], dim=-1)
+    return mask_between(pattern, positions, positions)
 
-    def distances(position: Tensor) -> Tensor:
-        return (position[:, None] - position[None, :]).abs()
+
+def mask_between(pattern: Pattern, queries: Int[Tensor, "n 3"], keys: Int[Tensor, "m 3"]) -> Bool[Tensor, "n m"]:
+    """Return which keys each query may attend to, from their positions (frame, row, column)."""
+
+    def distances(axis: int, shift: int = 0, side: int = 1) -> Tensor:
+        return ((queries[:, None, axis] + shift) // side - (keys[None, :, axis] + shift) // side).abs()
 
     match pattern:
         case Pattern(kind="global"):
-            return torch.ones(grid.tokens, grid.tokens, dtype=torch.bool, device=device)
+            return torch.ones(len(queries), len(keys), dtype=torch.bool, device=keys.device)
         case Pattern(kind="frame"):
-            return distances(frame) == 0
+            return distances(0) == 0
         case Pattern(kind="window", size=(*_,) as size, shifts=shifts):
-            sides = zip(positions[-len(size) :], shifts, size, strict=True)
-            return torch.stack([distances((pos + shift) // side) == 0 for pos, shift, side in sides]).all(dim=0)
+            sides = zip(range(-len(size), 0), shifts, size, strict=True)
+            return torch.stack([distances(*side) == 0 for side in sides]).all(dim=0)
         case Pattern(kind="neighbour", frames=int(reach)):
-            return distances(frame) <= reach
+            return distances(0) <= reach
         case Pattern(kind="sliding", radius=(*_,) as radius):
-            reaches = zip(positions[-len(radius) :], radius, strict=True)
-            return torch.stack([distances(pos) <= reach for pos, reach in reaches]).all(dim=0)
+            return torch.stack([distances(axis) <= reach for axis, reach in enumerate(radius, -len(radius))]).all(dim=0)
     raise AssertionError(f"no mask for {pattern}")
 
 

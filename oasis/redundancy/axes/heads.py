@@ -81,7 +81,7 @@ class Heads(Axis):
         self.pattern = parse_pattern(network.options.pattern or _default_pattern(model, calls[0].grid))
         self.saved, self._attention_flops = Counter[str](), Counter[str]()
         for call in calls:
-            pairs = call.query.shape[:3].numel() * call.query.shape[2]
+            pairs = call.query.shape[:3].numel() * call.key.shape[2]
             self._attention_flops[call.module] += 2 * pairs * (call.query.shape[-1] + call.value.shape[-1])
             self.saved[call.module] += flops_saved_per_head(call, self.pattern)
         self.saved = +self.saved  # drops the modules in which the pattern saves nothing

@@ -37,7 +37,7 @@ from oasis.train.dataset import hashes_of_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import FAMILIES, PRESETS, Stage
 
-ROUNDS = 5
+ROUNDS = 6
 COMMAND = "oasis ablate"
 
 _WORK_ENTRIES = ("heads", "outputs", "quality", "routings", "scores", "stages.json", "test", "train", "trained")

@@ -37,6 +37,7 @@ from oasis.heads import (
     probe,
 )
 from oasis.heads.adapters import PATTERNS
+from oasis.heads.upscalers import UpscalerAdapter
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
 from oasis.routing.grid import Grid
@@ -133,7 +134,8 @@ def profile(
     """Profile a model's heads and write the tables, figures and index.html.
 
     The folder receives all tables or none. A figure or page that fails is skipped with a warning. Results of a
-    different run are moved to `out`/replaced-N.
+    different run are moved to `out`/replaced-N. If a network attends over several token grids, `out` holds the layers
+    of the most common one, and `out`/grid-TxHxW the same files for each other one.
 
     Args:
         request: The model, clips and settings.
@@ -149,7 +151,12 @@ def profile(
         ValueError: If the request is invalid.
         OSError: If a file cannot be read or written.
     """
-    return _write_profile(_plan(request, pool, rendered), out, pool)
+    first, *others = _plans(request, pool, rendered)
+    folders = [f"grid-{plan.grid}" + (f"+text{n}" if (n := plan.patterns[0].text) else "") for plan in others]
+    table = _write_profile(replace(first, other_grids=folders), out, pool)
+    for plan, folder in zip(others, folders, strict=True):
+        _write_profile(plan, out / folder, pool)
+    return table
 
 
 def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
@@ -157,7 +164,7 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 
     It is up to date if the weights, pixels and settings are unchanged, and neither it nor routing.json was edited.
     """
-    plan, paths = _plan(request, None), (folder / "heads.csv", folder / "routing.json")
+    plan, paths = _plans(request, None, every_grid=False)[0], (folder / "heads.csv", folder / "routing.json")
 
     def write() -> None:
         _write_profile(plan, folder, None)
@@ -172,7 +179,10 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 
 @dataclass(frozen=True, kw_only=True)
 class _Plan:
-    """A validated request with its loaded model and clips (name, frames); `started` is when loading began."""
+    """A validated request with its loaded model and clips (name, frames); `started` is when loading began.
+
+    `other_grids` are the subfolders for the layers on other token grids.
+    """
 
     request: ProfileRequest
     adapter: ModelAdapter
@@ -182,6 +192,7 @@ class _Plan:
     rule: decide.Rule
     run_timesteps: Sequence[float]
     started: float
+    other_grids: Sequence[str] = ()
 
     @property
     def settings_sha256(self) -> str:
@@ -207,8 +218,10 @@ def _sha256_of_pixels(frames: Tensor) -> str:
     return hashlib.sha256(frames.contiguous().numpy().tobytes()).hexdigest()
 
 
-def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: RenderedClips = dict) -> _Plan:
-    """Load the model and clips, and validate the request before anything is measured."""
+def _plans(
+    request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: RenderedClips = dict, *, every_grid: bool = True
+) -> list[_Plan]:
+    """Load the model and clips, and validate the request for each token grid before anything is measured."""
     started = time.monotonic()
     rule = None if request.rule is None else decide.parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
@@ -217,20 +230,24 @@ def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: Re
     for timestep in request.steps or ():
         with adapter.at_timestep(timestep):  # raises if the model does not support it
             pass
-    patterns = parse_local_patterns(request.patterns, adapter.description.text)
     loaded_clips = _load_clips(request, pool, rendered())
     cropped = [(clip.name, clips.crop_clip(clip, request.cut, adapter.description.clean).lq) for clip in loaded_clips]
-    grid = common_grid(adapter, cropped)
-    return _Plan(
-        request=request,
-        adapter=adapter,
-        clips=cropped,
-        patterns=patterns,
-        grid=grid,
-        rule=_check_rule_is_feasible(rule, patterns, grid, adapter.description.shape),
-        run_timesteps=run_timesteps,
-        started=started,
-    )
+    parts = adapter.by_grid(cropped[0][1]) if every_grid and isinstance(adapter, UpscalerAdapter) else [adapter]
+
+    def plan(part: ModelAdapter) -> _Plan:
+        patterns, grid = parse_local_patterns(request.patterns, part.description.text), common_grid(part, cropped)
+        return _Plan(
+            request=request,
+            adapter=part,
+            clips=cropped,
+            patterns=patterns,
+            grid=grid,
+            rule=_check_rule_is_feasible(rule, patterns, grid, part.description.shape),
+            run_timesteps=run_timesteps,
+            started=started,
+        )
+
+    return [plan(part) for part in parts]
 
 
 def _load_clips(
@@ -383,6 +400,7 @@ def _run_record(plan: _Plan, heads_csv_sha256: str) -> dict[str, Any]:
         "weights_sha256": adapter.description.weights_sha256,
         "trained": adapter.description.trained,
         **adapter.description.record,
+        **({"other grids": list(plan.other_grids)} if plan.other_grids else {}),
         "data": request.data,
         "clips": {name: list(frames.shape) for name, frames in plan.clips},
         "rule": str(plan.rule),

@@ -72,6 +72,8 @@ def write_page(folder: Path) -> Section:
         tau=TAU,
         rule=run.table.rule.get("name"),
         attention_share=run.record.get("attention_share"),
+        other_grids=run.record.get("other grids"),
+        left_out=run.record.get("left out"),
         timed=run.record.get("savings"),
         inside=count_heads_mostly_inside(run.heads),
         threshold=SPECIALISED_KL_REL,

@@ -27,6 +27,14 @@ answer: |
   {{ (timed.routed_flops / timed.dense_flops) | form(".0%") }} of the dense FLOPs and takes {{ timed.time_ratio | form(".2f") }} times as long
   (measured once on {{ timed.device }}). Its output changes by {{ timed.error | form(".1%") }} (relative L2 error).
   {% endif %}
+  {% if other_grids %}
+
+  These are the layers with {{ grid }} tokens. Those on other grids have the same tables and page in the subfolders {{ other_grids | join(", ") }}.
+  {% endif %}
+  {% if left_out %}
+
+  In each forward pass, the tables have {{ left_out }}.
+  {% endif %}
 findings: |
   shown: In the dense model, {{ inside }} of {{ heads }} heads have more than half of their attention mass inside a local pattern.
   {{ specialised }} meet the weaker criterion of a relative KL below {{ threshold }}: they favour a pattern clearly more than uniform attention does.

@@ -1,0 +1,39 @@
+"""Keep count of the attention calls that are not layers, so that none is left out without a word."""
+
+from collections import Counter, defaultdict
+
+CROSS = "cross-attention"
+PROMPT = "attention within a prompt"
+CHANNELS = "attention between channels"
+NOT_NAMED = "not in layers="
+NO_GRID = "no known token grid; pass tokens=, or layers= for temporal attention"
+OTHER_KEYS = "keys on another grid than the queries; if they include a cache, pass tokens="
+CUSTOM_OPERATOR = "inside a custom operator, whose arguments are not read"
+_EXPECTED = (CROSS, PROMPT, CHANNELS, NOT_NAMED)
+
+
+class Omissions:
+    """The attention calls that were left out, by reason and module."""
+
+    def __init__(self) -> None:
+        self.calls = defaultdict[str, Counter[str]](Counter)
+
+    def add(self, reason: str, module: str) -> None:
+        """Count one call."""
+        self.calls[reason][module or "the model"] += 1
+
+    @property
+    def are_unexpected(self) -> bool:
+        """Whether some may be self-attention over the video that the user wanted to see."""
+        return any(reason not in _EXPECTED for reason in self.calls)
+
+    def __bool__(self) -> bool:
+        return bool(self.calls)
+
+    def __str__(self) -> str:
+        parts = []
+        for reason, modules in self.calls.items():
+            first, *others = modules
+            more = f" and {len(others)} more" if others else ""
+            parts.append(f"{modules.total()} attention call{'s' * (modules.total() > 1)} in {first}{more} ({reason})")
+        return f"left out: {', '.join(parts)}" if parts else ""

@@ -1,0 +1,75 @@
+"""Count the FLOPs of attention under masks, and say where a mask was followed and where it was not."""
+
+from collections import Counter
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from oasis.model.attention.biased import MASKED
+from oasis.runs.kernels.calls import KernelCall
+
+_FOLLOWED = "{name}: counted for the {share:.0%} of query-key pairs that its masks keep."
+_UNKNOWN = "{name}: counted as dense, because its sparse mask is not known from shapes alone."
+_DENSE = "{name}: counted as dense, as the kernel runs with a mask tensor; the masks keep {share:.0%} of the pairs."
+_DENSE_UNKNOWN = "{name}: counted as dense, as the kernel runs with a mask tensor."
+_CAUSAL = "{name}: causal attention is counted as dense, as by torch's counter."
+
+
+class MaskedAttention:
+    """The masked attention of one forward pass."""
+
+    def __init__(self) -> None:
+        self._kept: dict[tuple[str, str], float] = {}
+        self._dense = Counter[tuple[str, str]]()
+
+    def count_kernel(self, call: KernelCall) -> int:
+        """Return the FLOPs of a fused kernel."""
+        flops = 0.0
+        for segment in call.segments():
+            pairs: float = segment.query.shape[:3].numel() * segment.key.shape[2]
+            if segment.masks:
+                dense = int(pairs)
+                try:
+                    pairs = segment.pairs()
+                    self._note(_FOLLOWED, call.name, pairs, dense)
+                except RuntimeError:  # the mask has no values
+                    if not segment.query.is_meta:
+                        raise
+                    self._note(_UNKNOWN, call.name)
+            elif isinstance(bias := call.options.get("attn_bias"), Tensor):
+                self._note_tensor(call.name, bias, int(pairs))
+            flops += 2 * pairs * (segment.query.shape[-1] + segment.value.shape[-1])
+        return round(flops)
+
+    def note_dense(
+        self,
+        query: Tensor,
+        key: Tensor,
+        value: Tensor,
+        attn_mask: Tensor | None = None,
+        dropout_p: float = 0.0,
+        is_causal: bool = False,
+        **_: Any,
+    ) -> None:
+        """Note a call of `scaled_dot_product_attention`, whose operator is counted as dense."""
+        if attn_mask is not None:
+            self._note_tensor("scaled_dot_product_attention", attn_mask, query.shape[:-1].numel() * key.shape[-2])
+        elif is_causal:
+            self._note(_CAUSAL, "scaled_dot_product_attention")
+
+    def notes(self) -> tuple[str, ...]:
+        """Return a sentence for each kernel and way of counting."""
+        shares = {key: kept / max(self._dense[key], 1) for key, kept in self._kept.items()}
+        return tuple(text.format(name=name, share=share) for (text, name), share in shares.items())
+
+    def _note_tensor(self, name: str, mask: Tensor, pairs: int) -> None:
+        if mask.is_meta:
+            self._note(_DENSE_UNKNOWN, name)
+        else:
+            visible = mask if mask.dtype == torch.bool else mask > MASKED / 2
+            self._note(_DENSE, name, pairs * int(visible.count_nonzero()) / max(visible.numel(), 1), pairs)
+
+    def _note(self, text: str, name: str, kept: float = 0, dense: int = 0) -> None:
+        self._kept[text, name] = self._kept.get((text, name), 0) + kept
+        self._dense[text, name] += dense
