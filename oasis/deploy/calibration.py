@@ -16,16 +16,23 @@ MAX_FEATURES = 1200
 """Largest Gram matrix. A layer with larger patches gets several, each for some of its input channels."""
 ROWS_PER_FEATURE, MIN_ROWS, MAX_ROWS = 16, 4096, 10_000
 """Patches that are sampled from all clips together."""
+MAX_GROWTH = 4
+"""An extreme clip may widen the ranges of a layer by this factor. Beyond it the float network itself blows up, as SPAN
+does on saturated colours, and steps that covered that would be too coarse for everything else."""
 TRANSPOSED = (nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d)
 
 
 @dataclass(frozen=True)
 class Pass:
-    """One forward pass over a calibration clip: how to run it, its number of frames, and the weight of its errors."""
+    """One forward pass over a calibration clip: how to run it, its number of frames, and the weight of its errors.
+
+    A pass that `is_extreme` counts only if it stays within `MAX_GROWTH` of the earlier ones.
+    """
 
     run: Callable[[], object]
     frames: int
     weight: float = 1.0
+    is_extreme: bool = False
 
 
 @dataclass
@@ -77,12 +84,44 @@ def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) 
     statistics = {name: LayerStatistics() for name in layers}
     generator, total_frames = torch.Generator().manual_seed(0), sum(clip.frames for clip in passes)
     for clip in passes:
+        if clip.is_extreme and _blows_up(clip, layers, statistics):
+            continue
         with contextlib.ExitStack() as hooks, torch.no_grad():
             for name, layer in layers.items():
                 record = functools.partial(_record, statistics[name], clip.weight, total_frames, len(passes), generator)
                 hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))
             clip.run()
     return {name: layer for name, layer in statistics.items() if layer.weight and _is_finite(layer)}
+
+
+def _blows_up(clip: Pass, layers: Mapping[str, nn.Module], statistics: Mapping[str, LayerStatistics]) -> bool:
+    is_tame = []
+
+    def check(known: LayerStatistics, layer: Any, args: Sequence[Tensor], kwargs: Mapping[str, Tensor]) -> None:
+        if known.weight and (inputs := _inputs(layer, args, kwargs)).numel():
+            low, high = _widened(known, inputs)
+            is_tame.append((high - low).mean() <= MAX_GROWTH * (known.high - known.low).mean() + 1e-6)
+
+    with contextlib.ExitStack() as hooks, torch.no_grad():
+        for name, layer in layers.items():
+            hook = functools.partial(check, statistics[name])
+            hooks.enter_context(layer.register_forward_pre_hook(hook, with_kwargs=True))
+        clip.run()
+    return not all(is_tame)
+
+
+def _inputs(layer: Any, args: Sequence[Tensor], kwargs: Mapping[str, Tensor]) -> Float[Tensor, "b c ..."]:
+    inputs = (args[0] if args else kwargs["input"]).float()
+    if not inputs.numel():
+        return inputs
+    if isinstance(layer, nn.Linear):
+        inputs = inputs.reshape(-1, inputs.shape[-1]).T[None]
+    return inputs.reshape(-1, *inputs.shape[-max(layer.weight.ndim - 1, 2) :])
+
+
+def _widened(statistics: LayerStatistics, inputs: Float[Tensor, "b c ..."]) -> tuple[Tensor, Tensor]:
+    others = [0, *range(2, inputs.ndim)]
+    return inputs.amin(others).clamp(max=statistics.low), inputs.amax(others).clamp(min=statistics.high)
 
 
 def _is_finite(statistics: LayerStatistics) -> bool:
@@ -99,15 +138,10 @@ def _record(
     args: Sequence[Tensor],
     kwargs: Mapping[str, Tensor],
 ) -> None:
-    inputs = (args[0] if args else kwargs["input"]).float()
+    inputs = _inputs(layer, args, kwargs)
     if not inputs.numel():
         return
-    if isinstance(layer, nn.Linear):
-        inputs = inputs.reshape(-1, inputs.shape[-1]).T[None]
-    inputs = inputs.reshape(-1, *inputs.shape[-max(layer.weight.ndim - 1, 2) :])
-    others = [0, *range(2, inputs.ndim)]
-    statistics.low = inputs.amin(others).clamp(max=statistics.low)
-    statistics.high = inputs.amax(others).clamp(min=statistics.high)
+    statistics.low, statistics.high = _widened(statistics, inputs)
     blocks, taps = channel_blocks(layer), taps_of(layer)
     rows = min(max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop), MAX_ROWS)
     rows = -(-rows * len(inputs) // total_frames) if layer.weight.ndim == 4 else -(-rows // passes)

@@ -25,10 +25,11 @@ SMOOTH_CLIPS = {
 GRAIN = 1.3
 """Smooth clips are rendered at the LQ size, enlarged, and given this much sensor noise, in levels."""
 SUBTITLES = ("Where are you going?", "We leave at 7:45!")
-CARD_PIXELS, MAX_CARDS = 48 * 48, 3
+CARD_PIXELS, MAX_CARDS = 48 * 48, 2
 """Small crops get several test cards of each kind, which together have about this many LQ pixels."""
 _BARS = ("red", "blue", "lime", "yellow", "cyan", "magenta")
-_CARDS = (("black",), ("white",)), (("white",), ("black",)), (_BARS, ("black", "white", *_BARS))  # backgrounds, inks
+_CARDS = (("black",), ("white",)), (("white",), ("black",)), (_BARS, ("black", "white")), (_BARS, _BARS)
+"""The colours of the background and of the letters, for each kind of test card."""
 MIN_SMOOTH_SIZE = 80, 104
 """Smaller crops are cut from this LQ size; a whole photograph in fewer pixels would not be smooth."""
 _MARGIN = 8  # LQ pixels that downscaling uses up

@@ -21,7 +21,7 @@ TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5
 GENERATED_FRAMES = 3
 EXTREME_WEIGHT = 0.2
 """The weight of all extreme frames, relative to that of all others. By their own error they would hardly count."""
-_clips = WeakKeyDictionary[OriginalModel, list[tuple[Sample, float]]]()
+_clips = WeakKeyDictionary[OriginalModel, list[tuple[Sample, float, bool]]]()
 
 
 def generated_cropping(network: OriginalModel) -> Cropping:
@@ -83,8 +83,8 @@ def _calibrate(
         return {}
     device = str(next(iter(layers.values())).weight.device)
     passes = [
-        Pass(functools.partial(forward_clip, model, sample.input(device)), len(sample.lq), weight)
-        for sample, weight in _weighted_clips(network)
+        Pass(functools.partial(forward_clip, model, sample.input(device)), len(sample.lq), weight, is_extreme)
+        for sample, weight, is_extreme in _weighted_clips(network)
     ]
     with network.scoring_deployment.installed(model):
         statistics = collect_statistics(layers, passes)
@@ -94,8 +94,8 @@ def _calibrate(
     }
 
 
-def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float]]:
-    """Return the calibration clips, with smooth, drawn and extreme ones, and the weight of each.
+def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float, bool]]:
+    """Return the calibration clips and generated ones, the weight of each, and whether it is extreme.
 
     The loss in decibels is the added error divided by the original's own, so the weight is the inverse of that.
     """
@@ -103,16 +103,15 @@ def _weighted_clips(network: OriginalModel) -> list[tuple[Sample, float]]:
         cropping = generated_cropping(network)
         short = replace(cropping, frames=min(cropping.frames, 2))
         generated = *generated_clips.smooth_samples("train", cropping), *generated_clips.drawn_samples("train", short)
-        usual = _with_finite_output(network, [*network.calibration, *generated])
-        clips = [(sample, TYPICAL_ERROR / _squared_error(network.output(sample), sample)) for sample in usual]
-        extremes = _with_finite_output(network, generated_clips.extreme_samples(short))
-        total = EXTREME_WEIGHT * sum(weight * len(sample.lq) for sample, weight in clips)
-        _clips[network] = clips + [(sample, total / len(extremes) / len(sample.lq)) for sample in extremes]
+        clips = [
+            (sample, TYPICAL_ERROR / _squared_error(output, sample), False)
+            for sample in (*network.calibration, *generated)
+            if (output := network.output(sample)).isfinite().all()
+        ]
+        extremes = generated_clips.extreme_samples(short)
+        total = EXTREME_WEIGHT * sum(weight * len(sample.lq) for sample, weight, _ in clips)
+        _clips[network] = clips + [(sample, total / len(extremes) / len(sample.lq), True) for sample in extremes]
     return _clips[network]
-
-
-def _with_finite_output(network: OriginalModel, samples: Iterable[Sample]) -> list[Sample]:
-    return [sample for sample in samples if network.output(sample).isfinite().all()]
 
 
 def _squared_error(output: Tensor, sample: Sample) -> float:

@@ -4,6 +4,7 @@ import copy
 import functools
 
 import numpy as np
+import onnx_rules
 import pytest
 import torch
 import torch.nn.functional as F
@@ -54,7 +55,7 @@ def features(layer, shape, seed, *, signed=True):
 
 
 @functools.cache
-def quantized(kind, signed):
+def quantized(kind, signed, symmetric=False):
     make, shape = LAYERS[kind]
     torch.manual_seed(0)
     plain = make().requires_grad_(False)
@@ -62,7 +63,7 @@ def quantized(kind, signed):
         plain.weight *= torch.logspace(0, 1.5, 16).view(-1, *[1] * (plain.weight.ndim - 2))
     layer = copy.deepcopy(plain)
     passes = [Pass(functools.partial(layer, features(layer, shape, seed, signed=signed)), 1) for seed in range(8)]
-    parameters = quantization.quantize(layer, collect_statistics({"": layer}, passes)[""])
+    parameters = quantization.quantize(layer, collect_statistics({"": layer}, passes)[""], symmetric=symmetric)
     layer.forward = quantization.Int8Forward(layer, parameters)
     return plain, layer, parameters, features(layer, shape, 99, signed=signed)
 
@@ -103,6 +104,33 @@ def test_both_runtimes_compute_the_simulation(kind, signed, onnxruntime):
     kernels = [kernel for kernel in session.kernels([inputs.shape]) if kernel["layerType"] == "Convolution"]
     if quantization.always_gains(layer):
         assert [kernel["runtimePrecision"] in ("u8", "i8") for kernel in kernels] == [True]
+
+
+def test_signed_transposed_layers_have_even_weights_of_at_most_62():
+    """Without VNNI their kernel loses the last bit of a weight, which this CPU may not show."""
+    signed, unsigned = (quantized("transposed", signed)[2].weight for signed in (True, False))
+    assert not (signed % 2).any() and 56 < signed.abs().max() <= 62
+    assert (unsigned % 2).any() and unsigned.abs().max() <= 63
+
+
+@pytest.mark.parametrize("signed", [True, False])
+@pytest.mark.parametrize("kind", ["3x3", "reflect", "depthwise", "transposed", "3d", "linear"])
+def test_symmetric_layers_meet_the_rules_of_tensorrt_and_are_exact_on_any_cpu(kind, signed):
+    plain, layer, parameters, inputs = quantized(kind, signed, True)
+    graph = export_graph(layer, layer, [inputs], {"input": {}}, {"output": {}})
+    onnx_rules.check_tensorrt_int8(graph)
+    assert 120 < parameters.weight.int().abs().max() <= 127 and relative_error(layer(inputs), plain(inputs)) < 0.02
+    session = Session(graph)
+    assert relative_error(session(inputs)[0], layer(inputs)) < 1e-3
+    layers = [kernel for kernel in session.kernels([inputs.shape]) if "onvolution" in kernel["layerType"]]
+    assert all(kernel["runtimePrecision"] == "f32" for kernel in layers)  # int8 kernels would saturate without VNNI
+
+
+@pytest.mark.parametrize(("factor", "expected"), [(3, 3), (5, 1), (torch.nan, 1)])
+def test_an_extreme_clip_widens_the_range_unless_the_network_blows_up(factor, expected):
+    layer, inputs = nn.Conv2d(8, 8, 1), torch.linspace(0, 1, 16).view(1, 1, 4, 4).expand(1, 8, 4, 4)
+    passes = [Pass(lambda: layer(inputs), 1), Pass(lambda: layer(factor * inputs), 1, is_extreme=True)]
+    assert collect_statistics({"": layer}, passes)[""].high.tolist() == [expected] * 8
 
 
 @pytest.mark.parametrize("kind", ["3x3", "1x1 without bias", "linear"])
