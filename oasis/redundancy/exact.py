@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import merging
-from oasis.networks.reduced.folding import Folds, apply_folds, environment, find_folds, folded_copy
+from oasis.networks.reduced.folding import Folds, apply_folds, environment, find_folds, try_folds
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, outermost
 from oasis.networks.state import eager_mode
 from oasis.redundancy.dataflow import Usage, trace_usage
@@ -85,7 +85,7 @@ def _keeping_output(network: OriginalModel, candidates: Sequence[dict[str, Any]]
 
     def accept(folds: list[dict[str, Any]]) -> bool:
         more = {f"{fold['kind']} {_named([fold])}": fold for fold in folds}
-        is_equal = folded_copy(network.model, examples, accepted | more) is not None
+        is_equal = try_folds(network.model, examples, accepted | more) is not None
         accepted.update(more if is_equal else {})
         return is_equal
 

@@ -241,7 +241,8 @@ class Discarding(nn.Module):
 
 
 @pytest.mark.usefixtures("counted_time", "undrawn")
-@pytest.mark.parametrize("runtime", ["torch", pytest.param("openvino", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("runtime", ["torch", "openvino"])
 def test_the_saving_is_reported_and_handed_over_when_nothing_else_can_go(runtime, tmp_path):
     net, image = Discarding().eval(), torch.rand(1, 3, 18, 26)
     options = {"model": net}

@@ -215,7 +215,7 @@ def _select_folds(
     accepted: Folds = {}
     for group in [candidates, *(by_class.values() if len(by_class) > 1 else ())]:
         for folds in _with_and_without_modes(accepted | group, modes):
-            remaining = _verify(model, example, expected, folds)
+            remaining = try_folds(model, [(example, expected)], folds)
             if remaining is not None and (len(remaining) < len(rewritten) or group.keys() - accepted.keys()):
                 accepted, rewritten = folds, remaining
             if remaining == []:
@@ -235,21 +235,15 @@ def _with_and_without_modes(folds: Folds, modes: Folds) -> list[Folds]:
     return [folds, outside | folds] if outside else [folds]
 
 
-def _verify(model: nn.Module, example: Tensor, expected: Tensor, folds: Folds) -> list[str] | None:
-    """Return the parameters that the folded model still rewrites, or None if it fails or gives another output."""
-    trial = folded_copy(model, [(example, expected)], folds)
-    return None if trial is None else _rewritten_parameters(trial, example)
-
-
-def folded_copy(model: nn.Module, examples: Sequence[tuple[Tensor, Tensor]], folds: Folds) -> nn.Module | None:
-    """Return a folded copy of a model; None if it fails, or misses the output of an example by more than rounding."""
+def try_folds(model: nn.Module, examples: Sequence[tuple[Tensor, Tensor]], folds: Folds) -> list[str] | None:
+    """Return the parameters that a folded copy still rewrites; None if it fails or changes the output of an example."""
     gc.collect()  # an earlier copy may be held by a reference cycle
     trial = copy_module(model)
     tolerance = 1e-4 if all(parameter.element_size() >= 4 for parameter in trial.parameters()) else 2e-2
     try:
         apply_folds(trial, folds)
         equal = ((forward_clip(trial, lq) - out).abs().max() <= tolerance * out.abs().max() for lq, out in examples)
-        return trial if all(equal) else None
+        return _rewritten_parameters(trial, examples[0][0]) if all(equal) else None
     except Exception as error:  # the user's code may need any attribute of a module that was replaced
         if is_out_of_memory(error):
             raise
