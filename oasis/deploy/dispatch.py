@@ -98,10 +98,10 @@ def checksum(weights: Sequence[Tensor]) -> int:
     digest = xxhash.xxh3_64()
     for weight in weights:
         try:
-            digest.update(weight.contiguous().numpy(force=True))
+            digest.update(weight.contiguous().numpy(force=True).data)
         except (TypeError, RuntimeError):  # a type or a layout that NumPy lacks, or no values at all
             if not weight.is_meta:
-                digest.update(weight.to_dense().dequantize().contiguous().numpy(force=True))
+                digest.update(weight.to_dense().dequantize().contiguous().numpy(force=True).data)
     return digest.intdigest()
 
 

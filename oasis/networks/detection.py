@@ -17,7 +17,7 @@ from oasis.errors import UserError
 from oasis.networks import align_corners, cuda_calls
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.spec import RANGES, Convention
-from oasis.networks.state import eager_mode
+from oasis.networks.state import eager_mode, seeded
 from oasis.networks.trial import BROKEN_DB, Fit, Trial
 from oasis.networks.trial import NoConventionError as NoConventionError
 from oasis.networks.trial import trial_clip as trial_clip
@@ -178,8 +178,9 @@ class _Detection(Trial):
     def find_cuda_calls(self, fit: Fit) -> None:
         """Notice code that names CUDA while it runs there, since a copy of the model must also run on a CPU."""
         if self.model.device.type == "cuda" and self.declared.redirect_cuda is None:
-            with cuda_calls.watched() as watch:
-                self.rerun(fit, trial_clip(_trial_length(fit.convention, _SHORT_CLIP), *fit.inputs.shape[2:]))
+            self.model.convention = fit.convention
+            with self.model.running(), seeded(), cuda_calls.watched() as watch:
+                self.model.call(fit.inputs)
             self.needs_cuda = watch.names_cuda
 
     def _allows_step(self, fit: Fit, step: int) -> bool:

@@ -55,7 +55,7 @@ class ReferenceSession:
 
     def first_difference(self, *inputs: Tensor) -> str | None:
         """Describe the first node that OpenVINO computes differently on its own; None if there is none."""
-        values, tried = self._feeds(inputs), set()
+        values, tried = self._feeds(inputs), set[object]()
         for node in self._steps(values):
             expected, attributes = values.get(node.output[0]), attributes_of(node)
             if not isinstance(expected, np.ndarray) or expected.dtype.kind != "f" or "Random" in node.op_type:

@@ -15,11 +15,11 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from oasis.runs.user_code import ImportScope
+from oasis.runs.user_code import SHARED_STATE, ImportScope
 
 _Module = TypeVar("_Module", bound=nn.Module)
 _TORCH_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers", "_modules"}
-_patching, _stateful_call = threading.RLock(), threading.RLock()
+_patching = threading.RLock()
 _patches: dict[tuple[int, str], dict[object, Any]] = {}
 """For each patched attribute its original value, and then that of each block that has not ended."""
 
@@ -83,7 +83,7 @@ def preserved_state(root: object) -> Iterator[None]:
 
     The blocks of several threads take turns, or each would see the state of the other.
     """
-    with _stateful_call, contextlib.ExitStack() as stack:
+    with SHARED_STATE, contextlib.ExitStack() as stack:
         for action in reversed(_restoring_actions(root)):
             stack.callback(action)
         yield

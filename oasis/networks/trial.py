@@ -82,7 +82,7 @@ class Trial:
         self.model, self.declared = model, model.convention
         self.is_function = isinstance(model.network, FunctionModule)
         self.failures: dict[str, tuple[_Progress, str]] = {}  # for each layout, that of the call that got furthest
-        self.messages: set[str] = set()
+        self.messages: dict[str, str] = {}  # the first from each place in the model
         self.largest_result: tuple[int, ...] = ()  # its shape in the last call
         self.wrong_results: dict[str, str] = {}
         self.problems: list[str] = []
@@ -122,9 +122,10 @@ class Trial:
 
     def _note_failure(self, layout: str, error: BaseException, modules: int, size: str) -> None:
         """Keep the error that comes latest in the model; earlier ones only reject the size or the channels."""
-        frames = traceback.extract_tb(error.__traceback__)
-        progress = modules, [frame.lineno or 0 for frame in frames if not is_library_file(frame.filename)]
-        self.messages.add(message := describe_error(error))
+        frames = traceback.walk_tb(error.__traceback__)
+        progress = modules, [line for frame, line in frames if not is_library_file(frame.f_code.co_filename)]
+        message = describe_error(error)
+        self.messages.setdefault(f"{layout} {progress}", message)
         if layout not in self.failures or progress > self.failures[layout][0]:
             self.failures[layout] = progress, f"{message} for {size}"
 
@@ -207,7 +208,7 @@ class Trial:
         yield from ((length, side) for side in sides[:2] for length in lengths[:6])
         yield from ((length, side) for side in sides[:2] for length in lengths[6:])
         yield from ((length, side) for side in sides[2:] for length in lengths[:6])
-        messages = re.sub(r"\(\S+, line \d+\)", "", " ".join(self.messages))
+        messages = re.sub(r"\(\S+, line \d+\)", "", " ".join(self.messages.values()))
         for number in sorted({int(match) for match in re.findall(r"\b[1-9]\d{1,2}\b", messages) if int(match) <= 256}):
             yield lengths[0], declared.network_side(number)
             if not declared.window and number <= 100:

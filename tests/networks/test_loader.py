@@ -260,13 +260,15 @@ def test_a_routing_for_a_model_in_memory_is_not_silently_ignored() -> None:
 def test_the_error_shown_is_the_one_behind_the_checks_of_size_and_channels(channels: int) -> None:
     class Broken(nn.Conv2d):
         def forward(self, clip: Tensor) -> Tensor:
-            assert clip.ndim == 5 and clip.shape[1] == 7, "needs seven frames"
-            assert clip.shape[-1] >= 64, "too small"
+            if clip.ndim != 5 or clip.shape[1] != 5:
+                raise ValueError("needs five frames")
+            if clip.shape[-1] < 64:
+                raise ValueError("too small")
             super().forward(clip[0])
             raise KeyError("the cause")
 
     with pytest.raises(UserError, match="the cause") as error:
-        load(Broken(channels, 1, 1))
+        load(Broken(channels, 1, 1), layout="btchw")
     assert "too small" not in str(error.value)
 
 

@@ -15,6 +15,7 @@ from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint, checkpoint_sequential
 
 from oasis.errors import UserError
+from oasis.networks import cuda_calls
 from oasis.networks.loader import LoadedModel, load
 from oasis.networks.state import copy_module, seeded
 from oasis.networks.trial import trial_clip
@@ -281,3 +282,19 @@ def test_weights_are_read_from_an_onnx_file(tmp_path: Path) -> None:
     path.write_bytes(b"not a model")
     with pytest.raises(UserError, match="ONNX"):
         load(Exported(), weights=path)
+
+
+@without_cuda
+@pytest.mark.parametrize(
+    ("call", "expected"),
+    [
+        (lambda x: x.cuda(), True),
+        (lambda x: torch.ones(1, device=torch.device("cuda")), True),
+        (lambda x: torch.cuda.FloatTensor([0]), True),
+        (lambda x: torch.ones(1, device=x.device).to(x), False),
+    ],
+)
+def test_calls_that_name_cuda_are_noticed_where_they_work(call: Any, expected: bool) -> None:
+    with cuda_calls.redirected(torch.device("cpu")), cuda_calls.watched() as watch:
+        call(torch.ones(1))
+    assert watch.names_cuda == expected
