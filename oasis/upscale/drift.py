@@ -64,6 +64,7 @@ def restart_if_drifting(
     if not all(frame.sum(dtype=torch.float32).isfinite() for frame in output):
         return run(lq)
     settled = _settled(output)
+    tolerance *= WINDOW / lq.shape[2]  # in a short last window, a fresh state finds less true detail
     if _is_worth_cropping(*lq.shape[3:]):
         with contextlib.suppress(RuntimeError, ValueError, AssertionError):  # a network of a fixed size
             if _excess_on_worst_crop(run, lq, output, settled) <= tolerance / 2:

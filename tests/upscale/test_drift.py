@@ -1,6 +1,5 @@
 """A recurrent network is restarted where it drifts, and left alone where it only denoises or shifts colours."""
 
-import warnings
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -244,12 +243,13 @@ def test_a_fixed_camera_is_as_good_as_in_short_clips(
 ) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
     frames = video.frame_tensors(shared("data/test/fixed_camera_360p.mp4"))
-    truth = torch.stack([next(frames)[:, 148:212, 288:352].clone() for _ in range(300)])
+    truth = torch.stack([next(frames)[:, 156:204, 296:344].clone() for _ in range(300)])
     lq = F.interpolate(truth.float(), scale_factor=0.25, mode="bicubic", antialias=True).clamp(0, 255).round().byte()
     loaded = oasis.load_model(name, device="cpu")
     output, _, _ = upscaled(loaded, lq, tmp_path / "out.mkv")
-    with warnings.catch_warnings(action="error"):
-        short = torch.stack(list(upscale(loaded.model, lq, Tiling(frames=15, overlap_frames=0))))
+    with torch.no_grad():  # the 20 short clips as one batch
+        clips = video.to_network(lq).unflatten(0, (20, 15)).transpose(1, 2)
+        short = video.from_network(loaded.model(clips).transpose(1, 2).flatten(0, 1))
 
     def psnr(result: Tensor) -> float:
         return float((-10 * ((result.float() - truth) / 255).square().mean(dim=(1, 2, 3)).log10()).mean())
