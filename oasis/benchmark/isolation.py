@@ -101,6 +101,7 @@ class _Client:
         self.connection, theirs = Pipe()
         self.child = None
         environment = os.environ | {"PYTORCH_NVML_BASED_CUDA_CHECK": "1"}  # after the usual check, forks lose CUDA
+        environment["OBJC_DISABLE_INITIALIZE_FORK_SAFETY"] = "YES"  # else macOS may abort a forked child
         with theirs:
             self.server = subprocess.Popen(
                 [sys.executable, "-c", _BOOTSTRAP, str(theirs.fileno()), *filter(None, sys.path)],

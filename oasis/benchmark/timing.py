@@ -30,6 +30,7 @@ from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import timing
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state, processor_name
+from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.runs.user_code import reporting_errors
 from oasis.upscale.network import Network
 
@@ -37,7 +38,7 @@ SIZE = (32, 180, 320)
 """Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
-TURNS = 3
+TURNS = MIN_ROUNDS
 HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
 """Latent frames on which attention is timed, and the tokens of each; nine stand for 33 frames."""
@@ -104,7 +105,7 @@ def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[S
 
     @torch.no_grad()
     def upscale_piece(frames: torch.Tensor) -> None:
-        for _ in upscale.upscale(network, frames, network.tiling(*size[1:])):
+        for _ in upscale.upscale(network, frames, network.tiling(*size[1:]), restarts=False):
             pass
 
     calls: Calls = {}

@@ -10,10 +10,11 @@ from oasis.networks.base import SingleImage
 from oasis.networks.detection import trial_clip
 from oasis.networks.state import copy_module
 from oasis.runs.timing import TOTAL, measure
+from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.upscale.network import Network
 
-ROUNDS = 3
+ROUNDS = MIN_ROUNDS
 TRIAL_SIZE = (3, 96, 96)
 """Frames, rows and columns on which both precisions are timed."""
 MAX_COPIED_PARAMETERS = 200_000_000
