@@ -3,11 +3,18 @@
     python3.12 -m venv vs && vs/bin/pip install vapoursynth vapoursynth-mlrt-ov onnxruntime numpy
     python benchmarks/experiments/reduced_in_vs_mlrt.py --python vs/bin/python --runs runs/atlas/rlfn
 
-Each run is a folder that `oasis redundancy` wrote. vs-mlrt is GPL software; it runs in an environment of its own, and
-is not a dependency of OASIS.
+With `--tensorrt GT`, it builds TensorRT-RTX engines instead, which needs no GPU and shows neither their output nor
+speed: one from the float file after vs-mlrt's conversion to float16, and one from the int8 file for TensorRT. The loss
+of that file against the float file is measured in ONNX Runtime, on the first frame of each clip in GT.
+
+    vs/bin/pip install tensorrt-rtx-cu12 onnx onnxconverter-common
+
+Each run is a folder that `oasis redundancy` wrote. vs-mlrt is GPL software and TensorRT is proprietary; they run in an
+environment of their own, and are not dependencies of OASIS.
 """
 
 import argparse
+import json
 import os
 import subprocess
 import tempfile
@@ -23,9 +30,12 @@ from oasis import files, video
 from oasis.data import builtin
 from oasis.deploy.runtime import Session
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
-from oasis.redundancy.quality import psnr_between
+from oasis.networks.spec import Convention
+from oasis.redundancy.quality import psnr_between, psnr_y
+from oasis.redundancy.samples import Cropping, read_samples
 
-STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "runtimes.csv"
+STORED = Path(__file__).parents[2] / "reports" / "redundancy"
+TENSORRT_FILE = "model-tensorrt-int8.onnx"
 HEIGHT, WIDTH = 144, 180
 CLIENT = """
 import sys
@@ -48,13 +58,88 @@ def as_clip(planes):
     return blank.std.ModifyFrame(blank, fill)
 
 
-frame = vs.core.ov.Model([as_clip(planes) for planes in np.split(stack[0], stack.shape[1] // 3)], path).get_frame(0)
+clips = [as_clip(planes) for planes in np.split(stack[0], stack.shape[1] // 3)]
+frame = vs.core.ov.Model(clips, path, config=lambda: {"INFERENCE_PRECISION_HINT": "f32"}).get_frame(0)
 outputs = {
     "vs-mlrt": np.stack([np.asarray(frame[index]) for index in range(3)])[None],
     "onnxruntime": onnxruntime.InferenceSession(path).run(None, {"input": stack})[0],
 }
 np.savez(sys.argv[3], **outputs)
 """
+TENSORRT_CLIENT = """
+import sys
+import warnings
+
+import numpy as np
+import onnx
+import onnxruntime
+import tensorrt_rtx as trt
+from onnxconverter_common.float16 import convert_float_to_float16
+
+float_file, int8_file, stacks = sys.argv[1], sys.argv[2], list(np.load(sys.argv[3]).values())
+messages = []
+
+
+class Logger(trt.ILogger):
+    def log(self, severity, message):
+        if int(severity) <= int(trt.ILogger.WARNING):
+            messages.append(message)
+
+
+def build(model):
+    messages.clear()
+    builder = trt.Builder(logger)
+    network = builder.create_network(1 << int(trt.NetworkDefinitionCreationFlag.STRONGLY_TYPED))
+    parser, config = trt.OnnxParser(network, logger), builder.create_builder_config()
+    config.num_compute_capabilities = 1
+    config.set_compute_capability(trt.ComputeCapability.SM89, 0)
+    profile = builder.create_optimization_profile()
+    profile.set_shape("input", *[stacks[0].shape] * 3)
+    config.add_optimization_profile(profile)
+    is_built = parser.parse(model.SerializeToString()) and builder.build_serialized_network(network, config) is not None
+    return "; ".join(["built" if is_built else "failed", *dict.fromkeys(messages)])
+
+
+logger, outputs = Logger(), {"version": trt.__version__}
+with warnings.catch_warnings(action="ignore"):  # one for each weight that float16 cannot hold
+    outputs["float16_engine"] = build(convert_float_to_float16(onnx.load(float_file), keep_io_types=True))
+outputs["int8_engine"] = build(onnx.load(int8_file))
+for name, path in (("float", float_file), ("int8", int8_file)):
+    session = onnxruntime.InferenceSession(path)
+    outputs |= {f"{name}{index}": session.run(None, {"input": stack})[0] for index, stack in enumerate(stacks)}
+np.savez(sys.argv[4], **outputs)
+"""
+
+
+def run_client(python: Path, program: str, *arguments: Path) -> None:
+    subprocess.run(
+        [python, "-I", "-c", program, *arguments], env=os.environ | {"ORT_DISABLE_TELEMETRY": "1"}, check=True
+    )
+
+
+def build_engines(run: Path, python: Path, gt: Path) -> dict[str, Any]:
+    """Return whether each engine was built, with any warnings, and the change in PSNR-Y from float to int8."""
+    paths = run / "reduced" / FLOAT_FILE, run / "reduced" / TENSORRT_FILE
+    convention = json.loads({item.key: item.value for item in onnx.load(paths[0]).metadata_props}["oasis.convention"])
+    window = convention.get("window") or 1
+    target = Convention(window=window, window_target=convention.get("window_target")).target_index
+    cropping = Cropping(
+        frames=window, crop=(HEIGHT, WIDTH), scale=convention["scale"], max_clips=6, degradation="bicubic"
+    )
+    clips = read_samples(None, gt, cropping)
+    with tempfile.TemporaryDirectory() as folder:
+        inputs, outputs = Path(folder, "inputs.npz"), Path(folder, "outputs.npz")
+        np.savez(inputs, *((clip.lq / 255).flatten(0, 1)[None].numpy() for clip in clips))
+        run_client(python, TENSORRT_CLIENT, *paths, inputs, outputs)
+        results = dict(np.load(outputs))
+    changes = []
+    for index, clip in enumerate(clips):
+        assert clip.gt is not None
+        frames = (torch.from_numpy(results[f"{name}{index}"]).clamp(0, 1) for name in ("float", "int8"))
+        before, after = (psnr_y(frame, clip.gt[target][None]) for frame in frames)
+        changes.append(after - before)
+    engines = {name: str(results[name]) for name in ("version", "float16_engine", "int8_engine")}
+    return {"network": run.name, **engines, "psnr_change": np.mean(changes), "worst_change": min(changes)}
 
 
 def compare(run: Path, python: Path) -> dict[str, Any]:
@@ -67,8 +152,7 @@ def compare(run: Path, python: Path) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as folder:
         inputs, outputs = Path(folder, "input.npy"), Path(folder, "outputs.npz")
         np.save(inputs, stack.numpy())
-        environment = os.environ | {"ORT_DISABLE_TELEMETRY": "1"}
-        subprocess.run([python, "-I", "-c", CLIENT, path, inputs, outputs], env=environment, check=True)
+        run_client(python, CLIENT, path, inputs, outputs)
         others = {name: torch.from_numpy(output) for name, output in np.load(outputs).items()}
     others["float"] = Session(run / "reduced" / FLOAT_FILE)(stack)[0]
     return {"network": run.name, **{name: psnr_between(output, expected) for name, output in others.items()}}
@@ -78,10 +162,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--python", type=Path, required=True, help="a Python with vs-mlrt and ONNX Runtime")
     parser.add_argument("--runs", type=Path, nargs="+", required=True, help="result folders of `oasis redundancy`")
-    parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
+    parser.add_argument("--tensorrt", type=Path, metavar="GT", help="build TensorRT engines, and score on these clips")
+    parser.add_argument("--out", type=Path, help="the table to write; by default the one in reports/redundancy")
     args = parser.parse_args()
-    table = pd.DataFrame([compare(run, args.python) for run in args.runs])
-    files.write_csv(args.out, table, 4)
+    if args.tensorrt:
+        name, table = (
+            "tensorrt.csv",
+            pd.DataFrame([build_engines(run, args.python, args.tensorrt) for run in args.runs]),
+        )
+    else:
+        name, table = "runtimes.csv", pd.DataFrame([compare(run, args.python) for run in args.runs])
+    files.write_csv(args.out or STORED / name, table, 4)
     print(table.to_string())
 
 
