@@ -42,6 +42,8 @@ OTHER_KERNELS = (
 )
 """Modules with fused kernels. Torch functions that they call are seen only if the kernel itself was not recognised."""
 _ATTENTION_OPERATOR = re.compile(r"attn|attention")
+_VALUE_INPUTS = {"to": 1, "type_as": 1, **dict.fromkeys(("new_zeros", "new_ones", "new_full", "new_empty"), 0)}
+"""How many leading inputs give their values to the result, for functions that take only dtype and device of others."""
 INPUTS = ("input", "x", "a", "x1")
 """Keywords of torch's first argument, with the NumPy spellings that it accepts."""
 OPERANDS = (*INPUTS, "tensors", "query", "key", "value", "other", "x2", "mat1", "batch1", "mat2", "batch2", "weight")
@@ -53,7 +55,7 @@ class Origin(NamedTuple):
 
     `crosses`: they attend to another sequence, such as a prompt, which may have the same length. `follows`: they were
     computed from the previous layer's output. `axis`: the composition of their sequence, and `keys` that of the keys.
-    `sequence`: their index among the sequences that a kernel call packs.
+    `sequence`: their index among the windows of their layer. `has_clip`: they or the keys come from the clip.
     """
 
     crosses: bool
@@ -61,6 +63,7 @@ class Origin(NamedTuple):
     axis: Axis
     keys: Axis = None
     sequence: int = 0
+    has_clip: bool = True
 
 
 class AttentionListener(Protocol):
@@ -102,16 +105,18 @@ class AttentionMode(TorchFunctionMode):
     def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Call a function, by its own handler if it has one."""
         self._check_readable(function, sys._getframe(1))
-        handler, kwargs = HANDLERS.get(getattr(function, "__name__", "")), _in_signature_order(kwargs or {})
+        name = getattr(function, "__name__", "")
+        handler, kwargs = HANDLERS.get(name), _in_signature_order(kwargs or {})
         output = function(*args, **kwargs) if handler is None else handler(self, function, *args, **kwargs)
         if handler is AttentionMode.project_and_attend:
             return output  # its inner calls were already tracked
-        inputs = tensors_in([*args, *(value for name, value in kwargs.items() if name != "out")])
+        inputs = tensors_in([*args, *(value for key, value in kwargs.items() if key != "out")])
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
         outputs = tensors_in(changed)
         self._note_write(function, inputs)
+        sources = inputs[: _VALUE_INPUTS.get(name)]
         for descendants, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
-            descends = attended or any(tensor in descendants for tensor in inputs)
+            descends = attended or any(tensor in descendants for tensor in sources)
             for tensor in outputs:
                 descendants.put(tensor, True if descends else None)
         self.attended = False
@@ -145,7 +150,11 @@ class AttentionMode(TorchFunctionMode):
         watcher = self.watcher
         queries, keys = watcher.axes.of(query)[query_axis], watcher.axes.of(key)[key_axis]
         is_prompt = key not in watcher.from_clip or (is_other_input(keys) and not is_other_input(queries))
-        return Origin(query in watcher.from_clip and is_prompt, query in watcher.from_layer, queries, keys)
+        crosses, has_clip = (
+            query in watcher.from_clip and is_prompt,
+            query in watcher.from_clip or key in watcher.from_clip,
+        )
+        return Origin(crosses, query in watcher.from_layer, queries, keys, has_clip=has_clip)
 
     def attend(
         self,
@@ -196,8 +205,7 @@ class AttentionMode(TorchFunctionMode):
     ) -> Tensor | None:
         if segment.tokens != slice(None):
             axis = self.watcher.axes.of_sequences(origin.axis, segment.tokens, len(segment.query))
-            index = segment.extent.items.start
-            origin = Origin(origin.crosses, origin.follows and not index, axis, sequence=index)
+            origin = origin._replace(follows=origin.follows and not segment.tokens.start, axis=axis)
         fields = dict(segment.as_torch or {"score_rows": functools.partial(_scores_of_rows, segment)})
         query, key, value = segment.query, segment.key, segment.value
         if call.token_axis == 1 and call.operands[0].ndim == 3:  # the heads are in the batch axis

@@ -33,6 +33,7 @@ from oasis.networks.inference import tensors_in
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.networks.state import eager_mode
 from oasis.runs.kernels.interception import intercepting_kernels
+from oasis.runs.observing import observing
 
 logger = logging.getLogger("oasis")
 DETECTED = (
@@ -99,6 +100,7 @@ class Layer:
 
     running: RunningModule
     site: tuple[Any, ...]
+    calls: int = 0
     number: int | None = None
     tokens: Tokens | None = None
     parts: list[dict[str, Any]] = field(default_factory=list)
@@ -349,7 +351,9 @@ class Watcher:
         running = self.running[-1]
         layer, continues = self._layer_of(origin)
         fields |= {"query": query, "key": key, "value": value, "compute": compute}
-        fields |= self._classify(layer, query, value, origin)
+        with observing():
+            fields |= self._classify(layer, query, value, origin._replace(sequence=layer.calls))
+        layer.calls += 1
         if fields["layer"] is None:
             self.leave_out(fields["left_out"])
         elif getattr(self.observe, "whole_layers", False):
@@ -415,15 +419,15 @@ class Watcher:
 
     def _tokens_for(self, path: str, count: int, keys: int, origin: Origin) -> tuple[Tokens | None, str]:
         """Return the layout of `count` queries if they attend over a grid, or else None; and the reason for None."""
-        is_named = self.numbering.is_named(path)
+        is_named, of_prompt = self.numbering.is_named(path), omissions.CROSS if origin.crosses else omissions.PROMPT
         if count == keys:
             if not is_named and self.grids.is_prompt(origin, count, in_block=bool(self.running[0].path)):
-                return None, omissions.CROSS if origin.crosses else omissions.PROMPT
+                return None, of_prompt
             tokens = self.grids.tokens_of_layer(path, origin, count, is_named=is_named)
             is_of_channels = any(part.role == "channels" for part in origin.axis or ())
             return tokens, omissions.CHANNELS if is_of_channels else omissions.NO_GRID
-        if origin.crosses:
-            return None, omissions.CROSS
+        if origin.crosses or not origin.has_clip:
+            return None, of_prompt
         may_have_cache = is_named or path in self.histories or self.grids.may_have_cache(origin)
         if keys < count or isinstance(self.grids.declared, str) or not may_have_cache:
             return None, omissions.OTHER_KEYS
@@ -439,9 +443,10 @@ class Watcher:
             layout = part["tokens"].grid, part["tokens"].count, part["cache"][1:] if "cache" in part else None
             groups[index if "score_rows" in part else layout].append(part)
         heads, name = heads_of(last.running.module), last.running.path or "the model"
-        calls = [self._make_call(last, join_parts(parts, heads, name)).in_raster() for parts in groups.values()]
-        first, *rest = sorted(calls, key=lambda call: -call.key.shape[2])
-        self.observe(replace(first, rest=rest))
+        with observing():
+            calls = [self._make_call(last, join_parts(parts, heads, name)).in_raster() for parts in groups.values()]
+            first, *rest = sorted(calls, key=lambda call: -call.key.shape[2])
+            self.observe(replace(first, rest=rest))
 
     def _make_call(self, layer: Layer, fields: CallFields) -> AttentionCall:
         """Build the `AttentionCall` that observers receive."""

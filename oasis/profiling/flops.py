@@ -31,6 +31,7 @@ from oasis.profiling.attention import MaskedAttention
 from oasis.profiling.parameters import ParameterUse
 from oasis.runs.kernels.calls import KernelCall, fused_attention
 from oasis.runs.kernels.interception import intercepting_kernels
+from oasis.runs.observing import IS_OBSERVING
 
 _DATA_MOVEMENT = frozenset(
     """
@@ -213,7 +214,7 @@ class FlopCounter(TorchDispatchMode):
     ) -> Any:
         """Run and count one operator."""
         kwargs = kwargs or {}
-        if self._phase != "model":
+        if self._phase != "model" or IS_OBSERVING.get():
             return self.execute(func, args, kwargs) if self._phase == "kernel" else func(*args, **kwargs)
         name, formula, is_composite = _describe(func)
         if is_composite:  # in inference mode, conv2d and linear arrive undecomposed

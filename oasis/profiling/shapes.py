@@ -48,6 +48,8 @@ class _StateRestoringCounter(FlopCounter):
             return super().run(*inputs, **keywords)
         finally:
             for container, content in self._saved.values():
+                if _identities(container) == _identities(content):  # a frozen config refuses any update
+                    continue
                 container.clear()
                 container.update(content) if isinstance(container, dict) else container.extend(content)
 
@@ -57,7 +59,8 @@ class _StateRestoringCounter(FlopCounter):
         if id(vars(module)) not in self._saved:
             for container in (vars(module), *vars(module).values()):
                 if isinstance(container, dict | list):
-                    self._saved.setdefault(id(container), (container, container.copy()))
+                    content = dict(container) if isinstance(container, dict) else list(container)
+                    self._saved.setdefault(id(container), (container, content))
 
 
 class TrialCounter(_StateRestoringCounter):
@@ -160,6 +163,10 @@ def copy_sharing_weights(model: nn.Module) -> nn.Module:
     with contextlib.suppress(Exception):  # any attribute of a user's module may refuse
         return copy.deepcopy(model, {id(parameter): parameter for parameter in model.parameters()})
     return model
+
+
+def _identities(container: dict[str, Any] | list[Any]) -> list[int]:
+    return [*map(id, [*container, *container.values()] if isinstance(container, dict) else container)]
 
 
 def _without_values(tensor: Tensor) -> Tensor:

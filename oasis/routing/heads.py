@@ -1,6 +1,5 @@
 """Read and validate heads.csv, the table of per-head attention statistics."""
 
-import csv
 import itertools
 import math
 from collections.abc import Callable, Iterable, Sequence
@@ -53,12 +52,7 @@ def read_heads(path: Path) -> pd.DataFrame:
 def read_heads_by_shape(path: Path) -> dict[str, pd.DataFrame]:
     """Read a heads.csv whose layers may differ in their grid or number of heads; see `split_by_shape`."""
     numbers = {name: _COLUMN_FORMS.get(name, (float,))[0] is not str for name in COLUMNS}
-    try:
-        sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
-    except (csv.Error, ValueError) as error:
-        raise UserError(
-            f"{path}: not a readable CSV file ({error}); pass a heads.csv written by `oasis profile`"
-        ) from error
+    sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
     try:
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
         columns = {name: _parse_column(name, column, sheet.lines) for name, column in texts}

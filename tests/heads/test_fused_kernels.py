@@ -130,7 +130,7 @@ def cases(k: SimpleNamespace) -> dict[str, tuple[Attend, Attend]]:
         ),
         "flash 3 used keys": (
             packed(lambda q, k, v, e: three.flash_attn_varlen_func(q, k, v, e, e, n, n, None, e.diff() - 3)),
-            by_torch((COLUMN < n - 3) & (ROW >= 0)),
+            by_torch((n - 3 > COLUMN) & (ROW >= 0)),
         ),
         "sage": (heads_first(k.sage.sageattn, sm_scale=0.2), by_torch(scale=0.2)),
         "sage NHD": (lambda *x: k.sage.sageattn(*x, "NHD", True), by_torch(is_causal=True)),
@@ -215,6 +215,20 @@ def test_heads_are_changed_as_with_torch(kernels: SimpleNamespace, name: str) ->
     assert (outputs[1] - model(clip_of(2))).abs().max() > 0.01
 
 
+def test_masks_align_the_last_query_with_the_last_key_of_a_cache(kernels: SimpleNamespace) -> None:
+    def cached(attend: Attend) -> Attend:
+        return lambda q, *kv: attend(q, *(torch.cat([x[:, :64].flip(1), x], dim=1) for x in kv))
+
+    offset, layout = torch.arange(COUNT + 64) - ROW - 64, {"tokens": {"video": GRID}}
+    fused = cached(lambda *x: kernels.two.flash_attn_func(*x, causal=True, window_size=(100, 0)))
+    (table, output), (expected, reference) = (
+        measure(attend, **layout) for attend in (fused, cached(by_torch((offset <= 0) & (offset >= -100))))
+    )
+    assert_same_tables(table, expected)
+    torch.testing.assert_close(output, reference, atol=1e-4, rtol=1e-4)
+    assert set(table["T"]) == {4}
+
+
 def in_sequences(kernels: SimpleNamespace, *ends: int) -> Attend:
     cumulative = torch.tensor(ends)
     return packed(lambda q, k, v, _: kernels.two.flash_attn_varlen_func(q, k, v, cumulative, cumulative, 128, 128))
@@ -260,7 +274,10 @@ def test_flops_follow_the_mask(kernels: SimpleNamespace, name: str, share: float
     attention = 2 * 2 * HEADS * COUNT**2 * 4 * WIDTH
     assert count.total == pytest.approx(dense.total - (1 - share) * attention, abs=1)
     assert share == 1 or (f"{share:.0%}" in count.notes[0] and "dense" in dense.notes[0])
-    assert count.notes[:1] == () or count.notes[0] in str(count)
+    assert all(note in str(count) for note in count.notes)
+    model = Network(cases(kernels)[name][0])
+    with heads.watch(model, heads.HeadTable(model, "frame", queries=1)):
+        assert count_flops(model, clip_of(2)).total == count.total
 
 
 OPAQUE = """

@@ -14,9 +14,11 @@ import torch.nn.functional as F
 from mini_models import moving
 from torch import Tensor, nn
 
+import oasis
 from oasis import heads, video
 from oasis.cli import main
 from oasis.errors import UserError
+from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads
 
@@ -133,7 +135,7 @@ class Pooled(nn.Module):
     def forward(self, clip: Tensor, prompt: Tensor) -> Tensor:
         x = clip.flatten(2).mT[:, None]
         x = F.scaled_dot_product_attention(x, x, x)
-        x = F.scaled_dot_product_attention(x, prompt, prompt)
+        x = F.scaled_dot_product_attention(x, prompt.type_as(x), prompt)
         return F.scaled_dot_product_attention(x, x[:, :, ::2], x[:, :, ::2])
 
 
@@ -192,6 +194,13 @@ def test_one_table_holds_all_resolutions_of_a_unet(tmp_path: Path) -> None:
     assert [(len(table.layers), table.heads) for table in tables] == [(3, 2), (4, 4)]
     with pytest.raises(UserError, match="4 heads over 1x4x6"):
         table.draw()
+
+
+@pytest.mark.slow
+def test_a_unet_with_a_frozen_config_is_counted_from_shapes() -> None:
+    model = UNet().eval()
+    profile = oasis.profile_model(model, (1, 16, 24), layout="bchw", value_range="0..1", device="cpu")
+    assert profile.flops == count_flops(model, torch.rand(1, 3, 16, 24)).total and not profile.estimated
 
 
 @pytest.mark.slow

@@ -110,7 +110,7 @@ def _intercept(kernel: FunctionType, signature: inspect.Signature, args: Any, kw
     compiler = _compiler_of(sys._getframe(2))
 
     def run(_: KernelCall) -> Any:
-        if compiler is None:
+        if compiler is None or torch._C._len_torch_dispatch_stack():  # nothing compiles under a FLOP counter
             return kernel(*args, **kwargs)
         with torch.compiler.set_stance("default"):  # eager FlexAttention rounds differently, and stores all scores
             return compiler(kernel)(*args, **kwargs)

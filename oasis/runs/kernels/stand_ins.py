@@ -38,7 +38,8 @@ _SIGNATURES = {
     },
     "flash_attn_interface": {
         "flash_attn_func": f"q k v / {_FLASH_3_UNPACKED}",
-        "flash_attn_qkvpacked_func": f"qkv / softmax_scale causal {_FLASH_3} deterministic num_heads_q sm_margin",
+        "flash_attn_qkvpacked_func": f"qkv / softmax_scale causal {_FLASH_3} deterministic num_heads_q sm_margin "
+        "return_attn_probs",
         "flash_attn_varlen_func": f"q k v {_VARLEN} / seqused_q seqused_k {_FLASH_3_UNPACKED}",
     },
     "sageattention sageattention.core": {
