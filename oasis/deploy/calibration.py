@@ -95,12 +95,12 @@ def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) 
 
 
 def _blows_up(clip: Pass, layers: Mapping[str, nn.Module], statistics: Mapping[str, LayerStatistics]) -> bool:
-    is_tame = []
+    is_tame = list[bool]()
 
     def check(known: LayerStatistics, layer: Any, args: Sequence[Tensor], kwargs: Mapping[str, Tensor]) -> None:
         if known.weight and (inputs := _inputs(layer, args, kwargs)).numel():
             low, high = _widened(known, inputs)
-            is_tame.append((high - low).mean() <= MAX_GROWTH * (known.high - known.low).mean() + 1e-6)
+            is_tame.append(bool((high - low).mean() <= MAX_GROWTH * (known.high - known.low).mean() + 1e-6))
 
     with contextlib.ExitStack() as hooks, torch.no_grad():
         for name, layer in layers.items():

@@ -123,7 +123,7 @@ def _cel(size: tuple[int, int], scale: int) -> Image.Image:
     canvas = _SUPERSAMPLING * scale * size[1], _SUPERSAMPLING * scale * size[0]
     regions = Image.fromarray(photo).filter(ImageFilter.GaussianBlur(3)).resize(canvas).quantize(8)
     labels = Image.fromarray(np.asarray(regions))
-    ink = labels.filter(ImageFilter.FIND_EDGES).filter(ImageFilter.MaxFilter(3)).point(lambda edge: 255 * (edge > 0))
+    ink = labels.filter(ImageFilter.FIND_EDGES).filter(ImageFilter.MaxFilter(3)).point([0] + [255] * 255)
     image = ImageOps.autocontrast(regions.convert("RGB"))
     image.paste("black", mask=ink)
     _write(image, "Hold on, Quinn... why?", "yellow", (0.15, 0.72, 0.85, 0.85))
@@ -147,7 +147,7 @@ def _write(image: Image.Image, text: str, colour: str, box: tuple[float, float, 
     left, top, right, bottom = (round(share * side) for share, side in zip(box, 2 * image.size, strict=True))
     mask = letters.crop(letters.getbbox()).resize((right - left, bottom - top), Image.Resampling.BICUBIC)
     mask = mask.filter(ImageFilter.GaussianBlur(mask.height / (text.count("\n") + 1) / 20))
-    image.paste(colour, (left, top), mask.point(lambda level: 255 * (level > 100)))
+    image.paste(colour, (left, top), mask.point([255 * (level > 100) for level in range(256)]))
 
 
 def _panned(image: Image.Image, frames: int) -> Frames:
