@@ -4,6 +4,7 @@
 """
 
 import csv
+import json
 import os
 import sys
 from pathlib import Path
@@ -57,10 +58,7 @@ def test_flops_times_a_model(dtype: str) -> None:
 def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
-    if "standin_gpu" in sys.modules:  # built-in networks are timed in a process of their own, which needs it too
-        Path("site").mkdir()
-        Path("site/sitecustomize.py").write_text("import standin\n")
-        monkeypatch.setenv("PYTHONPATH", str(Path("site").absolute()), prepend=os.pathsep)
+    give_children_the_device(monkeypatch)
     methods = {"bicubic": "bicubic", "mine": loader.load("net.py:Net").model.network}
     on_cpu, on_cuda = (
         oasis.bench(methods, data="clips", metrics="psnr", out=device, device=device, timing=device == "cuda")
@@ -73,7 +71,8 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.usefixtures("undrawn")
-def test_redundancy_ranks_and_writes_its_page() -> None:
+def test_redundancy_ranks_and_hands_over_verified_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    give_children_the_device(monkeypatch)
     video.write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
     inputs = "--gt clips --calibration calibration.mkv --clips 1 --frames 2 --crop 16x16 --size 16x16"
     options = f"{inputs} --seeds 1 --workers 1 --budget 1 --device cuda --out out"
@@ -81,3 +80,14 @@ def test_redundancy_ranks_and_writes_its_page() -> None:
     with open("out/importance.csv", encoding="utf-8") as file:
         assert {"precision", "channels"} <= {row[0] for row in csv.reader(file)}
     assert Path("out/index.html").is_file()
+    measured = json.loads(Path("out/reduced/reduced.json").read_text())["measured"]
+    assert {"model.onnx", "model-float.onnx"} <= measured["verified_files"].keys()
+    assert "model-tensorrt-int8.onnx" in json.loads(Path("out/redundancy.json").read_text())["findings"]["export"]
+
+
+def give_children_the_device(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Networks are timed and verified in processes of their own, which need the stand-in too."""
+    if "standin_gpu" in sys.modules:
+        Path("site").mkdir()
+        Path("site/sitecustomize.py").write_text("import standin\n")
+        monkeypatch.setenv("PYTHONPATH", str(Path("site").absolute()), prepend=os.pathsep)

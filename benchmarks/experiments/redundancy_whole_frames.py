@@ -29,7 +29,7 @@ MAX_CLIPS = 30
 
 def score(model: nn.Module, sample: Sample) -> dict[str, Any]:
     """Return the PSNR-Y and the LPIPS of a model on one clip."""
-    return quality.scores(upscale(model, sample.lq, "cpu") / 255, sample.gt, "cpu")
+    return quality.scores(upscale(model, sample.lq, "cpu").frames / 255, sample.gt, "cpu")
 
 
 def compare(folder: Path, gt: Path, frames: int, crop: tuple[int, int], store: runs.Store) -> list[dict[str, Any]]:

@@ -27,6 +27,7 @@ from oasis.networks import detection, loader
 from oasis.networks.base import SCALE, PublishedNetwork, SingleImage
 from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.inference import forward_clip
+from oasis.networks.key_frames import key_frames_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.state import preserved_state, seeded
 from oasis.profiling.flops import is_external
@@ -192,10 +193,10 @@ def _unrounded_output(
     Unlike `upscale.upscale`, it passes a video model the whole clip and does not clamp its output, so that a wrong
     value range can be reported.
     """
-    if isinstance(model, CustomNetwork):
+    if isinstance(model, CustomNetwork) and not key_frames_of(model):
         with model.running(), preserved_state(model.network):  # also state that the trial did not reveal
             yield from model.upscale_frames(frames / 255)
-    elif isinstance(model, Oasis | SingleImage):
+    elif isinstance(model, Oasis | SingleImage) or key_frames_of(model):
         yield from (frame[None] / 255 for frame in upscale.upscale(model, frames, model.tiling(*frames.shape[2:])))
     else:
         lq = video.to_network(frames).transpose(0, 1)[None].to(model.device, model.dtype)

@@ -118,6 +118,7 @@ def _analyze(args: argparse.Namespace) -> None:
     from oasis.networks import loader
     from oasis.redundancy.analysis import Data, run_analysis
     from oasis.redundancy.options import AXES, Options, Tolerance, Workload
+    from oasis.redundancy.outcome import reduce_within
     from oasis.redundancy.result import RedundancyReport
 
     tolerance = dataclass_from_arguments(Tolerance, args)
@@ -133,9 +134,10 @@ def _analyze(args: argparse.Namespace) -> None:
         analysis = run_analysis(
             loaded, data, options, out / "work", workload=workload, workers=args.workers, engine=args.engine
         )
-        report = RedundancyReport(analysis, tolerance, args.finetune)
+        outcome = reduce_within(analysis, tolerance, args.finetune)
+        report = RedundancyReport(analysis, tolerance, args.finetune, outcome=outcome)
         with replacing_results(out, "redundancy") as folder:
-            report.write(folder, _sections(args, folder) if not args.axes and _is_dense_oasis(loaded) else {})
+            report.write(folder, _sections(args, folder) if not args.axes and _is_dense_oasis(loaded) else {}, out)
     print(report)
     if (out / "reduced").is_dir():
         print(f"Reduced model: {out / 'reduced'}")

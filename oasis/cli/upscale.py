@@ -59,6 +59,9 @@ OPTIONS = f"""
                             dense; tiny-routed has its own)
     --scale INT             output scale: the model's scale or a divisor of it, such as 2 (default: the model's scale,
                             usually 4)
+    --key-frames            run the network on key frames only, and make the other frames from them; faster, but not
+                            verified (default: only for a reduced model that was verified with them)
+    --no-key-frames         run the network on every frame
     --frames N              upscale only the first N frames
     --codec h264|h265|ffv1|prores  video codec (default: h264 in .mp4, ffv1 in .mkv, prores in .mov)
     --crf INT               quality of H.264 and H.265, from 0 (best) to 51 (default: 18)
@@ -168,12 +171,21 @@ def _estimate(args: argparse.Namespace) -> int:
         return _print_estimates(args)
 
 
+def _estimate_every_frame(model: "Network") -> None:
+    from oasis.networks.key_frames import key_frames_of, use_key_frames
+
+    if key_frames_of(model):
+        use_key_frames(model, None)
+        print("This estimate is for every frame; key frames save a share that depends on the video.", file=sys.stderr)
+
+
 def _print_estimates(args: argparse.Namespace) -> int:
     from oasis.upscale import precision
     from oasis.upscale.estimate import SAMPLE, estimate
     from oasis.video.random_access import describe_video
 
     loaded, pairs = _network_and_outputs(args)
+    _estimate_every_frame(loaded.model)
     max_frames = args.frames
     args.frames = min(args.frames or SAMPLE, SAMPLE)
     jobs, batch = _plan_jobs(args, loaded.model, pairs)
@@ -228,6 +240,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     from oasis.model import cuda_graphs, fp8
     from oasis.model.oasis import Oasis
     from oasis.model.sequence_parallel import set_attention_backend
+    from oasis.networks.key_frames import with_key_frames
     from oasis.networks.loader import kind_of
     from oasis.routing import RoutingTable
     from oasis.runs.precision import disable_tf32
@@ -241,6 +254,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
         target_device = f"cuda:{process.rank % torch.cuda.device_count()}"
     routing = RoutingTable.load(args.routing) if args.routing else None
     loaded = load_network(model_spec(args, name), target_device, args.dtype, routing)
+    loaded = with_key_frames(loaded, _wants_key_frames(args))
     if process is None or process.is_first:
         print_assumed(getattr(loaded, "assumed", ()))
     if not isinstance(loaded.model, Oasis):
@@ -258,6 +272,12 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     if args.graph:
         cuda_graphs.capture_graphs(loaded.model)
     return loaded
+
+
+def _wants_key_frames(args: argparse.Namespace) -> bool | None:
+    if args.key_frames and args.no_key_frames:
+        raise UserError("--key-frames and --no-key-frames contradict each other; leave one out")
+    return args.key_frames or (False if args.no_key_frames else None)
 
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
@@ -302,7 +322,9 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
     parts = [f"{content} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
     if "heads" in record:
         parts[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
-    if record.get("computed", 1) < 0.95:
+    if "key_frames" in record:
+        parts.append(f"key frames: the network computed {record['computed']:.0%} of the frames")
+    elif record.get("computed", 1) < 0.95:
         parts.append(f"{record['computed']:.0%} of the pixels were computed, the rest were static")
     if len(record["tiles"]) > 1:
         parts.append(f"ran out of memory, so the tile size was reduced: {', then '.join(record['tiles'])}")

@@ -12,8 +12,8 @@ from torch import Tensor
 
 PHASES = 2
 """Positions per pixel, in each direction, at which a key frame is sampled."""
-_OUTER_TAPS = -3 / 16
-"""The weight of the two outer taps of the cubic filter (a = -0.75) that interpolates halfway between pixels."""
+_OUTER_TAP = -3 / 32
+"""The weight of each outer tap of the cubic filter (a = -0.75) that interpolates halfway between pixels."""
 
 
 def downscale(frame: Float[Tensor, "y x 3"], scale: int) -> Float[Tensor, "1 3 h w"]:
@@ -23,11 +23,34 @@ def downscale(frame: Float[Tensor, "y x 3"], scale: int) -> Float[Tensor, "1 3 h
     return _resize_rows(columns, width).view(width, 3, height).permute(1, 2, 0).contiguous()[None]
 
 
-def upscale(frame: Float[Tensor, "1 3 h w"], scale: int) -> Float[Tensor, "y x 3"]:
-    """Upscale as `F.interpolate` does with antialiased bicubic interpolation (a = -0.5)."""
-    height, width = frame.shape[2:]
-    columns = _resize_rows(frame[0].permute(2, 0, 1).reshape(width, -1), scale * width)
-    return _resize_rows(columns.view(-1, height).T.contiguous(), scale * height).view(scale * height, -1, 3)
+def add_upscaled(frame: Float[Tensor, "y x 3"], gain: float, small: Float[Tensor, "1 3 h w"]) -> None:
+    """Multiply a frame by a gain and add a bicubically upscaled one, in place and in one pass."""
+    height, scale = small.shape[2], len(frame) // small.shape[2]
+    taps, filters = _upscaling_taps(scale, small.device)
+    padded = F.pad(small, (2, 2, 2, 2), mode="replicate").contiguous(memory_format=torch.channels_last)
+    rows = F.conv2d(padded, filters).permute(0, 2, 3, 1).reshape(height + 4, -1)
+    frame.view(height, scale, -1).baddbmm_(taps.expand(height, -1, -1), rows.unfold(0, 5, 1).mT, beta=gain)
+
+
+def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"]) -> None:
+    """Mix a share of a bicubically upscaled frame into a frame, in place. Only blocks with a share cost time."""
+    height, width = share.shape
+    taps, _ = _upscaling_taps(len(frame) // height, small.device)
+    rows, columns = share.nonzero(as_tuple=True)
+    patches = F.pad(small, (2, 2, 2, 2), mode="replicate")[0].unfold(1, 5, 1).unfold(2, 5, 1)[:, rows, columns]
+    upscaled = (patches.flatten(2) @ torch.kron(taps, taps).T).permute(1, 2, 0).reshape(len(rows), len(taps), -1)
+    blocks = frame.view(height, len(taps), width, -1)
+    blocks[rows, :, columns] = blocks[rows, :, columns].lerp_(upscaled, share[rows, columns, None, None])
+
+
+@functools.lru_cache(maxsize=8)
+@torch.inference_mode(False)
+def _upscaling_taps(scale: int, device: torch.device) -> tuple[Float[Tensor, "scale 5"], Tensor]:
+    """Return the weights of five LQ pixels for each phase (a = -0.5), and the same as filters of a convolution."""
+    impulses = F.interpolate(torch.eye(5)[None, None], (5, 5 * scale), mode="bicubic", antialias=True)[0, 0]
+    taps = impulses[:, 2 * scale : 3 * scale].T.contiguous()
+    filters = torch.einsum("pt,oi->poit", taps, torch.eye(3)).reshape(3 * scale, 3, 1, 5)
+    return taps.to(device), filters.contiguous(memory_format=torch.channels_last).to(device)
 
 
 def _resize_rows(rows: Float[Tensor, "length n"], length: int) -> Float[Tensor, "new_length n"]:
@@ -62,6 +85,8 @@ class Sampler:
         self._origins = PHASES * torch.stack(torch.meshgrid(columns, rows, indexing="xy")).int()
         self._last = PHASES * torch.tensor([width, height], dtype=torch.int32, device=device)[:, None, None]
         self._last -= PHASES * self.margin
+        self._taps = torch.tensor([_OUTER_TAP, 0.5 - _OUTER_TAP, 0.5 - _OUTER_TAP, _OUTER_TAP], device=device)
+        self._warped = torch.empty(scale * size[0], scale * size[1], 3, device=device)
         self._rows = width * torch.arange(scale, dtype=torch.int32, device=device)[:, None]
 
     def load(self, frame: Float[Tensor, "y x 3"]) -> None:
@@ -70,22 +95,24 @@ class Sampler:
         padded[margin:-margin, margin:-margin] = frame
         padded[:, :margin], padded[:, -margin:] = padded[:, margin, None], padded[:, -margin - 1, None]
         padded[:margin], padded[-margin:] = padded[margin], padded[-margin - 1]
-        _interpolate_halfway(padded.view(-1), 3, self._planes[0, 1].view(-1))
-        for column in range(PHASES):
-            _interpolate_halfway(self._planes[0, column].view(-1), padded.stride(0), self._planes[1, column].view(-1))
+        # What lies to the right of each pixel; the outer taps are mixed in one at a time, which needs no buffer.
+        before, left, right, after = (padded.view(-1)[3 * tap : padded.numel() - 3 * (3 - tap)] for tap in range(4))
+        halfway = torch.lerp(left, right, 0.5, out=self._planes[0, 1].view(-1)[3:-6])
+        halfway.lerp_(before, _OUTER_TAP / (1 - _OUTER_TAP)).lerp_(after, _OUTER_TAP)
+        for above, below in zip(*self._planes.flatten(3), strict=True):
+            torch.bmm(self._taps.expand(len(above) - 3, 1, 4), above.unfold(0, 4, 1).mT, out=below[1:-2, None])
 
-    def warp(self, steps: Float[Tensor, "2 h w"]) -> Float[Tensor, "y x 3"]:
-        """Return the frame with the block of each LQ pixel taken from an offset (x, y), a whole number of phases."""
+    def warp(self, steps: Float[Tensor, "2 h w"], out: Float[Tensor, "y x 3"] | None = None) -> Float[Tensor, "y x 3"]:
+        """Return the frame with the block of each LQ pixel taken from an offset (x, y), a whole number of phases.
+
+        Without `out`, the next call overwrites the result.
+        """
+        out = self._warped if out is None else out
         positions = torch.minimum(self._origins + steps.int(), self._last).clamp_(min=PHASES)
         (x, y), (x_phase, y_phase) = positions >> 1, positions & 1
         height, width = self._planes.shape[2:4]
         corners = ((PHASES * y_phase + x_phase) * height + y) * width + x
         # Every run of `scale` pixels is one row of this view, so that each is copied in one piece.
         runs = self._planes.as_strided((self._planes.numel() // 3 - self.scale + 1, 3 * self.scale), (3, 1))
-        return runs.index_select(0, (corners[:, None] + self._rows).flatten()).view(len(corners) * self.scale, -1, 3)
-
-
-def _interpolate_halfway(values: Float[Tensor, "n"], step: int, out: Float[Tensor, "n"]) -> None:
-    """Write what lies between each value and the one `step` further; the ends of `out` are left as they are."""
-    before, left, right, after = (values[start * step : len(values) - (3 - start) * step] for start in range(4))
-    torch.lerp(left, right, 0.5, out=out[step : -2 * step]).lerp_(torch.lerp(before, after, 0.5), _OUTER_TAPS)
+        torch.index_select(runs, 0, (corners[:, None] + self._rows).flatten(), out=out.view(-1, 3 * self.scale))
+        return out

@@ -25,13 +25,16 @@ MIN_SIDE = 16
 """Smaller frames all get the network."""
 MAX_MISMATCH, MAX_CELL_MISMATCH = 0.005, 0.15
 """Energy of the mismatch, as a share of that of the detail: in the whole frame, and in one cell, against ghosts."""
+MAX_UNSHARED = 2.0
+"""In the finest band, aliasing stays below this multiple of the detail that a frame shares with the key frames. A
+thin object that only one of them shows does not."""
 NOISE_WEIGHT, MIN_DETAIL = 2.0, 2.0
 """What a network removes, and this many squared levels, count as detail: both hide a mismatch."""
 DRAWN_SHARES, DRAWN_WEIGHT, FLAT = (0.4, 0.7), 60.0, 0.002
 """Networks are nearly exact on outlines between flat colours, so a mismatch there costs up to `DRAWN_WEIGHT` times as
 much. The weight rises between these shares of the detail that lies next to something `FLAT` times as weak."""
-CONTEXT = 8
-"""LQ pixels around a region that the network sees."""
+CONTEXT, MIN_CONTEXT = 8, 32
+"""LQ pixels that the network sees around a region, and at least in all."""
 REGION_OVERHEAD, REGION_SLOWDOWN = 3000, 1.3
 """A region takes about as long as so many LQ pixels of a whole frame, and this many for each of its own."""
 MAX_REGION_COST = 0.6
@@ -40,12 +43,11 @@ MAX_REGION_COST = 0.6
 
 @dataclass(frozen=True)
 class Transferred:
-    """A frame that is made from two key frames, except for some regions. `noise` is in squared grey levels."""
+    """A frame that is made from two key frames, except for some regions."""
 
     number: int
     keys: tuple[int, int]
     match: Match
-    noise: float
     regions: Sequence[Box]
 
 
@@ -90,8 +92,9 @@ class _Group:
         self.numbers, self.settings, self.noise = numbers, settings, settings.denoising * noise
         self.matcher = Matcher(frames[list(numbers)].float())
         self.size = frames.shape[2], frames.shape[3]
-        detail = (self.matcher.grey - blur(self.matcher.grey)).square_()
-        self.detail = _cell_means(detail) + NOISE_WEIGHT * noise + MIN_DETAIL
+        self.finest, self.floor = self.matcher.grey - blur(self.matcher.grey), NOISE_WEIGHT * noise + MIN_DETAIL
+        detail = self.finest.square()
+        self.detail = _cell_means(detail) + self.floor
         self.weight = _drawn_weight(detail[len(detail) // 2, None]) / max(settings.tolerance, 1e-9)
 
     def steps(self, first: int, last: int) -> list[Step]:
@@ -105,19 +108,24 @@ class _Group:
                 return self.steps(first, middle) + self.steps(middle, last)
         keys = self.numbers[first], self.numbers[last]
         steps = [
-            Transferred(self.numbers[index], keys, matches[offset], self.noise, regions[offset] if regions else ())
+            Transferred(self.numbers[index], keys, matches[offset], regions[offset])
             for offset, index in enumerate(inner)
         ]
         return [*steps, keys[1]]
 
     def _regions(self, indices: Sequence[int], matches: Sequence[Match], max_cost: float) -> list[list[Box]] | None:
         """Return the regions of each frame that need the network; None if they cost more than a share of a frame."""
-        smooth = blur(torch.cat([match.error for match in matches]))
+        errors = torch.cat([match.error for match in matches])
+        smooth = blur(errors)
+        missed, details = errors.sub_(smooth), self.detail[list(indices)]
+        shared = np.minimum(details, _cell_means((self.finest[list(indices)] - missed).square_()) + self.floor)
+        limits = self.settings.tolerance * (MAX_UNSHARED * shared + details.mean((1, 2), keepdims=True))
+        thin_objects = _cell_means(missed.square_()) > limits
         # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
         mismatches = self.weight * _cell_means((smooth - blur(smooth)).square_())
         pixels, regions = max_cost * math.prod(self.size) * self.settings.regions, []
-        for index, mismatch in zip(indices, mismatches, strict=True):
-            cells = _failing_cells(mismatch, self.detail[index])
+        for mismatch, detail, is_thin in zip(mismatches, details, thin_objects, strict=True):
+            cells = _failing_cells(mismatch, detail) | is_thin
             if cells.any() and REGION_OVERHEAD + REGION_SLOWDOWN * CELL**2 * cells.sum() > pixels:
                 return None
             failing = cells.repeat(CELL, 0).repeat(CELL, 1)[: self.size[0], : self.size[1]]
@@ -133,7 +141,7 @@ def with_context(region: Box, height: int, width: int) -> Box:
     """Return what the network sees of a frame for a region. It has one of few sizes, which runtimes can cache."""
 
     def extended(start: int, stop: int, length: int) -> tuple[int, int]:
-        size = min(length, max(32, 16 * math.ceil((stop - start + 2 * CONTEXT) / 16)))
+        size = min(length, max(MIN_CONTEXT, 16 * math.ceil((stop - start + 2 * CONTEXT) / 16)))
         start = min(max((start + stop - size) // 2, 0), length - size)
         return start, start + size
 

@@ -18,7 +18,7 @@ class KeyFrameSettings:
     """
 
     tolerance: float = 1.0
-    denoising: float = 0.0
+    denoising: float = 1.0
     sharpening: float = 1.0
     regions: bool = True
 

@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 import torch
-import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes.flow import halve
 from oasis.keyframes.resampling import Sampler
 from oasis.keyframes.selection import CONTEXT, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
@@ -18,7 +18,7 @@ from oasis.video.regions import Box
 
 Network = Callable[[int, Box | None], Float[Tensor, "3 y x"]]
 """Returns the output for a frame, by its number, or for a crop of it; RGB in [-1, 1]."""
-_THUMBNAIL_WIDTH = 32
+_THUMBNAIL_SIDE = 32
 
 
 @dataclass(frozen=True)
@@ -37,11 +37,18 @@ class KeyFrameStream:
         network: Computes single output frames.
         scale: Its upscaling factor.
         settings: The settings.
+        out: Where to put the frames that differ from the previous one; by default each gets new memory.
     """
 
     def __init__(
-        self, frames: Float[Tensor, "t 3 h w"], network: Network, scale: int, settings: KeyFrameSettings
+        self,
+        frames: Float[Tensor, "t 3 h w"],
+        network: Network,
+        scale: int,
+        settings: KeyFrameSettings,
+        out: Float[Tensor, "t y x 3"] | None = None,
     ) -> None:
+        self.out = out
         self.frames, self.network, self.scale, self.settings = frames, network, scale, settings
         self.size = frames.shape[2], frames.shape[3]
         self._keys: dict[int, KeyFrame] = {}
@@ -64,25 +71,29 @@ class KeyFrameStream:
             number = step if isinstance(step, int) else step.number
             if frame is not None:
                 yield from [Output(frame, 0.0)] * (number - count)
-            output = Output(self._key(step).output, 1.0) if isinstance(step, int) else self._transferred(step)
+            output = Output(self._key(step).output, 1.0) if isinstance(step, int) else self.transferred(step)
             count, frame = number + 1, output.frame
             yield output
         if frame is not None:
             yield from [Output(frame, 0.0)] * (len(self.frames) - count)
 
     def _cuts(self, numbers: list[int]) -> tuple[int, ...]:
-        size = max(1, round(_THUMBNAIL_WIDTH * self.size[0] / self.size[1])), _THUMBNAIL_WIDTH
-        thumbnails = F.adaptive_avg_pool2d(self.frames.float(), size)[numbers].add_(1).mul_(127.5).clamp_(0, 255)
-        return find_scene_cuts(thumbnails.byte().permute(0, 2, 3, 1).numpy(force=True))
+        small = self.frames[numbers, 1:2].float()  # green stands for the brightness
+        while min(small.shape[2:]) >= 2 * _THUMBNAIL_SIDE:
+            small = halve(small)
+        levels = small.add_(1).mul_(127.5).clamp_(0, 255).byte().permute(0, 2, 3, 1).numpy(force=True)
+        return find_scene_cuts(levels.repeat(3, axis=3))
 
     def _key(self, number: int) -> KeyFrame:
         if number not in self._keys:
             self._keys = dict(list(self._keys.items())[-1:])
-            output = self.network(number, None).float()
-            frame = output.new_empty(*output.shape[1:], 3)
-            torch.stack(output.unbind(), dim=2, out=frame)
+            frame = self._memory(number).copy_(self.network(number, None).permute(1, 2, 0))
             self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
         return self._keys[number]
+
+    def _memory(self, number: int) -> Float[Tensor, "y x 3"]:
+        shape = self.scale * self.size[0], self.scale * self.size[1], 3
+        return torch.empty(shape, device=self.frames.device) if self.out is None else self.out[number]
 
     def _sampler(self, number: int, keys: tuple[int, int]) -> Sampler:
         if number not in self._samplers:
@@ -94,12 +105,14 @@ class KeyFrameStream:
             self._samplers[number] = sampler
         return self._samplers[number]
 
-    def _transferred(self, step: Transferred) -> Output:
+    def transferred(self, step: Transferred) -> Output:
+        """Return a frame that is no key frame."""
         before, after = step.keys
         keys = self._key(before), self._key(after)
         samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
         lq = self.frames[step.number, None].float()
-        frame, pixels = transfer(lq, keys, samplers, step.match, step.noise, self.settings.sharpening), 0
+        frame, pixels = self._memory(step.number), 0
+        transfer(lq, keys, samplers, step.match, self.settings, frame)
         for region in step.regions:
             context = with_context(region, *self.size)
             part = self.network(step.number, context).float().permute(1, 2, 0)

@@ -11,12 +11,16 @@ from oasis.keyframes import resampling
 from oasis.keyframes.flow import blur, enlarge, warp, window_means
 from oasis.keyframes.matching import Match, grey_levels
 from oasis.keyframes.resampling import PHASES, Sampler
+from oasis.keyframes.settings import KeyFrameSettings
 
 RESIDUAL_DETAIL = 0.7
-"""Downscaling and upscaling both soften the residual, so this share of its detail is added once more."""
+"""Downscaling and upscaling both soften an LQ frame, so this share of its detail is added once more."""
 MAX_GAIN = 1.25
-MIN_DETAIL = 0.1
+"""The most by which the detail of a blend is amplified."""
+FALLBACK = (0.15, 0.6)
+"""Bicubic upscaling takes over where the blend misses between these shares of the local detail: soft beats wrong."""
 _SAMPLED_ROWS = 64
+_MIN_DETAIL = 0.1
 
 
 @dataclass
@@ -33,14 +37,13 @@ class KeyFrame:
 
     @cached_property
     def noise(self) -> float:
-        """The energy of the fine part of `removed`, in squared grey levels."""
-        removed = grey_levels(self.removed)
-        return float((removed - blur(blur(removed))).square().mean())
+        """The energy of the detail of `removed`, in squared grey levels."""
+        return float(_detail(self.removed).square_().mean())
 
     @cached_property
     def sharpness_per_detail(self) -> Float[Tensor, ""]:
         """The sharpness of the output, relative to that of the LQ frame."""
-        return sharpness(self.output) / _detail(self.lq)
+        return sharpness(self.output) / (_detail(self.lq).abs_().mean() + _MIN_DETAIL)
 
 
 def transfer(
@@ -48,9 +51,9 @@ def transfer(
     keys: tuple[KeyFrame, KeyFrame],
     samplers: tuple[Sampler, Sampler],
     match: Match,
-    noise: float,
-    sharpening: float,
-) -> Float[Tensor, "y x 3"]:
+    settings: KeyFrameSettings,
+    out: Float[Tensor, "y x 3"],
+) -> None:
     """Warp and blend the outputs for two key frames, and correct the blend where it contradicts the LQ frame.
 
     Args:
@@ -58,44 +61,59 @@ def transfer(
         keys: The key frames before and after it.
         samplers: Have loaded their outputs.
         match: How the frame follows from them.
-        noise: A contradiction below so many squared grey levels is noise, which the network would remove.
-        sharpening: The share of the sharpness that is restored of what blending takes.
+        settings: The constants of the network.
+        out: Gets the result.
     """
-    scale, (height, width) = samplers[0].scale, lq.shape[2:]
+    scale, size, noise = samplers[0].scale, lq.shape[2:], keys[0].noise
     steps = _whole_steps(match.flows * (PHASES * scale), match.share[0])
-    first, second = (sampler.warp(offsets) for sampler, offsets in zip(samplers, steps, strict=True))
-    share = match.share.view(height, 1, width, 1).expand(-1, -1, -1, 3 * scale).flatten(2)
-    blend = second
-    blend.view(height, scale, -1).lerp_(first.view(height, scale, -1), share)
+    blend = samplers[1].warp(steps[1], out)
+    _mix(blend, samplers[0].warp(steps[0]), match.share)
 
     small = resampling.downscale(blend, scale)
     removed = warp(torch.cat([key.removed for key in keys]), match.flows)
-    residual = lq - small - removed[1:].lerp(removed[:1], match.share)
-    if noise:
+    residual = (lq - small).sub_(removed[1:].lerp(removed[:1], match.share))
+    details = _detail(torch.cat([lq, residual]))
+    wanted = (details[0].abs().mean() + _MIN_DETAIL) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
+    lacking = float(wanted / sharpness(blend).clamp(min=1e-9)) - 1
+    gain = min(1 + max(0.0, settings.sharpening * lacking), MAX_GAIN)
+    detail, missed = window_means(details.square_()).split(1)
+    if settings.denoising * noise > _MIN_DETAIL:  # add only what exceeds the noise
         energy = window_means(grey_levels(residual).square_())
-        residual *= enlarge(energy / (energy + noise), (height, width))
+        residual *= enlarge(energy / (energy + settings.denoising * noise), size)
+    residual.add_(small, alpha=1 - gain)  # the gain is only for what the LQ frame does not show
+    resampling.add_upscaled(blend, gain, _sharpened(residual, scale))
 
-    wanted = _detail(lq) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
-    gain = 1 + (sharpening * (wanted / sharpness(blend).clamp(min=1e-9) - 1)).clamp(0, MAX_GAIN - 1)
-    residual.addcmul_(small, 1 - gain)  # the gain is only for what the LQ frame does not show
-    residual.lerp_(blur(residual), -RESIDUAL_DETAIL)
-    return resampling.upscale(residual, scale).addcmul_(blend, gain)
+    missed /= detail + (0.1 * detail.mean() + 4 * noise + 1)
+    if missed.max() > FALLBACK[0]:
+        share = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
+        resampling.mix_upscaled(blend, _sharpened(lq, scale), enlarge(share, size)[0, 0])
 
 
-def _detail(lq: Float[Tensor, "1 3 h w"]) -> Float[Tensor, ""]:
-    grey = grey_levels(lq)
-    return (grey - blur(grey)).abs_().mean() + MIN_DETAIL
+def sharpness(frame: Float[Tensor, "y x 3"], rows: int = _SAMPLED_ROWS) -> Float[Tensor, ""]:
+    """Return the mean absolute Laplacian of the green channel, on about so many evenly spaced rows."""
+    green, step = frame[..., 1], len(frame) // rows | 1
+    centres = green[1:-1:step]
+    neighbours = (green[:-2:step] + green[2::step])[:, 1:-1] + centres[:, :-2] + centres[:, 2:]
+    return neighbours.sub_(centres[:, 1:-1], alpha=4).abs_().mean()
+
+
+def _detail(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
+    grey = grey_levels(frames)
+    return grey.sub_(blur(blur(grey)))
+
+
+def _sharpened(frame: Float[Tensor, "1 3 h w"], scale: int) -> Float[Tensor, "1 3 h w"]:
+    return frame.lerp(blur(frame), -RESIDUAL_DETAIL) if scale > 1 else frame
+
+
+def _mix(frame: Float[Tensor, "y x 3"], other: Float[Tensor, "y x 3"], share: Float[Tensor, "1 1 h w"]) -> None:
+    """Mix a share of another frame into a frame. Whole rows of weights let torch vectorise that."""
+    height, width = share.shape[2:]
+    weights = share.view(height, 1, width, 1).expand(-1, -1, -1, frame[0].numel() // width).flatten(2)
+    frame.view(height, -1, weights.shape[2]).lerp_(other.view(height, -1, weights.shape[2]), weights)
 
 
 def _whole_steps(offsets: Float[Tensor, "2 2 h w"], share: Float[Tensor, "1 h w"]) -> list[Float[Tensor, "2 h w"]]:
     """Round two fields of offsets so that their errors cancel in the blend as far as possible."""
     first = offsets[0].round()
     return [first, torch.addcmul(offsets[1], offsets[0] - first, (share / (1 - share)).clamp_(max=1)).round_()]
-
-
-def sharpness(frame: Float[Tensor, "y x 3"]) -> Float[Tensor, ""]:
-    """Return the mean absolute Laplacian of the green channel on evenly spaced rows."""
-    green, step = frame[..., 1], max(1, len(frame) // _SAMPLED_ROWS) | 1
-    rows = green[1:-1:step]
-    neighbours = (green[:-2:step] + green[2::step])[:, 1:-1] + rows[:, :-2] + rows[:, 2:]
-    return neighbours.sub_(rows[:, 1:-1], alpha=4).abs_().mean()

@@ -47,7 +47,8 @@ class PublishedNetwork(nn.Module):
     def tiling(self, height: int, width: int) -> Tiling:
         """Return a tiling that uses whole frames."""
         overlap = min(OVERLAP, height // 4, width // 4)
-        return Tiling(frames=CHUNK, height=height, width=width, overlap_frames=0, overlap=overlap)
+        frames = getattr(vars(self).get("forward"), "chunk_frames", CHUNK)  # key frames gain from longer chunks
+        return Tiling(frames=frames, height=height, width=width, overlap_frames=0, overlap=overlap)
 
     def padded(self, size: tuple[int, int, int]) -> tuple[int, int, int]:
         """Return `size` unchanged: any internal padding is negligible."""

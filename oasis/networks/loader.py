@@ -15,6 +15,7 @@ from oasis.model import tensors
 from oasis.model.loading import load_model
 from oasis.networks.building import UserCode
 from oasis.networks.custom import FunctionModule
+from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.sources import DIFFUSERS_PREFIX, kind_of, with_absolute_paths
 from oasis.networks.spec import Convention, ModelSpec
@@ -37,6 +38,7 @@ def load(
     routing: RoutingTable | None = None,
     weights_key: str | None = None,
     name: str | None = None,
+    key_frames: bool | None = None,
     **convention: Any,
 ) -> LoadedModel:
     """Load any model behind one calling convention.
@@ -52,6 +54,8 @@ def load(
         routing: A routing table for an OASIS model that is given by name or path.
         weights_key: Selects one of several state dicts in the checkpoint.
         name: What messages and tables call user code. Defaults to the name of its class or function.
+        key_frames: Run the network on key frames only, and make the other frames of a clip from them. By default only
+            a reduced model does so, if that passed its verification.
         **convention: Fields of `Convention`, such as ``value_range="-1..1"``. The others are detected by a trial.
 
     Returns:
@@ -79,7 +83,7 @@ def load(
         if isinstance(model, LoadedModel):
             loaded = replace(loaded, model=copy_module(loaded.model))
         loaded.model.to(getattr(torch, dtype))
-    return loaded
+    return with_key_frames(loaded, key_frames)
 
 
 def _dtype_name(dtype: str | torch.dtype) -> str:

@@ -24,6 +24,7 @@ COLUMNS = (
     *("variant", "description", "execution", "within_tolerance", "psnr_original"),
     *(f"{metric}_{bound}" for metric in METRICS for bound in ("low", "high")),
     *(f"{metric}{bound}" for metric in _LATER_METRICS for bound in ("", "_low", "_high")),
+    *("sharpness", "worst_tile"),
 )
 """The columns of redundancy.csv."""
 
@@ -50,6 +51,8 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     for name in ("psnr_change", "lpips_change", "flicker_change"):
         values = clips[name].dropna() if name in clips else ()
         means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)
+    guards = clips.reindex(columns=["sharpness", "worst_tile"]).astype(float)
+    means |= {"sharpness": float(guards["sharpness"].mean()), "worst_tile": float(guards["worst_tile"].max())}
     # Pool with and without flat clips and take the worse; the interval of the mean in dB is centred on that value.
     distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
     interval = mean_with_interval(distances)

@@ -19,6 +19,7 @@ from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks.inference import forward_clip, is_frame_wise
+from oasis.networks.key_frames import use_key_frames
 from oasis.networks.loader import LoadedModel
 from oasis.redundancy import exact, quality, temporal
 from oasis.redundancy.axis import Plan, Variant
@@ -56,6 +57,7 @@ class Analysis:
     failures: Sequence[tuple[Variant, str]]
     parts: Sequence[Mapping[str, Any]]
     reducer: Reducer
+    calibration: Sequence[Sample] = ()
 
 
 @dataclass(frozen=True)
@@ -93,7 +95,7 @@ def run_analysis(
         UserError: If the clips do not fit, or if the model gives no finite output for them.
     """
     model = loaded.model
-    remove_graphs(model)
+    remove_graphs(use_key_frames(model, None))
     identity = _identity(loaded, options.device)
     options, cropping, profile = _with_defaults(loaded, data, options, Cache(runs.Store(work), identity))
     calibration, held_out = load_samples(data.lq, data.gt, data.calibration, cropping)
@@ -130,6 +132,7 @@ def run_analysis(
         failures=[(variant, result["error"]) for variant, result in results if "error" in result],
         parts=stored["parts"],
         reducer=Reducer(loaded, network, folds, plans, evaluator, timer, verifier, cache),
+        calibration=calibration,
     )
 
 
@@ -218,7 +221,7 @@ def _identity(loaded: LoadedModel, device: str) -> dict[str, Any]:
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
         "processor": processor_name(device),
         "oasis": oasis.__version__,
-        "oasis_sha256": runs.hash_of_values(**hash_sources(__name__)),
+        "oasis_sha256": runs.hash_of_values(**hash_sources("oasis.redundancy.result")),
         "torch": torch.__version__,
     }
     return dict(json.loads(json.dumps(identity)))

@@ -16,6 +16,7 @@ from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
 from oasis.redundancy.options import AXES, Options, Tolerance, Workload, check_finetune
+from oasis.redundancy.outcome import reduce_within
 from oasis.redundancy.result import RedundancyReport, check_folder
 from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
@@ -133,7 +134,8 @@ def analyze(
             weakref.finalize(loaded.model, shutil.rmtree, work, ignore_errors=True)
         data = Data(clips, gt, calibration)
         analysis = run_analysis(loaded, data, options, work, workload=workload, workers=workers, engine=engine)
-        report = RedundancyReport(analysis, tolerance, finetune, module=model if isinstance(model, nn.Module) else None)
+        module, outcome = model if isinstance(model, nn.Module) else None, reduce_within(analysis, tolerance, finetune)
+        report = RedundancyReport(analysis, tolerance, finetune, module=module, outcome=outcome)
     if folder is not None:
         report.save(folder)
     return report

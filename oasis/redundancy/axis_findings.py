@@ -50,7 +50,7 @@ def describe_saving(row: Mapping[Any, Any]) -> str:
     if math.isnan(ratio):
         return f"{flops}, not timed" if row["flops_ratio"] < 0.995 else "not timed"
     speed = f"{1 / ratio:.2f}x as fast as lossless"
-    if ratio < 1 <= high:
+    if row["time_ratio_lossless_low"] < 1 < high:
         speed += ", not significant"
     if row["execution"] == "hooked":
         return f"{flops} with a sparse kernel; {speed} through the hook"

@@ -17,6 +17,7 @@ from oasis.redundancy import panels
 from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE
+from oasis.redundancy.key_frames import NAME as KEY_FRAMES
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.original_model import OriginalModel
 from oasis.redundancy.panels import COLOURS
@@ -27,6 +28,8 @@ CONTROLS: dict[str, tuple[Any, str]] = {
     "random": ("--", "random selection"),
     "magnitude": (":", "by weight magnitude"),
     "kl": ("-.", "by KL divergence"),
+    "repeat": ("", "last output repeated"),
+    "bicubic": ("", "bicubic between key frames"),
 }
 _COST_LABELS = {
     "flops_ratio": "FLOPs of the whole model saved",
@@ -75,7 +78,8 @@ def draw(
     if len(layout[0]) == 1:
         layout[:2] = [layout[1] + layout[0]]
     layout = [row for row in layout if row]
-    curves = rows[~rows["axis"].isin(("frames", "precision", "combined"))]
+    is_chunked = (rows["axis"] == "frames") & (rows["variant"] != KEY_FRAMES)
+    curves = rows[~is_chunked & ~rows["axis"].isin(("precision", "combined"))]
     has_curves = not curves.empty or reduced is not None or not layout
     heights = [_CURVES_HEIGHT] * has_curves + [_ROW_HEIGHT] * len(layout)
     figure = Figure(figsize=(charts.WIDTH, sum(heights) + _TITLE_HEIGHT), layout="constrained")
@@ -105,7 +109,7 @@ def describe_original(network: OriginalModel, rows: pd.DataFrame) -> str:
 
 
 def _frame_panels(clips: pd.DataFrame, profile: Profile, losses: pd.DataFrame, tolerance: Tolerance) -> list[_Panel]:
-    row, chunks = [], clips[clips["axis"] == "frames"]
+    row, chunks = [], clips[clips["variant"] == "frames"]
     if profile:
         row.append(_Panel("Dependence on each frame", 1, functools.partial(panels.draw_profile, profile=profile)))
     if len(chunks) or any(entry["psnr_to_original"] is not None for entry in profile):
@@ -173,7 +177,7 @@ def draw_curves(axes: Axes, rows: pd.DataFrame, cost: str, tolerance: Tolerance,
         steps = curve.groupby("seed", dropna=False).cumcount()  # seeds are averaged at each step
         means = curve.groupby(steps)[[cost, metric]].mean()
         style = CONTROLS[str(selection)][0]
-        axes.plot(1 - means[cost], means[metric], color=colour, linestyle=style, linewidth=1, marker=".", markersize=3)
+        axes.plot(1 - means[cost], means[metric], color=colour, linestyle=style, linewidth=1, **_marker(str(selection)))
     if star is not None:
         _draw_points(axes, star, cost, metric, color="black", marker="*", markersize=11, zorder=5)
     panels.style_quality_axis(axes, "y", metric, tolerance)
@@ -181,6 +185,11 @@ def draw_curves(axes: Axes, rows: pd.DataFrame, cost: str, tolerance: Tolerance,
     axes.xaxis.set_major_formatter(PercentFormatter(1, decimals=0))
     axes.xaxis.set_major_locator(MaxNLocator(6, steps=[1, 2, 5, 10]))
     axes.set_xlabel(_COST_LABELS[cost])
+
+
+def _marker(selection: str) -> dict[str, Any]:
+    marker = {"repeat": "x", "bicubic": "+"}.get(selection)
+    return {"marker": marker, "markersize": 5} if marker else {"marker": ".", "markersize": 3}
 
 
 def _curve_names(rows: pd.DataFrame) -> "pd.Series[str]":
@@ -210,7 +219,7 @@ def legend_handles(rows: pd.DataFrame, *, has_reduced: bool) -> Sequence[Line2D]
             handles.append(Line2D([], [], color=colour, markersize=4, label=name + remarks.get(execution, ""), **style))
     for selection, (line, label) in CONTROLS.items():
         if (rows["selection"] == selection).any():
-            handles.append(Line2D([], [], color="0.3", linestyle=line, linewidth=1, label=label))
+            handles.append(Line2D([], [], color="0.3", linestyle=line, linewidth=1, label=label, **_marker(selection)))
     if has_reduced:
         handles.append(Line2D([], [], color="black", marker="*", markersize=9, linestyle="", label="reduced model"))
     return handles

@@ -6,24 +6,46 @@ import subprocess
 import sys
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import torch
 from safetensors.torch import load_file, save_file
 from torch import nn
+from torch.utils._python_dispatch import _disable_current_modes
 
 import oasis
 from oasis import video
 from oasis.deploy.dispatch import GraphFallbackWarning
+from oasis.keyframes.stream import Output
 from oasis.networks.inference import forward_clip
+from oasis.networks.key_frames import key_frames_of
 from oasis.redundancy.samples import Frames, Sample
 from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import describe_error
 from oasis.upscale.network import load_network
 
 
-def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -> Iterator[Frames]:
+class Upscaled(NamedTuple):
+    """The frames of a clip as they would be saved, and the share of each that went through the network."""
+
+    frames: Frames
+    computed: torch.Tensor
+
+    @classmethod
+    def of(cls, outputs: Iterable[Output]) -> "Upscaled":
+        """Round outputs one at a time; raise RuntimeError if one is not finite."""
+        frames, computed = [], []
+        for output in outputs:
+            if not output.frame.sum(dtype=torch.float32).isfinite():
+                raise RuntimeError("its output contains NaN or infinity")
+            frames.append(video.from_network(output.frame.permute(2, 0, 1)).cpu())
+            computed.append(output.computed)
+        return cls(torch.stack(frames).contiguous(), torch.tensor(computed, dtype=torch.float64))
+
+
+def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -> Iterator[Upscaled]:
     """Load a model as `oasis upscale` does, and yield its output for each clip.
 
     Raises:
@@ -46,31 +68,31 @@ def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -
             lines = done.stderr.strip().splitlines() if done.returncode > 0 else []
             raise RuntimeError(lines[-1][:300] if lines else "its process was killed, probably for lack of memory")
         for number in range(len(clips)):
-            yield load_file(Path(exchange, str(number)))["frames"]
+            yield Upscaled(**load_file(Path(exchange, str(number))))
 
 
 @contextlib.contextmanager
-def without_fallback() -> Iterator[None]:
+def without_fallback(device: str) -> Iterator[None]:
     """Raise RuntimeError where a model would leave its graph for PyTorch, so that PyTorch is not verified instead."""
+    without_modes = _disable_current_modes() if device == "cpu" else contextlib.nullcontext()  # graphs yield to them
     try:
-        with warnings.catch_warnings(action="error", category=GraphFallbackWarning):
+        with warnings.catch_warnings(action="error", category=GraphFallbackWarning), without_modes:
             yield
     except GraphFallbackWarning as warning:
         raise RuntimeError(str(warning).partition(";")[0]) from warning
 
 
 @exact_float32()
-@without_fallback()
-def upscale(model: nn.Module, lq: Frames, device: str) -> Frames:
+def upscale(model: nn.Module, lq: Frames, device: str) -> Upscaled:
     """Return a model's output for a whole clip, as it would be saved.
 
     Raises:
         RuntimeError: If the output is not finite.
     """
-    output = forward_clip(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
-    if not output.isfinite().all():
-        raise RuntimeError("its output contains NaN or infinity")
-    return torch.stack([video.from_network(frame).cpu() for frame in output[0].unbind(1)])
+    with without_fallback(device):
+        output = forward_clip(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
+    computed = key_frames.computed if (key_frames := key_frames_of(model)) else [1.0] * len(lq)
+    return Upscaled.of(map(Output, output[0].permute(1, 2, 3, 0), computed))
 
 
 def _main(folder: str, exchange: str, device: str, threads: str) -> None:
@@ -78,7 +100,7 @@ def _main(folder: str, exchange: str, device: str, threads: str) -> None:
     try:
         model = load_network(folder, device).model
         for name, lq in load_file(Path(exchange, "lq")).items():
-            save_file({"frames": upscale(model, lq, device).contiguous()}, Path(exchange, name))
+            save_file(upscale(model, lq, device)._asdict(), Path(exchange, name))
     except Exception as error:  # the user's code may raise anything; the parent reports it
         sys.exit(describe_error(error))
 

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 import numpy as np
 import torch
-import torch.nn.functional as F
 from PIL import Image, ImageDraw, ImageFilter, ImageFont, ImageOps
 
 from oasis import video
@@ -22,8 +21,8 @@ SMOOTH_CLIPS = {
     "train": ("astronaut-zoom", "coffee-turn", "china-pan"),
     "test": ("chelsea-zoom", "flower-turn", "chelsea-over-flower"),
 }
-GRAIN = 1.3
-"""Smooth clips are rendered at the LQ size, enlarged, and given this much sensor noise, in levels."""
+DEFOCUS, GRAIN = 0.4, 1.3
+"""Smooth clips get a Gaussian blur of so many LQ pixels, and this much sensor noise, in levels."""
 SUBTITLES = ("Where are you going?", "We leave at 7:45!")
 CARD_PIXELS, MAX_CARDS = 48 * 48, 2
 """Small crops get several test cards of each kind, which together have about this many LQ pixels."""
@@ -73,9 +72,10 @@ def _size(cropping: Cropping) -> tuple[int, int]:
 
 @functools.lru_cache(maxsize=6)
 def _smooth_clip(name: str, frames: int, size: tuple[int, int], scale: int) -> Frames:
-    height, width = (4 * round(side / 4) for side in size)
+    height, width = (4 * math.ceil(scale * side / 4) for side in size)
     sharp = builtin.render_clip(name, frames=frames, height=height, width=width, degraded=False).hr
-    clip = F.interpolate(video.frames_to_tensor(sharp).float(), (scale * size[0], scale * size[1]), mode="bicubic")
+    blur = ImageFilter.GaussianBlur(DEFOCUS * scale)
+    clip = video.frames_to_tensor(np.stack([Image.fromarray(frame).filter(blur) for frame in sharp])).float()
     clip += GRAIN * torch.randn(clip[:, :1].shape, generator=torch.Generator().manual_seed(0))
     return clip.round().clamp(0, 255).to(torch.uint8)
 

@@ -16,6 +16,7 @@ from torch import Tensor
 
 from oasis import video
 from oasis.data.weights import MissingWeights
+from oasis.keyframes.transfer import sharpness
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.samples import Sample
 from oasis.score.metrics import pixel
@@ -30,7 +31,10 @@ MIN_MARGIN = 10.0
 Otherwise a GAN model that merely got blurrier, which raises its PSNR, would count as unchanged.
 """
 MAX_LPIPS_FRAMES = 4
-"""Frames of a clip that LPIPS scores; on a CPU it can take longer than the model."""
+"""Frames of a clip that LPIPS scores without key frames; on a CPU it can take longer than the model."""
+MIN_SHARPNESS, MAX_TILE_LOSS = 0.95, 6.0
+"""What guards key frames against blur and ghosts, instead of `MIN_MARGIN`: the sharpness of transferred frames as a
+share of the original's, and the loss of the worst tile in dB."""
 _MIN_LPIPS_SIDE = 64
 _MIN_CONTRAST, _MAX_PSNR_TO_GT = 1.0, 60.0
 
@@ -75,24 +79,28 @@ def lpips(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"], device: 
 
 def is_textured(frames: UInt8[Tensor, "t 3 y x"]) -> Bool[Tensor, "t"]:
     """Return which frames are not flat. A flat frame, as in a fade to black, is the same for almost any model."""
-    return torch.stack([frame.float().std(dim=(1, 2)).amax() >= _MIN_CONTRAST for frame in frames])
+    return torch.stack([frame[:, ::2, ::2].float().std(dim=(1, 2)).amax() >= _MIN_CONTRAST for frame in frames])
 
 
-def scores(frames: Tensor, gt: Tensor | None, lpips_device: str | None) -> dict[str, Any]:
-    """Return `psnr`, `psnr_by_frame` and, if possible, `lpips` of frames in 0..1 as they would be saved.
+def scores(
+    frames: Tensor, gt: Tensor | None, lpips_device: str | None, *, lpips_frames: int | None = None
+) -> dict[str, Any]:
+    """Return `psnr`, `lpips` if possible, and both `_by_frame`, of frames in 0..1 as they would be saved.
 
-    Flat frames are left out of the means. Without `gt`, nothing is returned.
+    Flat frames are left out of the means. LPIPS scores half of the others, or at most `lpips_frames` of that half.
+    Without `gt`, nothing is returned.
     """
     if gt is None:
         return {}
     scored = _scored_frames(gt)
     by_frame = [min(_MAX_PSNR_TO_GT, psnr_y(*pair)) for pair in zip(frames.split(1), gt.split(1), strict=True)]
     result = {"psnr": float(np.mean([by_frame[index] for index in scored])), "psnr_by_frame": by_frame}
-    if lpips_device and min(gt.shape[2:]) >= _MIN_LPIPS_SIDE:
-        step = max(2, -(-len(scored) // MAX_LPIPS_FRAMES))
-        some = scored[step - 1 :: step] or scored
-        if (distance := lpips((255 * frames[some]).round() / 255, gt[some], lpips_device)) is not None:
-            result["lpips"] = distance
+    if lpips_device and min(gt.shape[2:]) >= _MIN_LPIPS_SIDE and lpips_function(lpips_device) is not None:
+        # In pairs, because every second frame may be a key frame.
+        some = [index for number, index in enumerate(scored) if number % 4 in (1, 2)] or scored
+        some = some[:: -(-len(some) // (lpips_frames or len(some)))]
+        distances = {str(t): lpips((255 * frames[t, None]).round() / 255, gt[t, None], lpips_device) for t in some}
+        result |= {"lpips": float(np.mean(np.array([*distances.values()]))), "lpips_by_frame": distances}
     return result
 
 
@@ -101,13 +109,19 @@ def _scored_frames(reference: UInt8[Tensor, "t 3 y x"]) -> list[int]:
 
 
 def compare(
-    frames: Tensor, original: Tensor, sample: Sample, baseline: Mapping[str, Any], lpips_device: str | None
+    frames: Tensor,
+    original: Tensor,
+    sample: Sample,
+    baseline: Mapping[str, Any],
+    lpips_device: str | None,
+    lpips_frames: int | None = MAX_LPIPS_FRAMES,
 ) -> dict[str, Any]:
     """Return a row of clips.csv: what a variant's frames in 0..1 lose against the original's, whose scores are known.
 
     Under `frames`, it has the same for every frame.
     """
-    variant = scores(frames, sample.gt, lpips_device)
+    variant = scores(frames, sample.gt, lpips_device, lpips_frames=lpips_frames)
+    lpips_changes = [value - baseline["lpips_by_frame"][t] for t, value in variant.get("lpips_by_frame", {}).items()]
     reference = sample.lq if sample.gt is None else sample.gt
     distances = [psnr_between(*pair) for pair in zip(frames.split(1), original.split(1), strict=True)]
     changes = np.subtract(*(side.get("psnr_by_frame", [math.nan] * len(frames)) for side in (variant, baseline)))
@@ -116,7 +130,8 @@ def compare(
         # Flat frames count only if they make the result worse.
         "psnr_to_original": min(pooled_psnr(distances), pooled_psnr([distances[i] for i in _scored_frames(reference)])),
         "psnr_original": baseline.get("psnr", math.nan),
-        **{f"{name}_change": variant.get(name, math.nan) - baseline.get(name, math.nan) for name in ("psnr", "lpips")},
+        "psnr_change": variant.get("psnr", math.nan) - baseline.get("psnr", math.nan),
+        "lpips_change": float(np.mean(lpips_changes or [math.nan])),
         "flat": not bool(is_textured(reference).any()),
         "frames": {"psnr_change": changes.tolist(), "psnr_to_original": distances},
     }
@@ -145,6 +160,15 @@ def flicker(frames: Float[Tensor, "t 3 y x"], sample: Sample) -> float:
     return float(np.mean(changes)) if changes else math.nan
 
 
+def sharpness_ratio(frames: UInt8[Tensor, "t 3 y x"], original: UInt8[Tensor, "t 3 y x"]) -> float:
+    """Return the mean absolute Laplacian of some frames as a share of that of the original's frames."""
+    ours, theirs = (
+        sum(float(sharpness(frame.permute(1, 2, 0).float(), rows=frame.numel())) for frame in clip)
+        for clip in (frames, original)
+    )
+    return ours / theirs if theirs else 1.0
+
+
 def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, float]:
     """Return the share of each limit that a variant's mean scores use; missing scores are NaN.
 
@@ -158,6 +182,10 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
         losses["psnr"] = -means["psnr_change"], tolerance.max_drop
         losses["lpips"] = means["lpips_change"], tolerance.max_lpips
     shares = {name: max(0.0, loss) / max(limit, 1e-9) for name, (loss, limit) in losses.items() if not math.isnan(loss)}
+    if "lpips" in shares and not math.isnan(means.get("sharpness", math.nan)):
+        # Key frames differ from the original partly because they are better.
+        blur = max(0.0, 1 - means["sharpness"]) / (1 - MIN_SHARPNESS)
+        return shares | {"sharpness": blur, "tile": means["worst_tile"] / MAX_TILE_LOSS}
     return shares | {"distance": 10 ** (min(required - means["psnr_to_original"], 300) / 10)}
 
 

@@ -39,13 +39,15 @@ from oasis.redundancy.quality import is_within
 from oasis.redundancy.removable_modules import flops_in_graph
 from oasis.redundancy.saving import SavedFolder, Saver, probe_of
 from oasis.redundancy.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
-from oasis.redundancy.timing import Runnable, Timer, Timing, describe_noise
+from oasis.redundancy.timing import BASELINE, Runnable, Timer, Timing
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier
 from oasis.runs.limits import release_memory
 from oasis.runs.user_code import describe_error
 
 TARGET, ACCEPTED = 0.8, 0.9
 """Shares of the tolerance: what the search aims for, and what verification accepts. The rest is for unseen frames."""
+NEAR_MISS = 2.0
+"""A model that uses less than this share is followed by the next milder ones, and the target stays."""
 MIN_TARGET = 0.001
 """Below this share, scores on crops cannot tell two proposals apart."""
 MAX_ATTEMPTS = 4
@@ -69,7 +71,7 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Reduction:
-    """The outcome of a search: the model to hand over, those that were rejected, and what went wrong on the way."""
+    """The outcome of a search: the model to hand over, those that were rejected, and what could not be tried."""
 
     best: Candidate | None
     rejected: Sequence[tuple[Candidate, str]]
@@ -137,10 +139,11 @@ class Reducer:
         and either `as_module` is set or the unchanged model has no verified export.
         """
         self._current.clear()
-        self._saver.architecture()
-        self._search.rejected_times.clear()
+        self.saver.architecture()
+        self.proposals.rejected_times.clear()
+        self.timer.unclear = {what: ratios for what, ratios in self.timer.unclear.items() if what.startswith(BASELINE)}
         with_int8 = self.timer.has_openvino and not as_module
-        families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
+        families = self.proposals.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
         for _ in range(MAX_ATTEMPTS):
             if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
@@ -153,16 +156,22 @@ class Reducer:
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
                 if self._beats(proposal.variant, timing, 1.0):
                     return self._finish(candidate, rejected)
-            rejected.append((candidate, _reason(candidate, used)))
-            if ACCEPTED < used < math.inf:  # it loses too much: aim lower
-                self._search.rejected_times[proposal.family] = proposal.expected_time
-                shrink = min(max(TARGET / used, 0.2), 0.75) / len(rejected)  # further after every rejection
-                target = max(proposal.used * shrink, MIN_TARGET)
+            rejected.append((candidate, describe_rejection(candidate, used)))
+            if ACCEPTED < used < math.inf:
+                target = self._aim_lower(proposal, used, target, len(rejected))
             elif proposal.pruning.steps:  # it did not run, or was no faster: give up pruning, then this precision
                 axes = []
             else:
                 del families[proposal.family]
         return self._finish(None if as_module else self._lossless(rejected), rejected)
+
+    def _aim_lower(self, proposal: Proposal, used: float, target: float, rejections: int) -> float:
+        """Rule out a proposal that lost too much, and return the next target; further after every rejection."""
+        is_near = used < NEAR_MISS  # too close for the calibration clips to tell, so give up some of the saving
+        saving = (1 - proposal.expected_time) * 0.9**rejections
+        self.proposals.rejected_times[proposal.family] = 1 - saving if is_near else proposal.expected_time
+        shrink = min(max(TARGET / used, 0.2), 0.75) / rejections
+        return target if is_near else max(proposal.used * shrink, MIN_TARGET)
 
     def build(self, variant: Variant, finetune: int) -> nn.Module:
         """Return the model of a variant. Distillation comes before any change of precision."""
@@ -180,11 +189,13 @@ class Reducer:
         return apply_steps(model, precision, self.network)
 
     @cached_property
-    def _saver(self) -> Saver:
+    def saver(self) -> Saver:
+        """What writes the folders."""
         return Saver(self.loaded, self.network, self.folds, self.cache, self.timer.export_plan)
 
     @cached_property
-    def _search(self) -> Search:
+    def proposals(self) -> Search:
+        """What proposes combinations."""
         return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn)
 
     def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
@@ -216,7 +227,7 @@ class Reducer:
         for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
             if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
-            for proposal in self._search.propose(family, levels, axes, tolerance, target, finetune):
+            for proposal in self.proposals.propose(family, levels, axes, tolerance, target, finetune):
                 if proposal.expected_time < best_time * 1.05:
                     timing = self._timing(proposal.variant, proposal.finetune, to_beat=best_time)
                     if self._beats(proposal.variant, timing, best_time):
@@ -233,7 +244,7 @@ class Reducer:
             return None
         candidate = self._verified(UNCHANGED.variant, 0)
         if (used := verification.largest_share_used(candidate.verification, _LOSSLESS)) > 1:
-            rejected.append((candidate, _reason(candidate, used)))
+            rejected.append((candidate, describe_rejection(candidate, used)))
             return None
         return replace(candidate, result=candidate.result | {"timing": self.lossless_timing()})
 
@@ -242,20 +253,13 @@ class Reducer:
         return self._timing(UNCHANGED.variant, 0, final=True)
 
     def _finish(self, best: Candidate | None, rejected: Sequence[tuple[Candidate, str]]) -> Reduction:
-        self._release()
+        self.release()
         for candidate, _ in rejected:
             shutil.rmtree(candidate.folder.path, ignore_errors=True)
-        problems = [f"{what} could not be scored ({why})" for what, why in self._search.failures.items()]
-        problems += [describe_noise(what, ratios) for what, ratios in self.timer.unclear.items()]
-        skipped = best.verification["skipped"] if best else {}
-        problems += [
-            f"{clip} is not verified, because the original fails on it ({why})" for clip, why in skipped.items()
-        ]
-        for problem in problems:
-            warnings.warn(problem, stacklevel=2)
+        problems = [f"{what} could not be scored ({why})" for what, why in self.proposals.failures.items()]
         return Reduction(best, rejected, problems)
 
-    def _runnable(self, variant: Variant, finetune: int) -> Runnable:
+    def runnable(self, variant: Variant, finetune: int) -> Runnable:
         """Return a variant as it is handed over: float layers in PyTorch, and any int8 layers in its graphs."""
         key = key_of(variant, finetune)
         if key not in self._current:
@@ -272,7 +276,7 @@ class Reducer:
 
         def compute() -> Timing:
             try:
-                runnable = self._runnable(variant, finetune) if variant.steps else None
+                runnable = self.runnable(variant, finetune) if variant.steps else None
                 return compare(runnable, **purpose)  # type: ignore[arg-type]
             except _FAILURES as error:
                 warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
@@ -280,43 +284,51 @@ class Reducer:
 
         return self.cache.record("time", compute, model=key_of(variant, finetune), **purpose, **self.timer.key)
 
-    def _verified(self, variant: Variant, finetune: int) -> Candidate:
-        """Save a model, and verify it. The verification is cached under the hashes of the saved files."""
-
-        def verify() -> dict[str, Any]:
-            total, runnable = self.network.given_count.total, self._runnable(variant, finetune)
-            mode = runnable.deployment.mode
-            if self._is_one_graph(mode):
-                flops = flops_in_graph(self.network, runnable.model)
-            else:
-                flops = count_flops(runnable.model, self.network.example).total
-            runnable.deployment.release()
-            del runnable
-            upscale = functools.partial(self._upscale, variant, finetune, folder.path)
-            return {"flops_ratio": flops / total if total else math.nan, "mode": mode, **self.verifier.verify(upscale)}
+    def saved(self, variant: Variant, finetune: int) -> Candidate:
+        """Return a model with its folder, not yet verified. Raises RuntimeError if it cannot be saved."""
 
         def in_float32() -> nn.Module:
             steps = tuple(step for step in variant.steps if step.axis != "precision")
             if self.network.options.device == "cpu" and (variant.has_int8 or steps == variant.steps):
-                return self._runnable(variant, finetune).model
+                return self.runnable(variant, finetune).model
             return self.build(replace(variant, steps=steps), finetune).cpu().float()
 
+        def describe() -> dict[str, Any]:
+            total, runnable = self.network.given_count.total, self.runnable(variant, finetune)
+            if self._is_one_graph(runnable.deployment.mode):
+                flops = flops_in_graph(self.network, runnable.model)
+            else:
+                flops = count_flops(runnable.model, self.network.example).total
+            return {"flops_ratio": flops / total if total else math.nan, "mode": runnable.deployment.mode}
+
         key = {"model": key_of(variant, finetune), "mode": self.timer.baseline["mode"], "openvino": self.timer.openvino}
-        folder = SavedFolder(self.cache.path("model", **key), {})
+        record = self.cache.record("cost", describe, **key)
+        folder = self.saver.save(variant, functools.partial(self.runnable, variant, finetune), in_float32, **key)
+        variant = replace(variant, level=round(1 - record["flops_ratio"], 4))
+        result = {"flops_ratio": record["flops_ratio"], "clips": [], "timing": {}}
+        return Candidate(variant, finetune, result, {}, record["mode"], folder)
+
+    def _verified(self, variant: Variant, finetune: int) -> Candidate:
+        """Save a model, and verify it. The verification is cached under the hashes of the saved files."""
         try:
-            folder = self._saver.save(variant, functools.partial(self._runnable, variant, finetune), in_float32, **key)
-            record = self.cache.record("verified", verify, files=folder.hashes, clips=self.verifier.key, **key)
+            saved = self.saved(variant, finetune)
         except _FAILURES as error:
-            record = {"flops_ratio": math.nan, "mode": "", "error": describe_error(error)[:300]}
-        result = {"flops_ratio": record["flops_ratio"], "clips": verification.rows_of(record, HELD_OUT), "timing": {}}
-        level = round(1 - record["flops_ratio"], 4)
-        return Candidate(replace(variant, level=level), finetune, result, record, record["mode"], folder)
+            result = {"flops_ratio": math.nan, "clips": [], "timing": {}}
+            folder = SavedFolder(self.cache.path("unsaved"), {})
+            return Candidate(variant, finetune, result, {"error": describe_error(error)[:300]}, "", folder)
+        upscale = functools.partial(self._upscale, variant, finetune, saved.folder.path)
+        key = {"model": key_of(variant, finetune), "mode": saved.mode, "openvino": self.timer.openvino}
+        verify = functools.partial(self.verifier.verify, upscale)
+        record = self.cache.record("verified", verify, files=saved.folder.hashes, clips=self.verifier.key, **key)
+        return replace(
+            saved, result=saved.result | {"clips": verification.rows_of(record, HELD_OUT)}, verification=record
+        )
 
     def _upscale(self, variant: Variant, finetune: int, folder: Path, clips: Sequence[Any]) -> Iterator[Any]:
         """Run a model from its saved folder in a new process. A module that exists only in memory runs here."""
         device = self.network.options.device
         if self.loaded.spec is None:
-            runnable = self._runnable(variant, finetune)
+            runnable = self.runnable(variant, finetune)
             graphs = [
                 replace(graph, content=(folder / graph.file).read_bytes()) for graph in runnable.deployment.graphs
             ]
@@ -324,10 +336,11 @@ class Reducer:
                 yield from (fresh_process.upscale(runnable.model, lq, device) for lq in clips)
         else:
             is_small = self.network.count.stored_parameters < exporting.MAX_PARAMETERS
-            self._release(keep_model=device == "cpu" and is_small)
+            self.release(keep_model=device == "cpu" and is_small)
             yield from fresh_process.upscale_in_new_process(folder, clips, device)
 
-    def _release(self, *, keep_model: bool = False) -> None:
+    def release(self, *, keep_model: bool = False) -> None:
+        """Free compiled graphs and cached memory, and the copy of the model unless it is to be kept."""
         for runnable in self._current.values():
             runnable.deployment.release()
         if not keep_model:
@@ -338,7 +351,8 @@ class Reducer:
             torch.cuda.empty_cache()
 
 
-def _reason(candidate: Candidate, used: float) -> str:
+def describe_rejection(candidate: Candidate, used: float) -> str:
+    """Return why a model was not handed over, given the largest share of the tolerance that it used."""
     if error := candidate.verification.get("error") or candidate.result["timing"].get("error"):
         return f"failed: {error}"
-    return f"used {100 * used:.0f} % of the tolerance" if used > ACCEPTED else "was no faster when timed again"
+    return f"used {100 * used:.0f} % of the tolerance" if used > ACCEPTED else "was no faster in its final timing"

@@ -4,54 +4,114 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import pandas as pd
+
 from oasis.deploy import export, runtime
 from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.recipe import RECIPE
 from oasis.networks.reduced.steps import is_static_int8
-from oasis.redundancy import exporting
+from oasis.redundancy import exporting, key_frames, tensorrt
 from oasis.redundancy.aggregation import TIMES, mean_scores
-from oasis.redundancy.reduction import Candidate, Reducer, Reduction
+from oasis.redundancy.axis import IMPORTANCE
+from oasis.redundancy.axis_findings import describe_quality, describe_row
+from oasis.redundancy.key_frames import KeyFrameOutcome
+from oasis.redundancy.outcome import Outcome
+from oasis.redundancy.reduction import Candidate, Reducer
 from oasis.redundancy.timing import Timer, describe_speed
-from oasis.redundancy.verification import DRAWN, HELD_OUT, SMOOTH, rows_of
-from oasis.runs.timing.comparison import ratios_of
+from oasis.redundancy.verification import DRAWN, HELD_OUT, SMOOTH, Verification, rows_of
+from oasis.runs.timing.comparison import median_with_interval, ratios_of
 
 MAX_NAMED_LAYERS = 4
 
 
-def describe_reduction(reduction: Reduction, reducer: Reducer) -> dict[str, str]:
+def describe_reduction(outcome: Outcome, reducer: Reducer) -> dict[str, str]:
     """Return the lines on the lossless baseline and on the reduced model, by their labels."""
-    best, timer = reduction.best, reducer.timer
+    best, final = outcome.reduction.best, outcome.final
     lines = {"lossless": _describe_baseline(reducer, best)}
     if best is None:
         lines["reduced"] = "none; nothing within the tolerance is faster than the original as it is"
     else:
         lines["reduced"] = _describe_model(best, reducer)
-        where = "in this process" if reducer.loaded.spec is None else "loaded from its folder in a new process"
-        notes = {HELD_OUT: where, SMOOTH: "", DRAWN: "with subtitles; reported, not required"}
-        for (group, note), label in zip(notes.items(), ("verified", "smooth", "drawn"), strict=True):
-            if rows := rows_of(best.verification, group):
-                lines[label] = "; ".join(filter(None, (_describe_scores(rows), _describe_clips(rows, group), note)))
-    if reduction.rejected:
-        lines["rejected"] = "; ".join(f"{model.variant.description} {reason}" for model, reason in reduction.rejected)
-    if reduction.problems:
-        lines["warning"] = "; ".join(reduction.problems)
-    return lines | {"export": _describe_export(timer, best)}
+    if outcome.key_frames.accepted:
+        every_frame = f"{lines['reduced']}; {_describe_scores(best.result['clips'])}" if best else ""
+        lines |= {"reduced": _describe_with_key_frames(outcome.key_frames.accepted, reducer)}
+        lines |= {"per frame": every_frame} if best else {}
+    where = "in this process" if reducer.loaded.spec is None else "loaded from its folder in a new process"
+    notes = {HELD_OUT: where, SMOOTH: "", DRAWN: "with subtitles; reported, not required"}
+    for (group, note), label in zip(notes.items(), ("verified", "smooth", "drawn"), strict=True):
+        if rows := rows_of(final.verification if final else {}, group):
+            lines[label] = "; ".join(filter(None, (_describe_scores(rows), _describe_clips(rows, group), note)))
+    if outcome.rejected:
+        lines["rejected"] = "; ".join(f"{model.variant.description} {reason}" for model, reason in outcome.rejected)
+    if outcome.problems:
+        lines["warning"] = "; ".join(outcome.problems)
+    return lines | {"export": _describe_export(reducer.timer, best) + _describe_tensorrt(outcome.tensorrt)}
 
 
-def measurements(best: Candidate, timer: Timer) -> dict[str, Any]:
-    """Return how a reduced model was timed, and its mean and worst scores on each group of clips, as JSON values."""
-    verified = {}
-    for group in (HELD_OUT, SMOOTH, DRAWN):
-        if rows := rows_of(best.verification, group):
-            worst, sizes = min(row["psnr_change"] for row in rows), {row["clip"]: row["size"] for row in rows}
-            verified[group] = mean_scores(rows) | {"worst_psnr_change": worst, "clips": sizes}
-    versions = {"openvino": runtime.version()} if OPENVINO in (best.mode, timer.baseline["mode"]) else {}
-    timed = {"size": best.result["timing"].get("size"), "threads": timer.threads, "tf32": False, **versions}
+def describe_key_frames(outcome: KeyFrameOutcome, rows: pd.DataFrame, chunks: str) -> str:
+    """Return the line of the frames axis: key frames on the original and their controls, then the line on `chunks`."""
+    parts, rows = [], rows[rows["variant"] == key_frames.NAME]
+    for row in rows[rows["selection"] == IMPORTANCE].head(1).to_dict("records"):
+        if row["level"] > key_frames.MAX_COMPUTED:
+            parts.append("key frames save nothing, because hardly any frame follows from its neighbours")
+        else:
+            parts.append(describe_row(row) + ("" if row["within_tolerance"] else " exceed the tolerance"))
+    controls = rows[rows["selection"] != IMPORTANCE].to_dict("records")
+    parts += [f"{key_frames.CONTROLS[row['selection']]} instead gives {describe_quality(row)}" for row in controls]
+    is_analysed = not chunks.startswith("not analysed")
+    return "; ".join(filter(None, [*parts, outcome.note, chunks if is_analysed or not parts else ""]))
+
+
+def measurements(outcome: Outcome, timer: Timer) -> dict[str, Any]:
+    """Return how the reduced model was timed, and its mean and worst scores on each group of clips, as JSON values."""
+    final, best, file = outcome.final, outcome.reduction.best, outcome.tensorrt
+    assert final is not None
+    versions = {"openvino": runtime.version()} if OPENVINO in (final.mode, timer.baseline["mode"]) else {}
+    timed = {"size": final.result["timing"].get("size"), "threads": timer.threads, "tf32": False, **versions}
     # The recipe itself is left out, because these measurements are added to it.
-    hashes = {name: digest for name, digest in best.folder.hashes.items() if name != RECIPE}
-    checked = {"verified": verified, "verified_files": hashes, "unverified_clips": best.verification["skipped"]}
-    return {"runtime": best.mode, "lossless": timer.baseline["mode"], "timed": timed, **checked}
+    hashes = {name: digest for name, digest in final.folder.hashes.items() if name != RECIPE}
+    measured = {"runtime": final.mode, "lossless": timer.baseline["mode"], "timed": timed, "verified_files": hashes}
+    measured |= {"verified": _group_scores(final.verification), "unverified_clips": final.verification["skipped"]}
+    if file and file.verification:
+        hashes[tensorrt.FILE] = file.verification["sha256"]
+        measured["tensorrt"] = _group_scores(file.verification)
+    if final is not best:
+        ratios = median_with_interval(final.result["timing"]["time_ratio_every_frame"])
+        measured["key_frames"] = {"computed": key_frames.computed_share(final.result["clips"]), "time_ratio": ratios}
+    return measured
+
+
+def _group_scores(verification: Verification) -> dict[str, Any]:
+    scores = {}
+    for group in (HELD_OUT, SMOOTH, DRAWN):
+        if rows := rows_of(verification, group):
+            worst, sizes = min(row["psnr_change"] for row in rows), {row["clip"]: row["size"] for row in rows}
+            scores[group] = mean_scores(rows) | {"worst_psnr_change": worst, "clips": sizes}
+    return scores
+
+
+def _describe_with_key_frames(model: Candidate, reducer: Reducer) -> str:
+    timing, share = model.result["timing"], key_frames.computed_share(model.result["clips"])
+    to_eager, to_lossless, to_every_frame = (
+        describe_speed(timing[name]) for name in (*TIMES, "time_ratio_every_frame")
+    )
+    references = f", {to_eager} as fast as eager PyTorch, {to_lossless} as fast as the lossless baseline"
+    is_onnx = reducer.timer.export_plan.reason == exporting.ALREADY_ONNX
+    method = "" if timing["whole"] else ", the transfer apart from the network to fit --budget"
+    return (
+        f"{model.variant.description}, with the network on {100 * share:.0f} % of the frames: {to_every_frame} as fast "
+        f"as on every frame{references * (not is_onnx)}; timed on the {timing['size'][0]} verified frames{method}"
+    )
+
+
+def _describe_tensorrt(file: tensorrt.TensorRTFile | None) -> str:
+    if file is None:
+        return ""
+    if file.verification is None:
+        return f"; no {tensorrt.FILE}, because {file.reason}"
+    scores = _describe_scores(rows_of(file.verification, HELD_OUT))
+    return f"; {tensorrt.FILE} is for TensorRT, and was not timed ({file.description}; on the CPU {scores})"
 
 
 def _describe_baseline(reducer: Reducer, best: Candidate | None) -> str:
@@ -131,6 +191,9 @@ def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
         parts.append(f"LPIPS {means['lpips_change']:+.3f}")
     if not math.isnan(means["flicker_change"]):
         parts.append(f"flicker {100 * means['flicker_change']:+.1f} %")
+    if not math.isnan(means["sharpness"]):
+        parts.append(f"{100 * means['sharpness']:.0f} % of the sharpness in transferred frames")
+        parts += [f"worst tile {-means['worst_tile']:+.1f} dB"] * has_gt
     return ", ".join([*parts, *([f"{means['psnr_to_original']:.1f} dB to the original"] if has_gt else [])])
 
 
@@ -152,8 +215,8 @@ def _describe_export(timer: Timer, best: Candidate | None) -> str:
         return f"no {MODEL_FILE}, because {best.folder.no_graph}"
     if plan.whole and best is not None:
         if not best.variant.has_int8:
-            return f"{MODEL_FILE} and {FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
-        return f"{MODEL_FILE} is for OpenVINO on a CPU; {FLOAT_FILE} has no int8, for GPU runtimes"
+            return f"{MODEL_FILE} and {FLOAT_FILE} are the same float32 graph, for any ONNX runtime, also in float16"
+        return f"{MODEL_FILE} is for OpenVINO on a CPU; {FLOAT_FILE} is for GPU runtimes, also in float16"
     if plan.reason in (exporting.ALREADY_ONNX, export.unavailable_reason()):
         return f"none, because {plan.reason}"
     if plan.whole:

@@ -1,6 +1,7 @@
 """The result of an analysis: it has `reduction` search for a tolerance, and gives tables, a page and the model."""
 
 import base64
+import itertools
 import json
 import math
 import warnings
@@ -23,14 +24,16 @@ from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
-from oasis.redundancy import aggregation, axis_findings, breakdown, exporting, temporal
+from oasis.redundancy import aggregation, axis_findings, breakdown, exporting, key_frames, temporal, tensorrt
 from oasis.redundancy.analysis import Analysis
-from oasis.redundancy.axis import Variant
+from oasis.redundancy.answer import answer, comparisons
 from oasis.redundancy.options import Tolerance, check_finetune
+from oasis.redundancy.outcome import Outcome, reduce_within
 from oasis.redundancy.reduction import Candidate
-from oasis.redundancy.reduction_findings import describe_reduction, measurements
+from oasis.redundancy.reduction_findings import describe_key_frames, describe_reduction, measurements
 from oasis.redundancy.saving import checked_clip_graph
-from oasis.redundancy.search import UNCHANGED, key_of
+from oasis.redundancy.search import UNCHANGED
+from oasis.redundancy.timing import describe_noise
 from oasis.redundancy.verification import HELD_OUT
 from oasis.runs.precision import exact_float32
 
@@ -54,25 +57,25 @@ class RedundancyReport:
     """
 
     def __init__(
-        self, analysis: Analysis, tolerance: Tolerance, finetune: int = 0, *, module: nn.Module | None = None
+        self,
+        analysis: Analysis,
+        tolerance: Tolerance,
+        finetune: int = 0,
+        *,
+        module: nn.Module | None = None,
+        outcome: Outcome | None = None,
     ) -> None:
-        """Time the variants and search for the reduced model. `reduce` returns it in the form of `module`."""
+        """Tabulate the `outcome` of `reduce_within`, which runs now if it is missing.
+
+        `reduce` returns its result in the form of `module`.
+        """
         self._analysis, self._finetune, self._unwrap = analysis, finetune, module is not None
         weights = () if module is None else module.named_parameters()
         self._frozen = {name for name, weight in weights if not weight.requires_grad}
         self.tolerance = tolerance
-        with exact_float32():
-            timings = analysis.reducer.time_variants(analysis.executed, tolerance)
-            flops = [analysis.reducer.flops_as_timed(variant, result) for variant, result in analysis.executed]
-            self._reduction = analysis.reducer.search(tolerance, finetune)
-        best = self._reduction.best
-        candidates = [*(candidate for candidate, _ in self._reduction.rejected), *filter(None, [best])]
-        timings |= {key_of(model.variant, model.finetune): model.result["timing"] for model in candidates}
-        self._executed = [
-            (self._as_executed(variant), result | {"flops_ratio": ratio, "timing": timings.get(key_of(variant), {})})
-            for (variant, result), ratio in zip(analysis.executed, flops, strict=True)
-        ]
-        self._executed += [(model.variant, model.result) for model in candidates if model.result["clips"]]
+        self._folder: Path | None = None
+        self._outcome = outcome or reduce_within(analysis, tolerance, finetune)
+        best, self._executed = self._outcome.final, self._outcome.executed
         rows = [aggregation.summary_row(variant, result, tolerance) for variant, result in self._executed]
         self._reduced_row = None if best is None else rows[-1]
         self.variants = pd.DataFrame(rows, columns=aggregation.COLUMNS).astype(
@@ -86,11 +89,6 @@ class RedundancyReport:
         self.costs = breakdown.with_removable(analysis.reducer.network, parts, self.importance, removals)
         self._profile = analysis.plans["frames"].profile if "frames" in analysis.plans else ()
         self.temporal_profile = temporal.profile_table(self._profile)
-
-    def _as_executed(self, variant: Variant) -> Variant:
-        """Call int8 simulated if the network turned out not to run in OpenVINO."""
-        is_simulated = variant.has_int8 and not self._analysis.reducer.timer.has_openvino
-        return replace(variant, execution="simulated") if is_simulated else variant
 
     @cached_property
     def clips(self) -> pd.DataFrame:
@@ -107,21 +105,30 @@ class RedundancyReport:
     @cached_property
     def loss_by_frame(self) -> pd.DataFrame:
         """What the reduced model loses on each frame that verified it, as in verification.csv."""
-        best, rows = self._reduction.best, []
+        best, rows = self._outcome.final, []
+        columns = ["psnr_change", "psnr_to_original", "computed"]
         for clip in best.verification["clips"] if best else ():
-            losses = zip(clip["frames"]["psnr_change"], clip["frames"]["psnr_to_original"], strict=True)
+            losses = zip(*(clip["frames"][column] for column in columns), strict=True)
             rows += [(clip["group"], clip["clip"], frame, *loss) for frame, loss in enumerate(losses)]
-        return pd.DataFrame(rows, columns=["group", "clip", "frame", "psnr_change", "psnr_to_original"])
+        return pd.DataFrame(rows, columns=["group", "clip", "frame", *columns])
 
     @cached_property
     def findings(self) -> dict[str, str]:
         """Lines on exact redundancy, each axis, the lossless baseline, and the reduced model and its verification."""
         lines = dict(self._analysis.reducer.network.exact_findings)
+        on_crops = self.variants[self.variants["variant"] != key_frames.NAME]
         for axis, plan in self._analysis.plans.items():
             failed = {variant.description: why for variant, why in self._analysis.failures if variant.axis == axis}
             notes = [plan.note, *(f"{what} failed: {why}" for what, why in list(failed.items())[:2])]
-            lines |= axis_findings.describe_plan(axis, plan, self.variants, self.clips, "; ".join(filter(None, notes)))
-        return lines | describe_reduction(self._reduction, self._analysis.reducer)
+            lines |= axis_findings.describe_plan(axis, plan, on_crops, self.clips, "; ".join(filter(None, notes)))
+            if axis == "frames":
+                lines["frames"] = describe_key_frames(self._outcome.key_frames, self.variants, lines["frames"])
+        return lines | describe_reduction(self._outcome, self._analysis.reducer)
+
+    @property
+    def summary(self) -> dict[str, str]:
+        """Three lines: how much faster the reduced model is and by which steps, what it loses, and what to run."""
+        return answer(self._outcome, self._analysis.reducer, self._folder)
 
     @property
     def _heading(self) -> str:
@@ -132,7 +139,8 @@ class RedundancyReport:
         return f"What {record['model']}{weights} can do without, for {criterion} on {clips}"
 
     def __str__(self) -> str:
-        return "\n".join([f"{self._heading}:", *(f"  {name:10s} {line}" for name, line in self.findings.items())])
+        lines = [*(f"{name + ':':7s}{line}" for name, line in self.summary.items()), "", f"{self._heading}:"]
+        return "\n".join([*lines, *(f"  {name:10s} {line}" for name, line in self.findings.items())])
 
     __repr__ = __str__
 
@@ -142,7 +150,11 @@ class RedundancyReport:
 
         image = base64.b64encode(render(self.figure(), "png")).decode("ascii")
         url = f"data:image/png;base64,{image}"
-        return render_template("redundancy_summary.html.j2", image=url, heading=self._heading, findings=self.findings)
+        return render_template("redundancy_summary.html.j2", image=url, **self._page())
+
+    def _page(self) -> dict[str, Any]:
+        crops = comparisons(self._outcome.final)
+        return {"summary": self.summary, "comparisons": crops, "heading": self._heading, "findings": self.findings}
 
     def figure(self) -> "Figure":
         """Return the matplotlib figure: quality against cost, and panels on frames, parts, units and precision."""
@@ -256,13 +268,19 @@ class RedundancyReport:
     ) -> Candidate | None:
         overrides = {"max_drop": max_drop, "min_psnr": min_psnr}
         tolerance = replace(self.tolerance, **{name: value for name, value in overrides.items() if value is not None})
-        best, finetune = self._reduction.best, self._finetune if finetune is None else finetune
+        best, finetune = self._outcome.reduction.best, self._finetune if finetune is None else finetune
         check_finetune(finetune)
         has_int8 = best is not None and best.variant.has_int8
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
             return best
         with torch.inference_mode(False), exact_float32():
-            return self._analysis.reducer.search(tolerance, finetune, as_module=as_module).best
+            reduction = self._analysis.reducer.search(tolerance, finetune, as_module=as_module)
+        for problem in (
+            *reduction.problems,
+            *itertools.starmap(describe_noise, self._analysis.reducer.timer.unclear.items()),
+        ):
+            warnings.warn(problem, stacklevel=3)
+        return reduction.best
 
     def save(self, path: str | Path) -> Path:
         """Write the figure (.pdf, .png or .svg), the variants (.csv), or a folder with everything.
@@ -286,29 +304,40 @@ class RedundancyReport:
             raise UserError(f"cannot save {path}; use .pdf, .png, .svg, .csv, or the name of a folder")
         check_folder(path)
         with files.replacing_folder(path) as folder:
-            self.write(folder)
+            self.write(folder, destination=path)
             if (path / REDUCED).exists() and _file_hashes(path / REDUCED) != _file_hashes(folder / REDUCED):
                 backup = (path / REDUCED).replace(files.first_unused_path(path))
                 warnings.warn(f"the reduced model of an earlier run is now in {backup}", stacklevel=2)
         return path / "index.html"
 
-    def write(self, folder: Path, links: Mapping[str, str] | None = None) -> None:
-        """Write all files into an empty folder; `links` are the titles of further pages, by relative path."""
+    def write(self, folder: Path, links: Mapping[str, str] | None = None, destination: Path | None = None) -> None:
+        """Write all files into an empty folder, which may then be moved to `destination`.
+
+        `links` are the titles of further pages, by relative path.
+        """
         from oasis.report import charts
         from oasis.report.html import render_template
 
-        reducer, best, row = self._analysis.reducer, self._reduction.best, self._reduced_row
+        reducer, best, row = self._analysis.reducer, self._outcome.final, self._reduced_row
+        self._folder = (destination or folder) / REDUCED
         tables = {"redundancy": self.variants, "importance": self.importance, "costs": self.costs, "clips": self.clips}
         tables |= {"verification": self.loss_by_frame} | ({"temporal": self.temporal_profile} if self._profile else {})
         for name, table in tables.items():
             files.write_csv(folder / f"{name}.csv", table)
-        measured = _json_value({**row, **measurements(best, reducer.timer)}) if best and row else None
+        measured = _json_value({**row, **measurements(self._outcome, reducer.timer)}) if best and row else None
         record = {"format": FORMAT, **self._analysis.record, "tolerance": asdict(self.tolerance)}
-        record |= {"finetune": self._finetune, "findings": self.findings, "lossless": reducer.timer.baseline}
+        record |= {
+            "finetune": self._finetune,
+            "summary": self.summary,
+            "findings": self.findings,
+            "lossless": reducer.timer.baseline,
+        }
         record |= {"reach": {axis: plan.reach for axis, plan in self._analysis.plans.items()}, REDUCED: measured}
         files.write_text(folder / RECORD, json.dumps(record, indent=1, allow_nan=False) + "\n")
         if best is not None and best.folder.hashes:
             copy_folder(best.folder.checked_path(), folder / REDUCED)
+            if (file := self._outcome.tensorrt) and file.path:
+                files.write_bytes(folder / REDUCED / tensorrt.FILE, file.checked_bytes())
             if self._analysis.loaded.spec is not None:
                 recipe.add_measurements(folder / REDUCED, measured or {})
         with charts.errors_as_warnings("redundancy.png"):
@@ -322,8 +351,7 @@ class RedundancyReport:
             has_reduced=(folder / REDUCED).exists(),
             files=["redundancy.pdf", *(f"{name}.csv" for name in tables), RECORD, *graphs],
             links=links or {},
-            heading=self._heading,
-            findings=self.findings,
+            **self._page(),
         )
         files.write_text(folder / "index.html", page)
 

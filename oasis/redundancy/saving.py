@@ -108,6 +108,16 @@ class Saver:
         folder, record = self._folder("model", write, **key)
         return replace(folder, no_graph=record.get("no_graph", ""))
 
+    def extend(self, folder: SavedFolder, change: Callable[[Path], object], **key: Any) -> SavedFolder:
+        """Return a copy of a folder after a change, which depends on `key`."""
+
+        def write(staging: Path) -> dict[str, Any]:
+            copy_folder(folder.checked_path(), staging)
+            change(staging)
+            return {}
+
+        return replace(self._folder("model", write, source=folder.hashes, **key)[0], no_graph=folder.no_graph)
+
     def _folder(
         self, stage: str, write: Callable[[Path], Mapping[str, Any]], **key: Any
     ) -> tuple[SavedFolder, dict[str, Any]]:
@@ -123,10 +133,7 @@ class Saver:
     def _save_model(self, folder: Path, variant: Variant, runnable: Runnable) -> None:
         """Write the recipe, and the graphs that the model runs on."""
         if runnable.deployment.graphs:
-            exact = forward_clip(runnable.model, probe_of(self.network))
-            with runnable.deployment.installed(runnable.model), without_fallback():
-                output = forward_clip(runnable.model, probe_of(self.network))
-            _check_rounding(output, exact if runnable.simulated is None else runnable.simulated, exact)
+            check_graphs(self.network, runnable)
         for graph in runnable.deployment.graphs:
             (folder / graph.file).parent.mkdir(exist_ok=True)
             (folder / graph.file).write_bytes(graph.content)
@@ -148,6 +155,15 @@ class Saver:
 def probe_of(network: OriginalModel) -> Tensor:
     """Return a clip on which graphs are compared with their module, at another size than that of their trace."""
     return clip_of_size(network.example, exporting.PROBES[1])
+
+
+def check_graphs(network: OriginalModel, runnable: Runnable) -> None:
+    """Raise RuntimeError unless a model on the CPU computes with its graphs what it does without them."""
+    lq = probe_of(network).cpu()
+    exact = forward_clip(runnable.model, lq)
+    with runnable.deployment.installed(runnable.model), without_fallback("cpu"):
+        output = forward_clip(runnable.model, lq)
+    _check_rounding(output, exact if runnable.simulated is None else runnable.simulated, exact)
 
 
 def checked_clip_graph(network: OriginalModel, model: nn.Module, size: tuple[int, int, int]) -> bytes:

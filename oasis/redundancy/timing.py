@@ -40,9 +40,12 @@ MAX_CALL_SHARE = 1 / 60
 """Frames are cropped if one call of the original would take a larger share of the budget."""
 CUDA_SIZE, CUDA_SECONDS = (360, 640), 0.05
 """On CUDA, smaller frames or shorter rounds would mostly time kernel launches and synchronisation."""
+BASELINE = "the original in"
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
+_Others = Mapping[str, tuple[str, Sequence[Callable[[], Any]]]]
+"""Further calls to time together, by name, with the name of the model that must be installed for them."""
 Timing = dict[str, Any]
 """For each of `aggregation.TIMES`, a ratio for every round, and the clip's `size`; or an `error`."""
 
@@ -154,13 +157,7 @@ class Timer:
             variant: The variant; None for the lossless baseline itself.
             final: It is the reduced model, which gets a longer clip and more rounds than a variant of one axis.
         """
-        mode, name = self.lossless.mode, "variant" if variant else self.lossless.mode
-        given = "given" if self.network.is_simplified else EAGER
-        runnables = {
-            given: Runnable(self.network.given, Deployment()),
-            mode: Runnable(self.network.model, self.lossless),
-        }
-        runnables |= {name: variant} if variant else {}
+        runnables, (given, mode, name) = self._beside_references(variant)
 
         def to_lossless(seconds: Seconds) -> list[list[float]]:
             return [ratios_of(seconds[name], seconds[mode if variant else given])]
@@ -174,6 +171,66 @@ class Timer:
         references = {"time_ratio": given, "time_ratio_lossless": mode}
         ratios = {column: ratios_of(seconds[name], seconds[other]) for column, other in references.items()}
         return {**ratios, "size": self.final_size if final else self.size}
+
+    def can_time_whole(self, variant: Runnable, clips: Sequence[Tensor]) -> bool:
+        """Return whether a model can upscale some clips in every round within the budget."""
+        frames = sum(lq[0, 0].numel() for lq in clips) / math.prod(self.size)
+        return frames * self._seconds_of(variant) <= self.workload.budget / 30
+
+    def compare_on_clips(
+        self,
+        variant: Runnable,
+        clips: Sequence[Tensor],
+        calls: Sequence[Callable[[], Any]],
+        *,
+        whole: bool,
+        final: bool,
+    ) -> Timing:
+        """Time a model with key frames against itself on every frame; the references run on one frame in each round.
+
+        Args:
+            variant: The model.
+            clips: The LQ clips.
+            calls: Upscale each clip with key frames.
+            whole: Otherwise the calls leave the network's work on key frames out and return their LQ pixels, which are
+                priced by the one frame of the same round.
+            final: It is the reduced model, which gets more rounds if they are needed.
+        """
+        runnables, (given, mode, name) = self._beside_references(
+            variant if variant.model is not self.network.model else None
+        )
+        every_frame = [functools.partial(variant.model, lq) for lq in clips] if whole else []
+        with variant.deployment.installed(variant.model), torch.no_grad():
+            key_pixels = sum(0 if isinstance(result := call(), Tensor) else result for call in calls)  # also warms up
+        pixels = sum(lq[0, 0].numel() for lq in clips)
+
+        def to_every_frame(seconds: Seconds) -> list[list[float]]:
+            if whole:
+                return [ratios_of(seconds["key frames"], seconds["every frame"])]
+            per_pixel = [time / math.prod(self.size) for time in seconds[name]]
+            return [[(ratio + key_pixels) / pixels for ratio in ratios_of(seconds["key frames"], per_pixel)]]
+
+        others = {"key frames": (name, calls)} | ({"every frame": (name, every_frame)} if whole else {})
+        if final:
+            seconds = self._rounds_to_decide(runnables, self.size, to_every_frame, self.workload.budget / 20, others)
+        else:
+            seconds = self._rounds(runnables, self.size, lambda _: self.workload.budget / 100, others)
+        ratios, timing = to_every_frame(seconds)[0], {}
+        for column, other in {"time_ratio": given, "time_ratio_lossless": mode}.items():
+            timing[column] = [
+                ratio * share for ratio, share in zip(ratios, ratios_of(seconds[name], seconds[other]), strict=True)
+            ]
+        size = [sum(lq.shape[2] for lq in clips), *max((lq.shape[3:] for lq in clips), key=math.prod)]
+        return {**timing, "time_ratio_every_frame": ratios, "size": size, "whole": whole}
+
+    def _beside_references(self, variant: Runnable | None) -> tuple[dict[str, Runnable], tuple[str, str, str]]:
+        """Return what is timed by name, and the names of the given network, the lossless baseline and the variant."""
+        mode, given = self.lossless.mode, "given" if self.network.is_simplified else EAGER
+        runnables = {
+            given: Runnable(self.network.given, Deployment()),
+            mode: Runnable(self.network.model, self.lossless),
+        }
+        return runnables | ({"variant": variant} if variant else {}), (given, mode, "variant" if variant else mode)
 
     @property
     def final_size(self) -> tuple[int, int, int]:
@@ -207,7 +264,7 @@ class Timer:
             size = size[0], self.network.example.shape[3], self.network.example.shape[4]
             seconds = self._rounds_to_decide(runnables, size, to_default)
         ratios = dict(zip(seconds, to_default(seconds), strict=True))
-        faster = [mode for mode in ratios if self.is_faster(f"the original in {mode}", ratios[mode])]
+        faster = [mode for mode in ratios if self.is_faster(f"{BASELINE} {mode}", ratios[mode])]
         mode = min(faster, key=lambda mode: statistics.median(ratios[mode]), default=default)
         return {"mode": mode, "seconds": seconds, "size": size}
 
@@ -222,11 +279,14 @@ class Timer:
             return EAGER
         return str(self.cache.record("memory-format", time_both, dtype=dtype, **self.key)["mode"])
 
-    def _is_hopeless(self, variant: Runnable) -> bool:
+    def _seconds_of(self, variant: Runnable) -> float:
         lq = clip_of_size(self.network.example, self.size)
         with variant.deployment.installed(variant.model):
             self._warm_up(variant, lq)
-            seconds = self._time(variant.model, lq)
+            return self._time([functools.partial(variant.model, lq)])
+
+    def _is_hopeless(self, variant: Runnable) -> bool:
+        seconds = self._seconds_of(variant)
         lossless = statistics.median(self.baseline["seconds"][self.baseline["mode"]])
         return seconds > HOPELESS * lossless and comparison.LOOKS[0] * seconds > self.workload.budget / 10
 
@@ -277,6 +337,7 @@ class Timer:
         size: tuple[int, int, int],
         ratios: Callable[[Seconds], list[list[float]]],
         to_refine: float = 0.0,
+        others: _Others | None = None,
     ) -> Seconds:
         """Time until some ratios are clear or half of the budget is spent; `to_refine` seconds go to precision."""
 
@@ -288,51 +349,55 @@ class Timer:
                 return self.workload.budget / 2
             return 0.0 if all(map(comparison.is_precise, ratios(seconds))) else to_refine
 
-        seconds = self._rounds(runnables, size, allowance)
+        seconds = self._rounds(runnables, size, allowance, others)
         if not is_clear(seconds):
             failures.note()  # the machine may be quieter next time
         return seconds
 
     def _rounds(
-        self, runnables: Mapping[str, Runnable], size: tuple[int, int, int], allowance: Callable[[Seconds], float]
+        self,
+        runnables: Mapping[str, Runnable],
+        size: tuple[int, int, int],
+        allowance: Callable[[Seconds], float],
+        others: _Others | None = None,
     ) -> Seconds:
         """Return the seconds of every round by name. Switching the runtime happens outside the clock."""
         lq = clip_of_size(self.network.example, size)
         with contextlib.ExitStack() as stack:
-            calls = {}
+            calls, installers = {}, dict[str, Any]()
             for name, runnable in runnables.items():
-                installed = functools.partial(runnable.deployment.installed, runnable.model)
+                installers[name] = functools.partial(runnable.deployment.installed, runnable.model)
                 if runnable.model is not self.network.model:  # installing it again would discard its 16-bit weights
-                    stack.enter_context(installed())
-                    installed = contextlib.nullcontext  # type: ignore[assignment]
-                with installed():
+                    stack.enter_context(installers[name]())
+                    installers[name] = contextlib.nullcontext
+                with installers[name]():
                     repeats = self._warm_up(runnable, lq)
-                calls[name] = functools.partial(self._time, runnable.model, lq, repeats, installed)
+                call = functools.partial(runnable.model, lq)
+                calls[name] = functools.partial(self._time, [call], repeats, installers[name])
+            for name, (model, functions) in (others or {}).items():
+                calls[name] = functools.partial(self._time, functions, 1, installers[model])
             return comparison.time_in_turns(calls, allowance)
 
     def _warm_up(self, runnable: Runnable, lq: Tensor) -> int:
         """Compile what an installed model needs, and return how many calls fill one round."""
-        if not lq.is_cpu:
-            self._time(runnable.model, lq)
-            return math.ceil(CUDA_SECONDS / self._time(runnable.model, lq))
-        if runnable.deployment.needs_warm_up(lq.shape):  # on a CPU, only OpenVINO's first call differs much
-            self._time(runnable.model, lq)
-        return 1
+        calls = [functools.partial(runnable.model, lq)]
+        if not lq.is_cpu or runnable.deployment.needs_warm_up(lq.shape):  # on a CPU, only OpenVINO needs it
+            self._time(calls)
+        return 1 if lq.is_cpu else math.ceil(CUDA_SECONDS / self._time(calls))
 
     def _time(
         self,
-        model: nn.Module,
-        lq: Tensor,
+        calls: Sequence[Callable[[], Any]],
         repeats: int = 1,
         installed: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
     ) -> float:
-        def repeated() -> None:
+        def repeated(call: Callable[[], Any]) -> None:
             for _ in range(repeats):
-                model(lq)
+                call()
 
         with installed(), torch.no_grad(), seeded():
-            call = functools.partial(model, lq) if repeats == 1 else repeated
-            return execution.seconds_of(call, self.network.options.device) / repeats
+            timed = (call if repeats == 1 else functools.partial(repeated, call) for call in calls)
+            return sum(execution.seconds_of(call, self.network.options.device) for call in timed) / repeats
 
 
 def describe_noise(what: str, ratios: Sequence[float]) -> str:

@@ -14,9 +14,10 @@ from tqdm import tqdm
 from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError, one_line
-from oasis.redundancy import fresh_process, generated_clips, quality, samples
+from oasis.redundancy import fresh_process, generated_clips, quality, samples, tiles
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.cache import Cache
+from oasis.redundancy.fresh_process import Upscaled
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.original_model import OriginalModel
@@ -113,19 +114,23 @@ class Verifier:
         clips = zip(self.held_out.names[:count], sizes, strict=False)
         return [self.held_out.read(name, FRAMES, shrunk(size, largest)) for name, size in clips]
 
-    def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Frames]]) -> Verification:
+    def usable(self, group: str) -> list[Sample]:
+        """Return the clips of a group that the original can upscale."""
+        progress = tqdm(self.groups[group], "original", unit="clip", leave=False)
+        return [clip for clip in progress if "error" not in self._original(clip)]
+
+    def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Upscaled]]) -> Verification:
         """Score the outputs of a model; `upscale` yields one for each LQ clip."""
-        all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
-        progress = tqdm(all_clips, "original", unit="clip", leave=False)
-        clips = [(group, clip) for group, clip in progress if "error" not in self._original(clip)]
-        skipped = {clip.name: error for _, clip in all_clips if (error := self._original(clip).get("error"))}
+        clips = [(group, clip) for group in self.groups for clip in self.usable(group)]
+        all_clips = itertools.chain(*self.groups.values())
+        skipped = {clip.name: error for clip in all_clips if (error := self._original(clip).get("error"))}
         failed = [clip.name for clip in self.groups[HELD_OUT] if clip.name in skipped]
         if 2 * len(failed) >= len(self.groups[HELD_OUT]):
             return {"error": f"the original fails on whole frames of {', '.join(failed)} ({skipped[failed[0]]})"}
         try:
             outputs = tqdm(upscale([clip.lq for _, clip in clips]), "verifying", len(clips), unit="clip", leave=False)
             pairs = zip(clips, outputs, strict=True)
-            rows = [{"group": group, **self._compare(clip, output)} for (group, clip), output in pairs]
+            rows = [{"group": group, **self.compare(clip, output)} for (group, clip), output in pairs]
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
             return {"error": one_line(error, 300) or type(error).__name__}
         return {"clips": rows, "skipped": skipped}
@@ -135,7 +140,7 @@ class Verifier:
 
         def score() -> dict[str, Any]:
             try:
-                frames = self._original_frames(clip) / 255
+                frames = self.original_frames(clip) / 255
                 return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
             except (RuntimeError, MemoryError) as error:
                 no_memory = "it does not fit into memory; lower --budget"
@@ -143,22 +148,32 @@ class Verifier:
 
         return self.cache.record("original", score, clip=clip.digest)
 
-    def _original_frames(self, clip: Sample) -> Frames:
+    def original_frames(self, clip: Sample) -> Frames:
+        """Return the original's output for a clip."""
+
         def write(path: Path) -> None:
             network = self.network
             with (Deployment() if network.is_simplified else network.scoring_deployment).installed(network.given):
-                frames = fresh_process.upscale(network.given, clip.lq, network.options.device)
-            save_file({"frames": frames.contiguous()}, path)
+                frames = fresh_process.upscale(network.given, clip.lq, network.options.device).frames
+            save_file({"frames": frames}, path)
 
         return load_file(self.cache.file("original-frames", write, clip=clip.digest))["frames"]
 
-    def _compare(self, clip: Sample, output: Frames) -> dict[str, Any]:
-        frames, original, baseline = output / 255, self._original_frames(clip), self._original(clip)
+    def compare(self, clip: Sample, upscaled: Upscaled, *, with_lpips: bool = True) -> dict[str, Any]:
+        """Return the row of a clip: what an output loses against the original's."""
+        output = upscaled.frames
+        frames, original, baseline = output / 255, self.original_frames(clip), self._original(clip)
         if output.shape != original.shape:
             raise RuntimeError(f"its output for {clip.name} has the shape {tuple(output.shape)}")
-        row = quality.compare(frames, original / 255, clip, baseline, self.lpips_device)
+        transferred, device = upscaled.computed < 1, self.lpips_device if with_lpips else None
+        lpips_frames = None if transferred.any() else quality.MAX_LPIPS_FRAMES
+        row = quality.compare(frames, original / 255, clip, baseline, device, lpips_frames)
         # A change of less than a level in a nearly still error is not visible, however large its share.
         flicker = (quality.flicker(frames, clip) - baseline["flicker"]) / max(baseline["flicker"], 1.0)
+        row["frames"]["computed"] = upscaled.computed.tolist()
+        row |= tiles.compare_tiles(output, original, clip)
+        if transferred.any():
+            row["sharpness"] = quality.sharpness_ratio(output[transferred], original[transferred])
         height, width = clip.lq.shape[2:]
         is_whole = (height, width) in self.held_out.sizes
         return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}

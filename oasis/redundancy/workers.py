@@ -10,6 +10,7 @@ import torch
 from oasis.deploy.deployment import Deployment
 from oasis.deploy.dispatch import remove_graphs
 from oasis.networks import loader
+from oasis.networks.key_frames import use_key_frames
 from oasis.networks.reduced.folding import apply_folds
 from oasis.redundancy.execution import Batch, Result, run_batch
 from oasis.redundancy.options import Options
@@ -90,7 +91,7 @@ def _run_job(job: _Job) -> list[Result]:
         torch.set_num_threads(job.threads)
         _networks.clear()
         model = loader.load(spec, device=device).model
-        remove_graphs(model)
+        remove_graphs(use_key_frames(model, None))
         apply_folds(model, job.workers.folds)
         use_default_dtype(model, device)
         _networks[key] = OriginalModel(model, job.calibration, job.options)

@@ -8,6 +8,7 @@ from pathlib import Path
 from oasis import files
 from oasis.data import outputs
 from oasis.errors import UserError
+from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loader import Model
 from oasis.score.devices import choose_device
 from oasis.upscale import defaults
@@ -27,6 +28,7 @@ def upscale_video(
     lossless: bool = False,
     overwrite: bool = False,
     device: str | None = None,
+    key_frames: bool | None = None,
 ) -> Path:
     """Upscale a video, an image or a folder of frames, as `oasis upscale` does.
 
@@ -48,6 +50,7 @@ def upscale_video(
         lossless: Store the network's output exactly; a codec that cannot is an error.
         overwrite: Replace `out` even if OASIS did not create it.
         device: "cpu" or "cuda". The default is CUDA if it is available.
+        key_frames: Run the network on key frames only. By default only a reduced model does so, if it was verified.
 
     Returns:
         The path of the output.
@@ -65,7 +68,7 @@ def upscale_video(
         planned = _one_output(paths, defaults.SCALE, defaults.RECOMMENDED, scale, overwrite)
         network, reason = defaults.choose_network([planned], replace=overwrite)
         log(f"{network}: {reason}")
-    loaded = load_network(network, choose_device(device))
+    loaded = with_key_frames(load_network(network, choose_device(device)), key_frames)
     for line in loaded.assumed:
         log(line)
     if not loaded.trained:

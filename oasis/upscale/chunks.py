@@ -8,7 +8,7 @@ import contextlib
 import itertools
 import warnings
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -20,17 +20,21 @@ from torch import Tensor
 
 from oasis import video
 from oasis.errors import UserError, one_line
+from oasis.keyframes.stream import KeyFrameStream, Output
 from oasis.model import cuda_graphs
 from oasis.model.feather import linear_ramp, run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.inference import is_frame_wise
+from oasis.networks.key_frames import key_frames_of
 from oasis.networks.state import preserved_state, seeded
 from oasis.runs.failures import is_out_of_memory
 from oasis.upscale import drift
 from oasis.upscale.network import Network
 from oasis.upscale.unchanged import FrameUpscaler
 from oasis.video import cuts
+from oasis.video.regions import Box
 
 _Frame = TypeVar("_Frame")
 _Result = TypeVar("_Result")
@@ -124,6 +128,9 @@ def upscale(
     Raises:
         UserError: If no tile size fits in memory, or an output is not finite or has a single colour.
     """
+    if streams_key_frames(model):
+        yield from _upscale_with_key_frames(model, frames, tiling)
+        return
     if isinstance(model, SingleImage):
         yield from _upscale_frame_by_frame(model, frames, tiling)
         return
@@ -159,6 +166,49 @@ def _upscale_frame_by_frame(
             levels = video.from_network(output)[0]
         assert levels is not None  # the first frame is always computed
         yield levels.clone()  # unchanged frames share a tensor, and the caller may modify it
+
+
+def _upscale_with_key_frames(
+    model: Network, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling
+) -> Iterator[UInt8[Tensor, "3 y x"]]:
+    for chunk in chunks(((frame, False) for frame in frames), replace(tiling, overlap_frames=0)):
+
+        def attempt(tiling: Tiling, chunk: Chunk[Tensor] = chunk) -> list[Tensor]:
+            outputs = run_key_frames(model, torch.stack(chunk.frames), "the video", chunk.span, tiling)
+            return [video.from_network(output.frame.permute(2, 0, 1)) for output in outputs]
+
+        failed_at = f"out of memory at frame {chunk.first}"
+        levels, tiling = retry_in_smaller_tiles(attempt, tiling, model, failed_at, partial(warnings.warn, stacklevel=3))
+        yield from levels
+
+
+def streams_key_frames(model: Network) -> bool:
+    """Return whether a model is run by `run_key_frames`. A sliding-window model uses key frames within `run_chunk`."""
+    return key_frames_of(model) is not None and is_frame_wise(model)
+
+
+@torch.no_grad()
+def run_key_frames(
+    model: Network, frames: UInt8[Tensor, "t 3 h w"], name: object, span: range, tiling: Tiling
+) -> Iterator[Output]:
+    """Like `run_chunk`, one frame at a time, for a frame-wise model with key frames."""
+    key_frames, lq = key_frames_of(model), video.to_network(frames).to(model.device, model.dtype)
+    assert key_frames is not None
+    upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
+    output = None
+
+    def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:
+        nonlocal output
+        if crop is not None:
+            return upscale_chunk(model, lq[number, :, None, *crop.slices()][None], tiling)[0, :, 0]
+        if upscaler is None:
+            return run_chunk(model, frames[number, None], name, span[number : number + 1], tiling)[0, :, 0]
+        changed = run_frame(upscaler, frames[number], name, span[number], tiling)
+        output = output if changed is None else changed
+        assert output is not None  # the first frame is always computed
+        return output[0]
+
+    yield from KeyFrameStream(lq, network, model.scale, key_frames.settings).outputs()
 
 
 def run_chunk(

@@ -16,6 +16,7 @@ from oasis.errors import UserError
 from oasis.model import fp8
 from oasis.model.attention import sdpa
 from oasis.model.oasis import Oasis
+from oasis.networks.key_frames import key_frames_of
 from oasis.runs import limits
 from oasis.upscale import drift
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
@@ -109,6 +110,7 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
         "scenes": worker.previous_chunk.scene + 1,
         "kernels": {pattern.name: name for pattern, name in store.kernels().items()},
         "computed": round(store.computed_share(), 4),
+        **({"key_frames": asdict(key_frames.settings)} if (key_frames := key_frames_of(worker.model)) else {}),
         "tiles": list(dict.fromkeys(note["tile"] for note in store.notes().values())),
         "restarted": drift.merge_spans([span for note in store.notes().values() for span in note.get("restarted", ())]),
         "seconds": round(time.monotonic() - start, 3),

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from statistics import fmean
 from typing import Any
 
 import numpy as np
@@ -17,8 +18,18 @@ from oasis.model.attention.folded import fastest_backends
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.networks.base import Recurrent, SingleImage
+from oasis.networks.key_frames import key_frames_of
 from oasis.routing import GLOBAL, Pattern
-from oasis.upscale.chunks import Chunk, blend_chunk, check_output, retry_in_smaller_tiles, run_chunk, run_frame
+from oasis.upscale.chunks import (
+    Chunk,
+    blend_chunk,
+    check_output,
+    retry_in_smaller_tiles,
+    run_chunk,
+    run_frame,
+    run_key_frames,
+    streams_key_frames,
+)
 from oasis.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.upscale.memory import tiles_that_fit
 from oasis.upscale.network import Network
@@ -65,7 +76,10 @@ class SegmentWorker:
         self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
         self.previous_chunk: Chunk[Pixels] | None = None
         self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
-        self.frame_upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
+        self.frame_upscaler = (
+            FrameUpscaler(model) if isinstance(model, SingleImage) and not key_frames_of(model) else None
+        )
+        self.computed: list[float] = []  # with key frames, the share of each frame of the segment that was computed
 
     def run(self, segments: Iterable[Segment]) -> int:
         """Make this process's segments that are missing; return the number of all segments."""
@@ -118,7 +132,7 @@ class SegmentWorker:
                 self.job.target,
                 frames=frame_range(segment),
                 tile=str(tiling),
-                computed_share=lambda: upscaler.computed_share if upscaler else 1.0,
+                computed_share=lambda: upscaler.computed_share if upscaler else fmean(self.computed or [1.0]),
                 restarted=self.restarted,
             )
         else:
@@ -128,8 +142,11 @@ class SegmentWorker:
 
     def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
         dtype = torch.uint8 if self.job.target.bits == 8 else torch.uint16
+        self.computed.clear()
         if self.frame_upscaler:
             outputs = self._frame_by_frame(self.frame_upscaler, segment)
+        elif streams_key_frames(self.model):
+            outputs = self._with_key_frames(segment)
         elif self.whole_clip:
             outputs = self._in_whole_clip(self.whole_clip, segment)
         else:
@@ -152,6 +169,14 @@ class SegmentWorker:
             for number, frame in zip(chunk.span, chunk.frames[: chunk.final_count], strict=False):
                 yield run_frame(upscaler, video.frames_to_tensor(frame), self.job.source.path, number, self.tiling)
 
+    def _with_key_frames(self, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
+        """Yield the upscaled frames of a frame-wise network that runs on key frames only."""
+        for chunk in segment:
+            frames = video.frames_to_tensor(np.stack(chunk.frames[: chunk.final_count]))
+            for output in run_key_frames(self.model, frames, self.job.source.path, chunk.span, self.tiling):
+                self.computed.append(output.computed)
+                yield output.frame.permute(2, 0, 1)[None]
+
     def _in_whole_clip(self, upscaler: WholeClipUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
         """Yield the upscaled frames of a network that passes features from frame to frame."""
         for chunk in segment:
@@ -168,6 +193,7 @@ class SegmentWorker:
             tail = self._upscale(self.previous_chunk)[:, :, self.previous_chunk.final_count :].clone()
         for chunk in segment:
             ready, tail = blend_chunk(chunk, self._upscale(chunk), tail)
+            self.computed += key_frames.computed if (key_frames := key_frames_of(self.model)) else []
             yield from ready.unbind(2)
             del ready
         self.tail = tail

@@ -19,7 +19,8 @@ def counted_time():
 
     def seconds_of(function, device):
         model, lq = (function.func, *function.args)[-2:]
-        known, key = counts.setdefault(model, {}), (lq.shape, float(lq.sum()))
+        is_model = isinstance(model, torch.nn.Module)
+        known, key = (counts.setdefault(model, {}), lq.shape) if is_model else (vars(function), "flops")
         if key not in known:
             known[key] = count_flops(Call(), function).total
         return 1.0 + known[key]

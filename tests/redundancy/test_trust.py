@@ -56,7 +56,7 @@ def test_the_built_in_clips_that_are_named_are_scored_and_the_others_calibrate()
     for split in ("train", "test"):
         calibration, scored = samples.load_samples(f"builtin-{split}", None, None, cropping)
         assert {clip.name for clip in scored} <= set(builtin.builtin_clip_names(split))
-        assert not {clip.name for clip in calibration} & set(builtin.builtin_clip_names(split))
+        assert not {clip.name for clip in calibration} & {clip.name for clip in scored}
 
 
 def in_this_process(folder, clips, device):

@@ -20,7 +20,9 @@ from oasis.deploy import runtime
 from oasis.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
 from oasis.deploy.parts import Part
 from oasis.errors import UserError, one_line
+from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.oasis import Oasis
+from oasis.networks.key_frames import use_key_frames
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.reduced import dynamic_int8
 from oasis.networks.reduced.architecture import Loader, load_architecture, save_architecture, save_weights
@@ -29,8 +31,8 @@ from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.reduced.steps import HALF_TYPES, STORED_AXES, Step, apply_stored_steps, has_kernels
 from oasis.networks.reduced.wrappers import Wrapped
 
-FORMAT = 2
-"""Format 1 had no `folds` and no `runtime`, and its int8 was dynamic."""
+FORMAT = 3
+"""Format 1 had no `folds` and no `runtime`, and its int8 was dynamic. Format 2 had no `key_frames`."""
 RECIPE, WEIGHTS_FILE = "reduced.json", "model.safetensors"
 _MISFITS = (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError)
 
@@ -85,6 +87,12 @@ def add_measurements(folder: Path, measured: Mapping[str, Any]) -> None:
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
+def add_key_frames(folder: Path, settings: KeyFrameSettings) -> None:
+    """Let the model in a folder use key frames."""
+    recipe = _read_recipe(folder) | {"key_frames": asdict(settings)}
+    files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
+
+
 def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     """Load a reduced model, with a warning if it is slower on this device than where it was made.
 
@@ -98,7 +106,7 @@ def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     steps = [Step(**step) for step in recipe["steps"]]
     if not (folder / WEIGHTS_FILE).is_file():
         raise UserError(f"{folder / WEIGHTS_FILE} is missing; copy the whole folder, or run `oasis redundancy` again")
-    architecture = load_architecture(folder, recipe, load)
+    architecture = use_key_frames(load_architecture(folder, recipe, load), None)  # it may be a reduced model itself
     try:
         apply_folds(architecture, recipe.get("folds", {}))
         model: Any = apply_stored_steps(architecture, steps)
@@ -107,6 +115,8 @@ def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
         model.name = str(recipe["name"])
         model.to(device).eval().requires_grad_(False)
         _deployment(folder, recipe, model, device).install(model)
+        if settings := recipe.get("key_frames"):
+            use_key_frames(model, KeyFrameSettings(**settings))
     except _MISFITS as error:
         reason = one_line(error, 200)
         raise UserError(
@@ -116,7 +126,10 @@ def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     if problem := _slowdown(steps, device):
         warnings.warn(f"{folder} {problem}; run `oasis redundancy` on this device", stacklevel=2)
     graphs = "".join(graph["sha256"] for graph in recipe.get("runtime", {}).get("graphs", ()))
-    digest = files.sha256_of_text(files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]) + graphs)
+    key_frames = json.dumps(settings) if settings else ""
+    digest = files.sha256_of_text(
+        files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]) + graphs + key_frames
+    )
     return LoadedModel(model, model.name, digest, bool(recipe["trained"]))
 
 
@@ -124,7 +137,7 @@ def _read_recipe(folder: Path) -> dict[str, Any]:
     try:
         recipe = json.loads((folder / RECIPE).read_text(encoding="utf-8-sig"))
         if recipe["format"] not in range(1, FORMAT + 1):
-            raise UserError(f"{folder / RECIPE} has format {recipe['format']!r}, not 1 or {FORMAT}; update OASIS")
+            raise UserError(f"{folder / RECIPE} has format {recipe['format']!r}, not 1 to {FORMAT}; update OASIS")
         if missing := {"name", "trained", "original"} - recipe.keys():
             raise KeyError(min(missing))
         if any(Step(**step).axis not in STORED_AXES for step in recipe["steps"]):

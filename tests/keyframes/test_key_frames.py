@@ -1,0 +1,249 @@
+"""Key frames on loaded models: which frames get the network, and what the others look like."""
+
+import functools
+import json
+
+import pytest
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+import oasis
+from oasis import video
+from oasis.cli import main
+from oasis.data import builtin
+from oasis.errors import UserError
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.stream import KeyFrameStream
+from oasis.keyframes.transfer import sharpness
+from oasis.networks.inference import forward_clip
+from oasis.networks.key_frames import key_frames_of, use_key_frames
+from oasis.upscale import job
+
+
+@functools.cache
+def scene(name="china-pan", side=384):
+    frames = builtin.render_clip(name, frames=1, height=side, width=side, degraded=False).hr
+    return video.to_network(video.frames_to_tensor(frames))[0]
+
+
+def pan(length=9, scale=2, side=48, name="china-pan", speed=1):
+    """Return the ground truth of a pan by whole output pixels."""
+    size = scale * side
+    return torch.stack([scene(name)[:, 150 : 150 + size, speed * t : speed * t + size] for t in range(length)])
+
+
+def downscaled(gt, scale=2):
+    return F.interpolate(gt, scale_factor=1 / scale, mode="bicubic", antialias=True)
+
+
+def run(gt, scale=2, **settings):
+    """Return the frames and their computed shares, for a network that knows the ground truth."""
+
+    def network(number, crop):
+        return gt[number] if crop is None else gt[number, :, *crop.slices(scale)]
+
+    outputs = list(KeyFrameStream(downscaled(gt, scale), network, scale, KeyFrameSettings(**settings)).outputs())
+    return torch.stack([output.frame for output in outputs]).permute(0, 3, 1, 2), [
+        output.computed for output in outputs
+    ]
+
+
+def psnr(frames, other):
+    return float(10 * torch.log10(4 / (frames - other).square().mean()))
+
+
+@pytest.mark.parametrize("scale", [1, 2, 3, 4])
+def test_a_pan_is_transferred_far_better_than_by_bicubic_and_does_not_pulse(scale):
+    gt = pan(scale=scale)
+    frames, computed = run(gt, scale, tolerance=30)
+    assert computed == [1, 0, 0, 0, 0, 0, 0, 0, 1]
+    bicubic = F.interpolate(downscaled(gt, scale), scale_factor=scale, mode="bicubic")
+    assert psnr(frames, gt) > min(psnr(bicubic, gt) + 8, 45)
+    ratios = [
+        sharpness(one.permute(1, 2, 0)) / sharpness(other.permute(1, 2, 0))
+        for one, other in zip(frames, gt, strict=True)
+    ]
+    assert 0.95 < min(ratios) <= max(ratios) < 1.05
+
+
+def test_identical_frames_get_identical_outputs_without_the_network():
+    frames, computed = run(pan()[[0, 0, 1, 1, 1, 2, 3, 3]], tolerance=30)
+    assert computed == [1, 0, 0, 0, 0, 0, 1, 0]
+    assert all(torch.equal(frames[first], frames[first + 1]) for first in (0, 2, 3, 6))
+
+
+def test_what_stands_still_keeps_its_values_beside_what_moves():
+    gt = pan()
+    gt[..., :48, :] = gt[0, :, :48]
+    frames, computed = run(gt, tolerance=1e3, sharpening=0)
+    assert sum(computed) == 2
+    torch.testing.assert_close(frames[..., :24, :], gt[..., :24, :], atol=2e-6, rtol=0)
+
+
+def flash(gt):
+    gt[4] = (gt[4] + 1.2).clamp(max=1)
+    return [4]
+
+
+def cut(gt):
+    gt[5:] = pan(name="coffee-turn")[5:]
+    return [4, 5]
+
+
+def photographs(gt):
+    gt[:] = torch.stack([scene().rot90(t, (1, 2))[:, 30 * t : 30 * t + 96, 140:236] for t in range(9)])
+    return range(9)
+
+
+def fade(gt):
+    gt *= 0
+    gt += (pan() + 1) * torch.tensor([1, 1, 1, 1, 0.6, 0.2, 0, 0, 0]).view(-1, 1, 1, 1) - 1
+    return [5]
+
+
+def jumping_outline(gt):
+    gt[:] = 0.8
+    for frame, left in zip(gt, [10, 10, 10, 40, 40, 40, 22, 22, 22], strict=True):
+        frame[:, 20:70, left : left + 30] = -1
+        frame[:, 23:67, left + 3 : left + 27] = 0.3
+    gt[3:6, :, 40:44, 40:70] = -1  # no flow explains this pose
+    return [0, 3, 6]
+
+
+@pytest.mark.parametrize("event", [flash, cut, photographs, fade, jumping_outline])
+def test_what_does_not_follow_from_its_neighbours_gets_the_network(event):
+    gt = pan()
+    needed = event(gt)
+    frames, computed = run(gt)
+    assert all(computed[number] == 1 for number in needed)
+    assert min(psnr(*pair) for pair in zip(frames, gt, strict=True)) > 31  # bicubic has 23 to 26
+
+
+@pytest.mark.parametrize("regions", [True, False])
+def test_a_fast_thin_object_gets_the_network_on_its_region_or_frame(regions):
+    gt = pan(side=176, name="coffee-turn", speed=0)
+    gt += 0.002 * torch.arange(9).view(-1, 1, 1, 1)
+    gt[4, :, 60:100, 80:83] = -gt[4, :, 60:100, 80:83].mean().sign()
+    frames, computed = run(gt, regions=regions)
+    assert 0 < computed[4] < 0.3 if regions else computed[4] == 1
+    torch.testing.assert_close(frames[4, :, 62:98, 78:85], gt[4, :, 62:98, 78:85])
+    assert psnr(frames[[3, 5], :, 60:100, 70:95], gt[[3, 5], :, 60:100, 70:95]) > 38
+
+
+def upscale_image(image):
+    return F.interpolate(image, scale_factor=2, mode="bicubic")
+
+
+class Window(nn.Module):
+    def forward(self, frames):
+        return upscale_image(frames[:, 1] + 0.02 * (frames[:, 0] - frames[:, 2]))
+
+
+class Convolution(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.conv = nn.Conv2d(3, 3, 3, padding=1)
+        self.conv.weight.data *= 0.01
+        self.conv.bias.data *= 0
+
+    def forward(self, image):
+        return upscale_image(image + self.conv(image))
+
+
+def exported(folder):
+    axes = {"input": {2: "h", 3: "w"}}
+    path = folder / "net.onnx"
+    torch.onnx.export(
+        Convolution(), (torch.rand(1, 3, 20, 24),), path, dynamo=False, input_names=["input"], dynamic_axes=axes
+    )
+    return path
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+@pytest.mark.parametrize("kind", ["function", "module", "window", "onnx"])
+def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
+    model = (
+        exported(tmp_path)
+        if kind == "onnx"
+        else {"function": upscale_image, "module": Convolution(), "window": Window()}[kind]
+    )
+    convention = {"layout": "btchw", "window": 3} if kind == "window" else {"layout": "bchw"}
+    plain = oasis.load_model(model, value_range="0..1", **convention)
+    fast = oasis.load_model(plain, key_frames=True)
+    assert "not verified" in fast.assumed[-1] and fast.weights_sha256 != plain.weights_sha256
+    lq = downscaled(pan()).transpose(0, 1)[None]
+    expected, output = (forward_clip(loaded.model, lq).clamp(-1, 1) for loaded in (plain, fast))
+    keys = torch.tensor(key_frames_of(fast.model).computed) == 1
+    assert keys.sum() <= 5 and torch.equal(output[:, :, keys], expected[:, :, keys]) and psnr(output, expected) > 34
+    assert key_frames_of(plain.model) is None
+    assert torch.equal(forward_clip(oasis.load_model(fast, key_frames=False).model, lq).clamp(-1, 1), expected)
+
+
+def test_the_transfer_removes_noise_if_the_network_does():
+    def denoiser(image):
+        return upscale_image(F.avg_pool2d(F.pad(image, (1,) * 4, mode="replicate"), 3, 1))
+
+    loaded = oasis.load_model(denoiser, layout="bchw", value_range="0..1", key_frames=True)
+    clean = downscaled(pan(speed=0)).transpose(0, 1)[None]
+    output = forward_clip(
+        loaded.model, clean + 0.05 * torch.randn(clean.shape, generator=torch.Generator().manual_seed(0))
+    )
+    errors = (output - forward_clip(loaded.model, clean)).square().mean((0, 1, 3, 4))
+    assert sum(key_frames_of(loaded.model).computed) < 5 and errors.max() < 1.3 * errors[0]
+
+
+def test_gradients_and_recurrent_networks_get_every_frame():
+    model = use_key_frames(oasis.load_model(Convolution(), layout="bchw", value_range="0..1").model, KeyFrameSettings())
+    lq = downscaled(pan()).transpose(0, 1)[None].requires_grad_()
+    model(lq).sum().backward()
+    assert (lq.grad.sum((0, 1, 3, 4)) > 1000).all()
+    with pytest.raises(UserError, match="whole clips"):
+        oasis.load_model(lambda clip: upscale_image(clip[0])[None], layout="btchw", value_range="0..1", key_frames=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", ["bicubic", f"{__file__}:Convolution", f"{__file__}:Window"])
+def test_a_resumed_upscale_gives_the_same_bytes_and_names_the_share(model, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    torch.save({} if "Window" in model else Convolution().state_dict(), "net.pth")
+    video.write_clip(tmp_path / "in.mkv", video.from_network(downscaled(pan(80, side=32))), 25)
+    options = ["--model", model, "--key-frames", "--device", "cpu"]
+    options += ["--layout", "btchw", "--window", "3"] * ("Window" in model) + ["--weights", "net.pth"] * (
+        "Conv" in model
+    )
+    assert main(["upscale", "in.mkv", "whole.mkv", *options]) == 0
+    said, record = capsys.readouterr(), json.loads(next(tmp_path.glob("whole*.json")).read_text())
+    assert "not verified" in said.err and 0.1 < record["computed"] < 0.7 and f"{record['computed']:.0%}" in said.out
+    add = job.FinishedSegments.add
+
+    def add_and_stop(*args, **kwargs):
+        add(*args, **kwargs)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(job.FinishedSegments, "add", add_and_stop)
+        assert main(["upscale", "in.mkv", "resumed.mkv", *options]) != 0
+    assert main(["upscale", "in.mkv", "resumed.mkv", *options]) == 0
+    assert (tmp_path / "resumed.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs CUDA")
+def test_the_transfer_runs_on_cuda():
+    lq = downscaled(pan()).transpose(0, 1)[None]
+    lq[:, :, 4, 10:14, 10:14] += 0.1
+    models = [oasis.load_model("bicubic", device=device, key_frames=True).model for device in ("cpu", "cuda")]
+    expected, output = (forward_clip(model, lq.to(model.device)) for model in models)
+    assert output.is_cuda and sum(key_frames_of(models[1]).computed) < 6 and psnr(output.cpu(), expected) > 55
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "max_share"), [("fixed_camera_360p.mp4", 0.6), ("cartoon_360p.mp4", 1.0)])
+def test_span_loses_little_on_real_video(name, max_share, shared, published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
+    gt = video.to_network(video.read_clip(shared(f"data/test/{name}"), 17).frames[..., 52:308, 160:480])
+    lq = video.to_network(video.from_network(downscaled(gt, 4))).transpose(0, 1)[None]
+    models = [oasis.load_model("span-48", key_frames=wanted).model for wanted in (False, True)]
+    before, after = (psnr(forward_clip(model, lq)[0].transpose(0, 1).clamp(-1, 1), gt) for model in models)
+    assert after > before - 0.3 and sum(key_frames_of(models[1]).computed) <= max_share * len(gt)

@@ -1,0 +1,116 @@
+"""Key frames are variants with controls, a step of the reduced folder, and verified from it."""
+
+import json
+
+import pandas as pd
+import pytest
+import torch
+import torch.nn.functional as F
+
+import oasis
+from oasis import video
+from oasis.cli import main
+from oasis.data import builtin
+from oasis.networks.inference import forward_clip
+from oasis.networks.key_frames import key_frames_of
+from oasis.redundancy import quality, verification
+from oasis.redundancy.options import Tolerance
+
+pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+SOURCE = """
+import torch
+from torch import nn
+
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.body = nn.Sequential(nn.Conv2d(3, 32, 3, padding=1), nn.ReLU(), nn.Conv2d(32, 3, 3, padding=1))
+
+    def forward(self, image):
+        return nn.functional.interpolate(image + 1e-3 * self.body(image), scale_factor=4, mode="bicubic")
+
+
+class Clips(Net):
+    def forward(self, clip):
+        return super().forward(clip[0])[None]
+"""
+SMALL = {"axes": "frames", "crop": (16, 16), "max_clips": 2, "value_range": "0..1", "device": "cpu"}
+
+
+@pytest.fixture(scope="module")
+def workspace(counted_time, tmp_path_factory):
+    """A network as code and as an ONNX file, and slow pans; verification takes nine frames."""
+    folder = tmp_path_factory.mktemp("key-frames")
+    (folder / "net.py").write_text(SOURCE)
+    (folder / "gt").mkdir()
+    for name in ("chelsea-zoom", "flower-turn"):
+        scene = video.frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
+        video.write_clip(
+            folder / "gt" / f"{name}.mkv", torch.stack([scene[:, 60:188, 40 + t : 200 + t] for t in range(9)]), 25
+        )
+    network = oasis.load_model(f"{folder}/net.py:Net", layout="bchw", value_range="0..1").model.network
+    options = {"dynamo": False, "input_names": ["input"], "dynamic_axes": {"input": {2: "h", 3: "w"}}}
+    torch.onnx.export(network, (torch.rand(1, 3, 20, 24),), folder / "net.onnx", **options)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(verification, "FRAMES", 9)
+        yield folder
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
+@pytest.mark.parametrize("model", ["net.py:Net", "net.onnx"])
+def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    report = oasis.analyze(f"{workspace}/{model}", gt=workspace / "gt", out="out", max_drop=0.5, budget=1e12, **SMALL)
+    rows = report.variants.query("variant == 'key frames'").set_index("selection")
+    assert rows.loc["importance", "psnr_change"] > rows.loc["repeat", "psnr_change"] + 1 and "bicubic" in rows.index
+    reduced = json.loads((tmp_path / "out/reduced/reduced.json").read_text())
+    share, (ratio, _, _) = reduced["measured"]["key_frames"].values()
+    assert share == pytest.approx(report.loss_by_frame.query("group == 'held-out'")["computed"].mean())
+    assert share <= ratio < 0.7 and report.variants.iloc[-1]["within_tolerance"]
+    assert f"{100 * share:.0f} %" in report.summary["Speed"] and "out/reduced" in report.summary["Use"]
+    assert (tmp_path / "out/index.html").read_text().count("data:image/png") == 6
+
+    gt = video.read_clip(workspace / "gt/chelsea-zoom.mkv").frames
+    lq = F.interpolate(gt.float(), scale_factor=0.25, mode="bicubic", antialias=True).round().clamp(0, 255).byte()
+    loaded = oasis.load_model("out/reduced")
+    expected = video.from_network(
+        forward_clip(loaded.model, video.to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1)
+    )
+    assert sum(key_frames_of(loaded.model).computed) < 6
+    video.write_clip(tmp_path / "in.mkv", lq, 25)
+    for flags, is_equal in (([], True), (["--no-key-frames"], False)):
+        assert main(["upscale", "in.mkv", f"{is_equal}.mkv", "--model", "out/reduced", *flags]) == 0
+        assert ((video.read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
+    if model == "net.py:Net":
+        assert key_frames_of(oasis.load_model("out/reduced/model.onnx").model) is None
+        command = (
+            f"bench --data {workspace}/gt --method fast=out/reduced --metrics psnr --no-timing --out bench"
+        )
+        assert main(command.split()) == 0
+        output = video.read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
+        assert quality.psnr_between(output / 255, expected / 255) > 52
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_gt", [True, False])
+def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(has_gt, workspace):
+    clips = {"gt" if has_gt else "clips": workspace / "gt"}
+    model = f"{workspace}/net.py:Clips"
+    clips |= {"layout": "btchw", "stateful": False}
+    report = oasis.analyze(model, max_drop=0.5, frames=3, runtime="torch", budget=1e12, **clips, **SMALL)
+    row = report.variants.query("variant == 'key frames' and selection == 'importance'").iloc[0]
+    assert row["flops_ratio"] < 0.7 and pd.notna(row["time_ratio"]) and ("--gt" in report.findings["frames"]) != has_gt
+    assert report.findings["reduced"].startswith("none")
+
+
+@pytest.mark.parametrize(
+    ("change", "is_within"),
+    [({}, True), ({"sharpness": 0.94}, False), ({"worst_tile": 6.5}, False), ({"lpips_change": float("nan")}, False)],
+)
+def test_key_frames_are_guarded_by_sharpness_and_tiles_and_without_lpips_by_the_margin(change, is_within):
+    means = {"psnr_original": 28, "psnr_to_original": 35, "psnr_change": 0.2, "lpips_change": 0.005}
+    assert not quality.is_within(means, Tolerance())
+    assert quality.is_within(means | {"sharpness": 0.97, "worst_tile": 3} | change, Tolerance()) == is_within
