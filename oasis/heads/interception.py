@@ -85,6 +85,9 @@ class AttentionListener(Protocol):
     def declared_tokens(self) -> Sequence[Tokens] | Tokens | str | None:
         """Return the layout that the user declared for the running module, or one for each of its sequences."""
 
+    def finish_layer(self) -> None:
+        """Pass on the calls that are buffered."""
+
     def leave_out(self, reason: str) -> None:
         """Note that the running module attends in a way that cannot be shown."""
 
@@ -184,6 +187,8 @@ class AttentionMode(TorchFunctionMode):
         origin, segments = self._origin(query, key, call.token_axis, call.token_axis), self._segments(call)
         outputs = [self._show_segment(call, segment, origin, compute) for segment in segments]
         replaced = [(segment, x) for segment, x in zip(segments, outputs, strict=True) if x is not None]
+        if call.options.keys() & {"score_mod", "block_mask"}:
+            self.watcher.finish_layer()  # its functions may read state that the model changes next
         if not replaced:
             return compute()
         result = call.new_output() if len(replaced) == len(segments) and call.returns_tensor else compute()

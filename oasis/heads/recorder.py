@@ -70,11 +70,18 @@ class HeadProbe:
         """Record one layer; attention that is not over a grid is ignored."""
         if call.layer is None:
             return None
-        layer, grid = call.layer, call.grid
-        heads = range(call.query.shape[1]) if self.head_order is None else self.head_order[layer]
-        if call.rest or call.cache is not None or call.score_rows is not None:
-            self._record_rowwise(call, layer, heads)
-            return None
+        heads = range(call.query.shape[1]) if self.head_order is None else self.head_order[call.layer]
+        is_rowwise = call.rest or call.cache is not None or call.score_rows is not None
+        device = call.query.device.type
+        with torch.autocast(device, enabled=False):  # it would round the scores
+            if is_rowwise:
+                self._record_rowwise(call, call.layer, heads)
+                return None
+            output = self._record_fused(call, call.layer, heads)
+        return None if torch.is_autocast_enabled(device) else output
+
+    def _record_fused(self, call: AttentionCall, layer: int, heads: Sequence[int]) -> Tensor | None:
+        grid = call.grid
         query, key, value, bias = call.for_kernels()
         reuses_output = self.returns_output and bias is None and _can_reuse_output(call, query, value)
         query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results

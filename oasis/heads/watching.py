@@ -219,7 +219,7 @@ class Watcher:
         try:
             with eager_mode(), intercepting_kernels(), AttentionMode(self):  # a submodule may be compiled, too
                 output = call(*args, **kwargs)
-            self._finish_layer()
+            self.finish_layer()
             if not is_backward_pass():
                 self._check_forward(path)
             return output
@@ -376,7 +376,7 @@ class Watcher:
         site = _call_site()
         if last is not None and running is last.running and site == last.site and not origin.follows:
             return last, True
-        self._finish_layer()
+        self.finish_layer()
         self.from_layer.clear()
         self.grids.enter(self._path())
         self.last = Layer(running, site)
@@ -433,7 +433,7 @@ class Watcher:
             return None, omissions.OTHER_KEYS
         return self.grids.tokens_of_layer(path, origin, count, is_named=is_named, is_chunk=True), omissions.OTHER_KEYS
 
-    def _finish_layer(self) -> None:
+    def finish_layer(self) -> None:
         """Pass the buffered parts of the last layer to a `whole_layers` observer as one call."""
         last, self.last = self.last, None
         if last is None or not last.parts:

@@ -180,6 +180,7 @@ def assert_same_tables(actual: pd.DataFrame, expected: pd.DataFrame) -> None:
     pd.testing.assert_frame_equal(actual, expected, atol=1e-3, rtol=0)
 
 
+QUICK = ("window", "varlen", "flash 3", "sage", "xformers bias", "block-sparse")
 LAYOUTS = {
     "inferred": {"batch": 2},
     "declared": {"tokens": {"video": GRID}},
@@ -191,7 +192,7 @@ LAYOUTS = {
 @pytest.mark.parametrize(
     ("name", "layout"),
     [
-        pytest.param(name, layout, marks=() if layout == "inferred" and "flex" not in name else pytest.mark.slow)
+        pytest.param(name, layout, marks=() if layout == "inferred" and name in QUICK else pytest.mark.slow)
         for name in cases(_Anything())  # type: ignore[arg-type]
         for layout in LAYOUTS
     ],
@@ -227,6 +228,42 @@ def test_masks_align_the_last_query_with_the_last_key_of_a_cache(kernels: Simple
     assert_same_tables(table, expected)
     torch.testing.assert_close(output, reference, atol=1e-4, rtol=1e-4)
     assert set(table["T"]) == {4}
+
+
+@pytest.mark.slow
+def test_a_score_function_is_read_before_its_state_changes() -> None:
+    def attend(*qkv: Tensor) -> Tensor:
+        slope = torch.tensor(0.1)
+        output = heads_first(flex_attention, score_mod=lambda score, b, h, q, kv: score + slope * kv)(*qkv)
+        slope.zero_()
+        return output
+
+    assert_same_tables(measure(attend)[0], measure(by_torch(0.1 * COLUMN + 0 * ROW))[0])
+
+
+def test_scores_are_not_rounded_under_autocast(kernels: SimpleNamespace) -> None:
+    with torch.autocast("cpu"):
+        tables = [measure(attend)[0].query("layer == 0") for attend in cases(kernels)["window"]]
+    assert_same_tables(*(table[["kl_mean", "kl_p95"]] for table in tables))
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+def test_masks_and_caches_on_cuda(kernels: SimpleNamespace) -> None:
+    def attend(q: Tensor, *kv: Tensor) -> Tensor:
+        k, v = (torch.cat([x[:, :64].flip(1), x], dim=1).flatten(0, 1) for x in kv)
+        ends, types = torch.arange(2, device=q.device), torch.tensor([1, 0, 1, 1], device=q.device)
+        mask, options = BLOCKS[None].to(q.device), {"is_causal": True}
+        arguments = q[0], k, v, COUNT * ends, len(k) * ends, types, None, mask, COUNT, len(k), 0.0
+        return kernels.blocks.block_sparse_attn_func(*arguments, **options)[None]
+
+    layout: dict[str, Any] = {"tokens": {"video": GRID}, "order": (1, 4, 4)}
+    model, flops = Network(attend).cuda(), count_flops(Network(attend), clip_of(1)).total
+    table = heads.HeadTable(model, "frame,window-4x4,sliding-r1x1x1", queries=8)
+    with heads.watch(model, table, **layout):
+        assert count_flops(model, clip_of(1).cuda()).total == flops
+    expected = measure(attend, **layout)[0]["mass_mean"].tolist()
+    assert table.dataframe()["mass_mean"].tolist() == pytest.approx(expected, abs=1e-3)
 
 
 def in_sequences(kernels: SimpleNamespace, *ends: int) -> Attend:

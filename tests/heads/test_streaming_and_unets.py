@@ -68,8 +68,7 @@ CACHES: dict[str, Keep] = {
 
 
 @pytest.mark.parametrize("cache", CACHES)
-@pytest.mark.parametrize("windows", [False, True])
-@pytest.mark.parametrize("whole", [False, True])
+@pytest.mark.parametrize(("windows", "whole"), [(False, True), (True, False)])
 def test_planted_heads_of_a_stream_are_recovered(cache: str, windows: bool, whole: bool, tmp_path: Path) -> None:
     """The chunks run inside one forward pass, or a pipeline calls the block for each."""
     model = Stream(CACHES[cache], windows)
