@@ -34,10 +34,10 @@ def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:
     out = out or REPORTS
     check_report_files(out / "wins" / "leads.csv", ["source"], out / "wins.md", out / "wins")
     rows = page.read_rows(REPORTS)
-    margins = printed.find_leads(rows.published)
-    tested = printed.add_significance(margins, rows.spread)
+    leads = printed.find_leads(rows.published)
+    tested = printed.add_significance(leads, rows.spread)
     (out / "wins").mkdir(parents=True, exist_ok=True)
-    files.write_text(out / "wins.md", page.fill_page(rows, margins))
+    files.write_text(out / "wins.md", page.fill_page(rows, leads))
     files.write_csv(out / "wins" / "leads.csv", tested[[*tested.columns.drop("source"), "source"]])
     figures = charts.write_figures(out / "wins", {"leads": picture.draw_leads(tested)})
     print(out / "wins.md", out / "wins" / "leads.csv", *figures, sep="\n")

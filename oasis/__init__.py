@@ -11,14 +11,14 @@
     upscale_video    upscale a video file (`oasis upscale`)
 
 >>> import numpy as np, oasis
->>> truth = np.random.default_rng(0).integers(0, 250, (4, 64, 64, 3), dtype=np.uint8)
->>> print(oasis.evaluate(truth + 2, truth, metrics=["psnr"])[["measure", "mean", "unit"]].round(2))
+>>> gt = np.random.default_rng(0).integers(0, 250, (4, 64, 64, 3), dtype=np.uint8)
+>>> print(oasis.evaluate(gt + 2, gt, metrics=["psnr"])[["measure", "mean", "unit"]].round(2))
   measure   mean unit
 0  psnr@y  43.43   dB
 """
 
 # Names are imported when they are asked for, because torch takes seconds. Type checkers find them in __init__.pyi:
-# imports here would count among the sources of every kept result (`runs.hash_sources`).
+# imports here would count among the sources of every cached result (`runs.hash_sources`).
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any

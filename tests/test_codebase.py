@@ -51,7 +51,7 @@ TORCH_FREE = [
     "report.board.site",
     "report.board.terminal",
     "report.leaderboard",
-    "report.chapters",
+    "report.sections",
     "routing.decide",
     "score.measures",
     "studies.frontier.page",

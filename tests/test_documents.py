@@ -55,9 +55,9 @@ def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.Mon
     parser = cli._MainParser()
     blocks, in_sentences = (
         {
-            item: misunderstood(parser, item)
-            for item in commands
-            if item.startswith("oasis ") and not re.search(r"\.\.\.|[{[]", item)
+            command: misunderstood(parser, command)
+            for command in commands
+            if command.startswith("oasis ") and not re.search(r"\.\.\.|[{[]", command)
         }
         for commands in commands_of((ROOT / page).read_text(encoding="utf-8"))
     )

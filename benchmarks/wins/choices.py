@@ -17,7 +17,7 @@ Choice = tuple[str, list[pd.DataFrame]]
 """The description of an assumption, and the tested leads for each of its variants."""
 
 
-def of_spread(margins: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
+def of_spread(leads: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
     """Yield other choices of the spread."""
     usual = spreads.pooled(pairs)
     intervals = spreads.with_intervals(pairs)
@@ -37,7 +37,7 @@ def of_spread(margins: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip
         "our own degraded clips for PSNR, SSIM, LPIPS and DISTS": [usual | by_clip.pooled(degraded)],
     }
     for label, entry in variants.items():
-        yield f"Spread: {label}", [printed.add_significance(margins, spread) for spread in entry]
+        yield f"Spread: {label}", [printed.add_significance(leads, spread) for spread in entry]
 
 
 def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
@@ -46,31 +46,31 @@ def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
 
 def of_counting(rows: pd.DataFrame, spread: dict[str, float]) -> Iterator[Choice]:
     """Yield other choices of the test, and of what counts as a lead; `rows`: of `printed.with_clips`."""
-    margins = printed.add_significance(printed.find_leads(rows), spread)
-    in_table = margins.groupby(["protocol", "dataset"])["lead"].transform("size")
-    in_paper = margins.groupby("protocol")["lead"].transform("size")
+    leads = printed.add_significance(printed.find_leads(rows), spread)
+    in_table = leads.groupby(["protocol", "dataset"])["lead"].transform("size")
+    in_paper = leads.groupby("protocol")["lead"].transform("size")
     yield (
         "Test: as if the clips had this very spread",
-        [printed.add_significance(margins, spread, sources=margins["clips"])],
+        [printed.add_significance(leads, spread, sources=leads["clips"])],
     )
-    yield "Test: at 90 % and at 99 %", [printed.add_significance(margins, spread, alpha) for alpha in (0.1, 0.01)]
-    yield "Test: Bonferroni over the metrics of a table", [printed.add_significance(margins, spread, ALPHA / in_table)]
-    yield "Test: Bonferroni over all leads of a paper", [printed.add_significance(margins, spread, ALPHA / in_paper)]
-    yield "Leads: each paper left out in turn", [margins[margins["protocol"] != paper] for paper in printed.PAPERS]
-    yield "Leads: only where the paper's own method is first", [margins[margins["own"]]]
+    yield "Test: at 90 % and at 99 %", [printed.add_significance(leads, spread, alpha) for alpha in (0.1, 0.01)]
+    yield "Test: Bonferroni over the metrics of a table", [printed.add_significance(leads, spread, ALPHA / in_table)]
+    yield "Test: Bonferroni over all leads of a paper", [printed.add_significance(leads, spread, ALPHA / in_paper)]
+    yield "Leads: each paper left out in turn", [leads[leads["protocol"] != paper] for paper in printed.PAPERS]
+    yield "Leads: only where the paper's own method is first", [leads[leads["own"]]]
     yield (
         "Leads: versions of a method ranked apart",
         [printed.add_significance(printed.find_leads(rows, "method"), spread)],
     )
-    yield f"Leads: only {', '.join(SAME_DEFINITION)}", [margins[margins["metric"].isin(SAME_DEFINITION)]]
+    yield f"Leads: only {', '.join(SAME_DEFINITION)}", [leads[leads["metric"].isin(SAME_DEFINITION)]]
 
 
-def order_on_other_datasets(margins: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
+def order_on_other_datasets(leads: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
     """Return whether the two methods of each lead keep their order on the paper's other synthetic datasets."""
     degraded = rows[rows["dataset"].isin(DEGRADED_DATASETS)]
     merit = degraded[["protocol", "metric", "method", "dataset", "merit"]].rename(columns={"dataset": "other"})
     both = (
-        margins[margins["dataset"].isin(DEGRADED_DATASETS)]
+        leads[leads["dataset"].isin(DEGRADED_DATASETS)]
         .merge(merit.rename(columns={"method": "first"}), on=["protocol", "metric", "first"])
         .merge(merit.rename(columns={"method": "second"}), on=["protocol", "metric", "second", "other"])
         .query("other != dataset")

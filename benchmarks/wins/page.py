@@ -45,19 +45,19 @@ def read_rows(reports: Path) -> Rows:
     )
 
 
-def fill_page(rows: Rows, margins: pd.DataFrame) -> str:
+def fill_page(rows: Rows, leads: pd.DataFrame) -> str:
     """Render the page for the leads returned by `printed.find_leads`."""
-    tested = printed.add_significance(margins, rows.spread)
+    tested = printed.add_significance(leads, rows.spread)
     by_paper = tested.groupby("protocol")["carried"].mean()
-    shares = _shares_of_choices(rows, margins)
-    between_datasets = printed.add_significance(margins, choices.spreads_between_datasets(rows.published))
+    shares = _shares_of_choices(rows, leads)
+    between_datasets = printed.add_significance(leads, choices.spreads_between_datasets(rows.published))
     environment = Environment(undefined=StrictUndefined, keep_trailing_newline=True)
     environment.filters |= {"percent": _percent, "number": _number, "span": _span}
     template = environment.from_string(Path(__file__).with_name("page.md.j2").read_text(encoding="utf-8"))
     return template.render(
         leads=len(tested),
         carried=tested["carried"].sum(),
-        left_out=len(margins) - len(tested),
+        left_out=len(leads) - len(tested),
         own=tested[tested["own"]]["carried"],
         by_table=tested.groupby(["protocol", "dataset"])["carried"].agg(["all", "any"]),
         by_paper=by_paper,
@@ -126,8 +126,8 @@ def _table_of_clean_input(rows: Rows) -> str:
     largest = max(
         (entry for entry in rows.reported_by_clip if entry.metric == "PSNR"), key=lambda entry: len(entry.values)
     )
-    margins = pd.DataFrame(claims.leads_on_clean_input(rows.published))
-    tested = printed.add_significance(margins, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
+    leads = pd.DataFrame(claims.leads_on_clean_input(rows.published))
+    tested = printed.add_significance(leads, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
     lines = [
         [
             f"{row['first']} beats {row['second']}",
@@ -189,6 +189,6 @@ def _table_of_errors(measured: list[by_clip.Scores]) -> str:
     return _table(["Spread", "Metric", *(f"{clips} clips" for clips in errors.CLIPS)], lines)
 
 
-def _shares_of_choices(rows: Rows, margins: pd.DataFrame) -> dict[str, list[float]]:
-    tried = [*choices.of_spread(margins, rows.pairs, rows.measured), *choices.of_counting(rows.published, rows.spread)]
+def _shares_of_choices(rows: Rows, leads: pd.DataFrame) -> dict[str, list[float]]:
+    tried = [*choices.of_spread(leads, rows.pairs, rows.measured), *choices.of_counting(rows.published, rows.spread)]
     return {label: [entry["carried"].mean() for entry in variants] for label, variants in tried}

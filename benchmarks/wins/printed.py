@@ -43,8 +43,8 @@ def find_leads(rows: pd.DataFrame, by: str = "family") -> pd.DataFrame:
 
     `rows` comes from `with_clips`. `by` is "family" to use only the best version of a method, or "method" for all.
     """
-    margins = pd.DataFrame(_leads_of_columns(rows[rows["protocol"].isin(PAPERS)], by))
-    return margins.drop_duplicates(["dataset", "metric", "first_value", "second_value"], ignore_index=True)
+    leads = pd.DataFrame(_leads_of_columns(rows[rows["protocol"].isin(PAPERS)], by))
+    return leads.drop_duplicates(["dataset", "metric", "first_value", "second_value"], ignore_index=True)
 
 
 def _leads_of_columns(rows: pd.DataFrame, by: str) -> Iterator[dict[str, object]]:
@@ -74,9 +74,9 @@ def min_reported_lead(
 
 
 def add_significance(
-    margins: pd.DataFrame, spreads: Mapping[str, float], alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
+    leads: pd.DataFrame, spreads: Mapping[str, float], alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
 ) -> pd.DataFrame:
     """Return the leads whose spread and clips are known, with the threshold `least` and significance `carried`."""
-    threshold = min_reported_lead(margins["metric"].map(spreads), margins["clips"], alpha, sources)
-    tested = margins.assign(least=threshold, carried=margins["lead"].abs() > threshold)
+    threshold = min_reported_lead(leads["metric"].map(spreads), leads["clips"], alpha, sources)
+    tested = leads.assign(least=threshold, carried=leads["lead"].abs() > threshold)
     return tested.dropna(subset="least")

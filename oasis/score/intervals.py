@@ -169,7 +169,7 @@ def rank_methods(
 def basic_interval(
     estimate: Values, resampled: Values, clips: int, *, minimum: float = -math.inf, maximum: float = math.inf
 ) -> Interval:
-    """Return the basic (reversed) interval, widened for few clips, clipped to [least, most]; it contains the estimate.
+    """Return the basic (reversed) interval, widened for few clips and clipped to the bounds, around the estimate.
 
     For statistics that noise biases, such as rank correlations (down) and shares of changed heads (up): resamples add
     the same bias once more, so that percentiles are off by twice the bias; the basic interval corrects that. BCa fails

@@ -400,7 +400,7 @@ def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:
 def test_clips_larger_than_memory_are_decoded_once(
     pairs: Path, whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, late: bool
 ) -> None:
-    """The gate sees their beginnings first; what differs later is refused as in other clips."""
+    """The alignment check sees their first frames; a later mismatch is rejected as in other clips."""
     root, real, decoded = copied(pairs, tmp_path / "data"), video.frame_arrays, Counter[str]()
 
     def frame_arrays(path: Path, **options: object) -> Iterator[np.ndarray]:

@@ -90,13 +90,13 @@ def test_what_a_video_was_before_it_was_trimmed_counts_not(tmp_path: Path, name:
     assert video.count_frames(trimmed) == 5
 
 
-def test_audio_and_image_of_a_trimmed_video_start_together(tmp_path: Path) -> None:
+def test_audio_and_frames_of_a_trimmed_video_start_together(tmp_path: Path) -> None:
     video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *AUDIO_INPUT, "-g", "5")
     options = ["-c", "copy", "-avoid_negative_ts", "disabled"]  # an edit list hides what lies before 0
     trimmed = write_with_ffmpeg(tmp_path / "b.mp4", "-itsoffset", "-0.2", "-i", str(video_file), *options)
     out = upscaled(trimmed, tmp_path / "o.mkv")
-    audio, image = packets(out, "audio"), packets(out, "video")
-    assert len(image) == 5 and image[0][0] == 0
+    audio, frames = packets(out, "audio"), packets(out, "video")
+    assert len(frames) == 5 and frames[0][0] == 0
     assert audio[0][0] == 0 and 0.1 < audio[-1][0] < 0.2
 
 

@@ -1,4 +1,4 @@
-"""The gate compares all that a run holds: opacity, frame rate and range of values, beside its colours."""
+"""The regression test compares opacity, frame rate and value range as well as colours."""
 
 from collections.abc import Sequence
 from fractions import Fraction

@@ -1,4 +1,4 @@
-"""The kit of faults: each is what its name says, and what is said of it is what the gate says of such a file."""
+"""Injected faults match their names, and get the regression test's verdict on a file with that fault."""
 
 import json
 from pathlib import Path

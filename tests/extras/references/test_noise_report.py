@@ -1,4 +1,4 @@
-"""The section on noise is what its rows give, and the gate keeps its promises on them."""
+"""The noise report matches its rows, and the regression test has the stated error rates on them."""
 
 import itertools
 from pathlib import Path

@@ -298,9 +298,9 @@ def test_equals_the_textbook(
 def test_images_of_channels_and_of_float_are_taken(seed: int, noise: float) -> None:
     planes = [textured(seed + channel, 30, 40, 120, 30, noise) for channel in range(3)]
     x, y = (np.stack(images, axis=-1) for images in zip(*planes, strict=True))
-    item = [ssim(*plane) for plane in planes]
-    assert ssim(x, y) == pytest.approx(np.mean(item), abs=1e-7)
-    assert ssim(x.astype(np.float32), y.astype(np.float32)) == pytest.approx(np.mean(item), abs=1e-7)
+    by_channel = [ssim(*plane) for plane in planes]
+    assert ssim(x, y) == pytest.approx(np.mean(by_channel), abs=1e-7)
+    assert ssim(x.astype(np.float32), y.astype(np.float32)) == pytest.approx(np.mean(by_channel), abs=1e-7)
 
 
 @given(seed=st.integers(0, 99), level=st.integers(0, 255), texture=st.sampled_from([0, 5, 100]))

@@ -180,11 +180,11 @@ def test_ground_truth_has_little_error_and_blur_has_less(name):
     facts = dict(true_flow=lambda t: (clip.flow[t], clip.occluded[t]))
     true, soft = (measured(names, frames, clip.hr, **facts) for frames in (list(clip.hr), blurred))
     shuffled = measured(names, list(clip.hr[[0, 3, 1, 2]]), clip.hr, **facts)
-    for result in names[:2]:
-        assert soft[result].value < 0.5 * true[result].value < 0.1 * shuffled[result].value
-    for result in names[2:]:
-        assert true[result].value == 0
-        assert soft[result].value < 0
+    for metric in names[:2]:
+        assert soft[metric].value < 0.5 * true[metric].value < 0.1 * shuffled[metric].value
+    for metric in names[2:]:
+        assert true[metric].value == 0
+        assert soft[metric].value < 0
     for plain, excess in zip(names[:2], names[2:], strict=True):
         assert soft[excess].value == pytest.approx(soft[plain].value - true[plain].value)
 
@@ -194,8 +194,8 @@ def test_errors_by_dis_are_those_of_plain_code():
     soft = [cv2.GaussianBlur(frame, (0, 0), 1) for frame in clip]
     dis = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
 
-    def plain(recorded, scored):
-        first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in recorded)
+    def plain(flow_frames, scored):
+        first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in flow_frames)
         forward, backward = dis.calc(first, second, None), dis.calc(second, first, None)
         error = (plain_warp(scored[1] / 255, forward.astype(np.float64)) - scored[0] / 255) ** 2
         return 1000 * error[~plain_occluded(forward, backward)].mean()
