@@ -106,6 +106,7 @@ STEPS = (
     Step("tests_cuda.xml", 420, ("pytest", "-q", "-m", "gpu", *files_with_gpu_tests())),
     Step("model_cuda.csv", 300, ("model", *FULL, *KERNELS)),
     Step("runs/redundancy-basicvsr-cuda/index.html", 600, ("redundancy", "--model", "basicvsr-reds4")),
+    Step("key_frames_cuda.csv", 120, ("key_frames", "--model", "realesr-general-x4v3", "--clip", CLIP)),
     Step("decoder_cuda.csv", 300, ("decoder", *DECODER, "--compile", "--graph")),
     Step("model_fast_cuda.csv", 120, ("model", "--model", "random-wan-1.3b-fast", "--clip", CLIP)),
     Step("model_compiled_cuda.csv", 300, ("model", *FULL, "--fp8", "--compile", "--no-memory")),

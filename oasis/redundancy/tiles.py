@@ -43,7 +43,12 @@ def compare_tiles(output: Frames, original: Frames, clip: Sample) -> dict[str, A
         images = {
             label: _png(frames[frame, :, top : top + CROP, left : left + CROP]) for label, frames in videos.items()
         }
-        crops[name] = {"frame": frame, "loss": float(losses[frame, row, column]), "images": images}
+        crops[name] = {
+            "frame": frame,
+            "corner": [top, left],
+            "loss": float(losses[frame, row, column]),
+            "images": images,
+        }
     return {"worst_tile": math.nan if clip.gt is None else crops["worst"]["loss"], "crops": crops}
 
 
