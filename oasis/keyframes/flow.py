@@ -11,7 +11,7 @@ from torch import Tensor
 
 MIN_SIDE = 8
 """The coarsest level has at least this many rows and columns."""
-ITERATIONS = (1, 1, 3)
+ITERATIONS = (1, 1, 2)
 """At full size, at half size, and at all coarser levels."""
 PRIOR = 1.0
 """Where the squared gradient is below this many squared levels, the flow is that of the surroundings."""

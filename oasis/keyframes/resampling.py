@@ -34,13 +34,18 @@ def add_upscaled(frame: Float[Tensor, "y x 3"], gain: float, small: Float[Tensor
 
 def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"]) -> None:
     """Mix a share of a bicubically upscaled frame into a frame, in place. Only blocks with a share cost time."""
-    height, width = share.shape
-    taps, _ = _upscaling_taps(len(frame) // height, small.device)
-    rows, columns = share.nonzero(as_tuple=True)
-    patches = F.pad(small, (2, 2, 2, 2), mode="replicate")[0].unfold(1, 5, 1).unfold(2, 5, 1)[:, rows, columns]
-    upscaled = (patches.flatten(2) @ torch.kron(taps, taps).T).permute(1, 2, 0).reshape(len(rows), len(taps), -1)
-    blocks = frame.view(height, len(taps), width, -1)
-    blocks[rows, :, columns] = blocks[rows, :, columns].lerp_(upscaled, share[rows, columns, None, None])
+    (height, width), scale = share.shape, len(frame) // len(share)
+    taps, _ = _upscaling_taps(scale, small.device)
+    pixels = share.flatten().nonzero()
+    rows, padded = pixels // width, F.pad(small, (2, 2, 2, 2), mode="replicate")[0].permute(1, 2, 0).contiguous()
+    # As in `Sampler.warp`, runs of pixels are rows of a view.
+    starts = pixels + 4 * rows + (width + 4) * torch.arange(5, device=small.device)
+    patches = padded.view(-1).unfold(0, 15, 3).index_select(0, starts.flatten()).view(-1, 75)
+    weights = torch.kron(taps, torch.kron(taps, torch.eye(3, device=small.device)))
+    runs = (pixels + (scale - 1) * width * rows + width * torch.arange(scale, device=small.device)).flatten()
+    blocks = frame.view(-1, 3 * scale).index_select(0, runs).view(-1, len(weights))
+    blocks.lerp_(patches @ weights.T, share.flatten()[pixels])
+    frame.view(-1, 3 * scale).index_copy_(0, runs, blocks.view(-1, 3 * scale))
 
 
 @functools.lru_cache(maxsize=8)

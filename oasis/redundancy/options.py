@@ -82,7 +82,7 @@ class Workload:
     Attributes:
         size: Height and width of the LQ frames that are timed; by default those of the first held-out clip.
         budget: Seconds that the original may take for the clips that verify a reduced model. Timing the variants of
-            single axes gets a fifth as much again.
+            single axes gets a tenth as much again.
     """
 
     size: tuple[int, int] | None = None

@@ -94,7 +94,7 @@ class Reducer:
     """The last model that was deployed. There is never more than one copy beside the original."""
 
     def time_variants(self, executed: Sequence[tuple[Variant, Result]], tolerance: Tolerance) -> dict[str, Timing]:
-        """Time variants of single axes within a fifth of the budget, and return their timings by `key_of`.
+        """Time variants of single axes within a tenth of the budget, and return their timings by `key_of`.
 
         The strongest acceptable variant of each curve comes first, because the report names it. Controls are not timed.
         """
@@ -109,7 +109,7 @@ class Reducer:
         variants = {key_of(variant): variant for variant, _ in (*first, *timeable)}
 
         def time_within_budget() -> dict[str, Any]:
-            deadline, keys = time.monotonic() + self.timer.workload.budget / 5, list[str]()
+            deadline, keys = time.monotonic() + self.timer.workload.budget / 10, list[str]()
             for key, variant in tqdm(variants.items(), desc="timing", unit="variant", leave=False):
                 if len(keys) >= MIN_TIMED_VARIANTS and time.monotonic() > deadline:
                     break

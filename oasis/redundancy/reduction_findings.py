@@ -43,7 +43,7 @@ def describe_reduction(outcome: Outcome, reducer: Reducer) -> dict[str, str]:
         if rows := rows_of(final.verification if final else {}, group):
             lines[label] = "; ".join(filter(None, (_describe_scores(rows), _describe_clips(rows, group), note)))
     if outcome.rejected:
-        lines["rejected"] = "; ".join(f"{model.variant.description} {reason}" for model, reason in outcome.rejected)
+        lines["rejected"] = "; ".join(f"{model.variant.description}: {reason}" for model, reason in outcome.rejected)
     if outcome.problems:
         lines["warning"] = "; ".join(outcome.problems)
     return lines | {"export": _describe_export(reducer.timer, best) + _describe_tensorrt(outcome.tensorrt)}

@@ -41,6 +41,8 @@ MAX_CALL_SHARE = 1 / 60
 CUDA_SIZE, CUDA_SECONDS = (360, 640), 0.05
 """On CUDA, smaller frames or shorter rounds would mostly time kernel launches and synchronisation."""
 BASELINE = "the original in"
+EVERY_FRAME_LENGTH = 4
+"""Beside key frames, a model is timed on so many frames of each clip: its time does not depend on the content."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
@@ -175,7 +177,7 @@ class Timer:
     def can_time_whole(self, variant: Runnable, clips: Sequence[Tensor]) -> bool:
         """Return whether a model can upscale some clips in every round within the budget."""
         frames = sum(lq[0, 0].numel() for lq in clips) / math.prod(self.size)
-        return frames * self._seconds_of(variant) <= self.workload.budget / 30
+        return frames * self._seconds_of(variant) <= self.workload.budget / 20
 
     def compare_on_clips(
         self,
@@ -199,14 +201,16 @@ class Timer:
         runnables, (given, mode, name) = self._beside_references(
             variant if variant.model is not self.network.model else None
         )
-        every_frame = [functools.partial(variant.model, lq) for lq in clips] if whole else []
+        starts = [lq[:, :, :EVERY_FRAME_LENGTH] for lq in clips]
+        every_frame = [functools.partial(variant.model, lq) for lq in starts] if whole else []
         with variant.deployment.installed(variant.model), torch.no_grad():
             key_pixels = sum(0 if isinstance(result := call(), Tensor) else result for call in calls)  # also warms up
         pixels = sum(lq[0, 0].numel() for lq in clips)
 
         def to_every_frame(seconds: Seconds) -> list[list[float]]:
             if whole:
-                return [ratios_of(seconds["key frames"], seconds["every frame"])]
+                share = sum(lq[0, 0].numel() for lq in starts) / pixels
+                return [[share * ratio for ratio in ratios_of(seconds["key frames"], seconds["every frame"])]]
             per_pixel = [time / math.prod(self.size) for time in seconds[name]]
             return [[(ratio + key_pixels) / pixels for ratio in ratios_of(seconds["key frames"], per_pixel)]]
 
