@@ -33,9 +33,9 @@ from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.spec import Convention
 from oasis.redundancy.quality import psnr_between, psnr_y
 from oasis.redundancy.samples import Cropping, read_samples
+from oasis.redundancy.tensorrt import FILE as TENSORRT_FILE
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy"
-TENSORRT_FILE = "model-tensorrt-int8.onnx"
 HEIGHT, WIDTH = 144, 180
 CLIENT = """
 import sys

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import torch
-import torch.nn.functional as F
 from jaxtyping import Float, Int
 from torch import Tensor
 
@@ -84,7 +83,7 @@ def _divergences(call: AttentionCall, rows: Int[Tensor, "r"], patterns: Sequence
 def _attend(scores: Tensor, value: Tensor) -> tuple[Tensor, Tensor]:
     """Return the log-sum-exps and the output."""
     peak = scores.amax(-1, keepdim=True)
-    weights = F.threshold_((scores - peak).clamp_(min=MIN_LOG_PROBABILITY).exp_(), 1e-30, 0)  # no denormal numbers
+    weights = torch.threshold_((scores - peak).clamp_(min=MIN_LOG_PROBABILITY).exp_(), 1e-30, 0)  # no denormal numbers
     total = weights.sum(-1, keepdim=True)
     return (peak + total.log())[..., 0], weights @ value.to(weights) / total
 

@@ -51,7 +51,7 @@ def enlarge(images: Float[Tensor, "n c rows columns"], size: Sequence[int]) -> F
 
 def pyramid(grey: Float[Tensor, "n 1 h w"]) -> list[Level]:
     """Return what `estimate_flow` needs of some frames, from the finest level to the coarsest."""
-    levels = []
+    levels: list[Level] = []
     while not levels or min(grey.shape[2:]) >= MIN_SIDE:
         grey = blur(grey)  # aliasing does not move with the content
         padded = F.pad(grey, (1, 1, 1, 1), mode="replicate")

@@ -34,7 +34,7 @@ def add_upscaled(frame: Float[Tensor, "y x 3"], gain: float, small: Float[Tensor
 
 def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"]) -> None:
     """Mix a share of a bicubically upscaled frame into a frame, in place. Only blocks with a share cost time."""
-    (height, width), scale = share.shape, len(frame) // len(share)
+    width, scale = share.shape[1], len(frame) // len(share)
     taps, _ = _upscaling_taps(scale, small.device)
     pixels = share.flatten().nonzero()
     rows, padded = pixels // width, F.pad(small, (2, 2, 2, 2), mode="replicate")[0].permute(1, 2, 0).contiguous()

@@ -100,12 +100,13 @@ class _Group:
     def steps(self, first: int, last: int) -> list[Step]:
         """Return the steps after one key frame, up to and including another; both are indices into the group."""
         middle, inner = (first + last) // 2, range(first + 1, last)
+        regions: list[list[Box]] = []
         # The middle frame is the hardest, and often shows that the others need not be matched.
         for indices, share in (([middle], 2 / (len(inner) + 1)), (inner, 1.0)) if inner else ():
             matches = self.matcher.match(indices, (first, last), self.noise)
-            regions = self._regions(indices, matches, share * MAX_REGION_COST)
-            if regions is None:
+            if (found := self._regions(indices, matches, share * MAX_REGION_COST)) is None:
                 return self.steps(first, middle) + self.steps(middle, last)
+            regions = found
         keys = self.numbers[first], self.numbers[last]
         steps = [
             Transferred(self.numbers[index], keys, matches[offset], regions[offset])

@@ -123,7 +123,8 @@ def with_key_frames(loaded: LoadedModel, wanted: bool | None) -> LoadedModel:
         return loaded
     with seeded():
         settings = fit(loaded.model) if wanted else None
-    model = use_key_frames(copy_module(loaded.model), settings)
+    model = copy_module(loaded.model)
+    use_key_frames(model, settings)
     digest = files.sha256_of_text(f"{loaded.weights_sha256} {settings}")  # the output changes as with other weights
     unverified = "key frames are not verified for this model; `oasis redundancy` measures what they cost"
     assumed = (*loaded.assumed, *[unverified] * wanted)

@@ -39,7 +39,7 @@ def standardized(model: onnx.ModelProto) -> onnx.ModelProto:
         return model
     result = onnx.ModelProto()
     result.CopyFrom(upgraded(model))
-    nodes = []
+    nodes: list[onnx.NodeProto] = []
     for node in result.graph.node:
         rule = _rule_for(node)
         nodes += _Rewrite(node, result.graph).apply(rule) if rule else [node]

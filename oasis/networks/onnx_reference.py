@@ -95,7 +95,9 @@ class ReferenceSession:
         if node.domain:
             return self._in_openvino(node, values)
         if node.op_type in _KERNELS and len(node.output) == 1:
-            tensors = [torch.from_numpy(np.require(values[name], None, "CW")) if name else None for name in node.input]
+            tensors = [
+                torch.from_numpy(np.require(values[name], None, ["C", "W"])) if name else None for name in node.input
+            ]
             with contextlib.suppress(NotImplementedError):
                 return [_KERNELS[node.op_type](attributes_of(node), *tensors).numpy()]
         feeds = {name: values[name] for name in _names_read(node) if name in values}

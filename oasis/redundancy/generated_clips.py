@@ -75,7 +75,9 @@ def _smooth_clip(name: str, frames: int, size: tuple[int, int], scale: int) -> F
     height, width = (4 * math.ceil(scale * side / 4) for side in size)
     sharp = builtin.render_clip(name, frames=frames, height=height, width=width, degraded=False).hr
     blur = ImageFilter.GaussianBlur(DEFOCUS * scale)
-    clip = video.frames_to_tensor(np.stack([Image.fromarray(frame).filter(blur) for frame in sharp])).float()
+    clip = video.frames_to_tensor(
+        np.stack([np.asarray(Image.fromarray(frame).filter(blur)) for frame in sharp])
+    ).float()
     clip += GRAIN * torch.randn(clip[:, :1].shape, generator=torch.Generator().manual_seed(0))
     return clip.round().clamp(0, 255).to(torch.uint8)
 

@@ -107,7 +107,7 @@ def correct_chunk(run: FreshRun, lq: Float[Tensor, "1 3 t h w"], output: Float[T
 def merge_spans(spans: Sequence[Sequence[int]]) -> list[list[int]]:
     """Return sorted [start, stop) pairs of frame numbers, with those that touch or overlap joined."""
     merged: list[list[int]] = []
-    for start, stop in sorted(spans):
+    for start, stop in sorted(map(tuple, spans)):
         if merged and start <= merged[-1][1]:
             merged[-1][1] = max(merged[-1][1], stop)
         else:
@@ -153,8 +153,8 @@ def _excess_on_worst_crop(run: FreshRun, lq: Float[Tensor, "1 3 t h w"], output:
         start = max(min(cell * _GRID - _MARGIN, side - _PROBE), 0)
         crop.append(slice(start, start + _PROBE))
         inside.append(slice((cell * _GRID - start) * scale, ((cell + count) * _GRID - start) * scale))
-    part = lq[..., *crop]
-    fresh = _disagreement(part, run(part), numbers)[..., *inside]
+    part = lq[..., crop[0], crop[1]]
+    fresh = _disagreement(part, run(part), numbers)[..., inside[0], inside[1]]
     return float(means.max() - fresh.mean()) / _distance(lq, output, numbers)
 
 

@@ -86,9 +86,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
         assert ((video.read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
     if model == "net.py:Net":
         assert key_frames_of(oasis.load_model("out/reduced/model.onnx").model) is None
-        command = (
-            f"bench --data {workspace}/gt --method fast=out/reduced --metrics psnr --no-timing --out bench"
-        )
+        command = f"bench --data {workspace}/gt --method fast=out/reduced --metrics psnr --no-timing --out bench"
         assert main(command.split()) == 0
         output = video.read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
         assert quality.psnr_between(output / 255, expected / 255) > 52

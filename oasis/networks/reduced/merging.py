@@ -39,7 +39,7 @@ class _Chain:
     def differentiate(self, shape: Sequence[int], pixel: Sequence[int], weights: Tensor) -> tuple[Tensor, Tensor]:
         """Return an output pixel for a zero input, and the gradient of each weighted sum of its channels."""
         zeros = torch.zeros(len(weights), *shape, device=self.device, requires_grad=True)
-        values = self(zeros)[:, :, *pixel]
+        values = self(zeros).movedim((0, 1), (-2, -1))[tuple(pixel)]
         return values[0].detach(), torch.autograd.grad((values * weights).sum(), zeros)[0]
 
 

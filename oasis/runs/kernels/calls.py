@@ -238,7 +238,7 @@ class KernelCall:
         if bias is None or (self.spans and type(bias).__name__ == "BlockDiagonalMask"):
             return None
         if not isinstance(bias, Tensor) or hasattr(bias, "materialize"):
-            materialize = bias._create_block_mask if self.spans else bias.materialize
+            materialize = getattr(bias, "_create_block_mask" if self.spans else "materialize")
             batch = () if self.spans else self.operands[0].movedim(1, -2).shape[:-2]
             bias = materialize((*batch, *shape), dtype=torch.float32, device=extent.device)
         if bias.ndim == 3 == self.operands[0].ndim:

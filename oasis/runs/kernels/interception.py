@@ -84,7 +84,8 @@ class _Patches(MetaPathFinder):
     def _restore(self) -> None:
         sys.meta_path.remove(self)
         while self.codes:
-            function, function.__code__ = self.codes.popitem()
+            function, code = self.codes.popitem()
+            function.__code__ = code
             del vars(function)["__signature__"]
 
 
