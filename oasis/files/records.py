@@ -216,7 +216,8 @@ def _decode(path: Path, *, strict: bool) -> str:
         return _read_text(path)
     except UserError as error:
         if strict or not isinstance(error.__cause__, UnicodeDecodeError) or b"\0" in path.read_bytes():
-            raise UserError(f"{path} is not a valid table ({error})") from error
+            is_too_large = path.stat().st_size > MAX_BYTES
+            raise UserError(f"{path}: {error}" if is_too_large else f"{path} is not a valid table ({error})") from error
     warnings.warn(f"{path} is not in UTF-8, so it is read as Windows-1252; check its names", stacklevel=2)
     return path.read_text(encoding="cp1252", errors="replace")
 

@@ -3,8 +3,6 @@
 import math
 from dataclasses import dataclass
 
-from oasis.errors import UserError
-
 
 @dataclass(frozen=True, kw_only=True)
 class KeyFrameSettings:
@@ -25,4 +23,4 @@ class KeyFrameSettings:
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
             if not (isinstance(value, int | float) and math.isfinite(value) and value >= 0):
-                raise UserError(f"the {name} of key frames is {value!r}; use a finite number of at least 0")
+                raise TypeError(f"the {name} of key frames is {value!r}, not a finite number of at least 0")

@@ -79,7 +79,7 @@ def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
         return "report.reduce() for a module" + ', or report.export("fast.onnx") for the fastest file' * has_file
     if folder is None:
         return 'report.save("results"), then: oasis upscale video.mp4 --model results/reduced'
-    file = f" ({MODEL_FILE} in it runs elsewhere{', on every frame' * bool(outcome.key_frames.accepted)})"
+    file = f" (other programs take its {MODEL_FILE}{', without key frames' * bool(outcome.key_frames.accepted)})"
     return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
 
 

@@ -23,7 +23,7 @@ COLOURS = {
     "branches": charts.COLORS[3],
     "heads": charts.COLORS[2],
     "frames": charts.COLORS[8],
-    "key frames": charts.COLORS[8],
+    "key frames": "#5e3c99",
     "flat tiles": charts.COLORS[4],
     "unchanged tiles": charts.COLORS[5],
     "bfloat16": charts.COLORS[9],

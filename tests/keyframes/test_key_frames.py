@@ -124,11 +124,11 @@ def test_what_does_not_follow_from_its_neighbours_gets_the_network(event):
 def test_a_fast_thin_object_gets_the_network_on_its_region_or_frame(regions):
     gt = pan(side=176, name="coffee-turn", speed=0)
     gt += 0.002 * torch.arange(9).view(-1, 1, 1, 1)
-    gt[4, :, 60:100, 80:83] = -gt[4, :, 60:100, 80:83].mean().sign()
+    gt[3, :, 60:100, 80:83] = -gt[3, :, 60:100, 80:83].mean().sign()
     frames, computed = run(gt, regions=regions)
-    assert 0 < computed[4] < 0.3 if regions else computed[4] == 1
-    torch.testing.assert_close(frames[4, :, 62:98, 78:85], gt[4, :, 62:98, 78:85])
-    assert psnr(frames[[3, 5], :, 60:100, 70:95], gt[[3, 5], :, 60:100, 70:95]) > 38
+    assert 0 < computed[3] < 0.3 if regions else computed[3] == 1
+    torch.testing.assert_close(frames[3, :, 62:98, 78:85], gt[3, :, 62:98, 78:85])
+    assert psnr(frames[[2, 4], :, 60:100, 70:95], gt[[2, 4], :, 60:100, 70:95]) > 38
 
 
 def upscale_image(image):

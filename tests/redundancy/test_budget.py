@@ -25,7 +25,8 @@ def whole_clips(sizes, budget):
     lq = {f"clip-{number}": torch.zeros(30, 3, *size, dtype=torch.uint8) for number, size in enumerate(sizes)}
     cropping = Cropping(frames=3, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
     timer = SimpleNamespace(workload=Workload(budget=budget), seconds_per_pixel=lambda mode: 1e-3)
-    network = SimpleNamespace(scoring_deployment=Deployment())
+    count = SimpleNamespace(total=1)
+    network = SimpleNamespace(scoring_deployment=Deployment(), count=count, given_count=count)
     held_out = verification.HeldOut(lq, None, list(lq), cropping)
     verifier = verification.Verifier(network, held_out, timer, None, False, None)
     return [(len(clip.lq), *clip.lq.shape[2:]) for clip in verifier.groups[verification.HELD_OUT]]

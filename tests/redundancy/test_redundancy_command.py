@@ -79,7 +79,9 @@ def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(fin
 @pytest.mark.parametrize(
     "damage",
     [
-        {"format": 3},
+        {"format": 4},
+        {"key_frames": {"interval": 3}},
+        {"key_frames": {"tolerance": -1}},
         {"runtime": {"mode": "tensorrt"}},
         {"steps": [{"axis": "regions"}]},
         {"steps": [{"axis": "blocks", "units": {"no": []}}]},

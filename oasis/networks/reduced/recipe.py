@@ -142,6 +142,7 @@ def _read_recipe(folder: Path) -> dict[str, Any]:
             raise KeyError(min(missing))
         if any(Step(**step).axis not in STORED_AXES for step in recipe["steps"]):
             raise KeyError("steps")
+        KeyFrameSettings(**recipe.get("key_frames", {}))
     except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError) as error:
         raise UserError(f"{folder / RECIPE} is not a valid recipe ({error!r}); run `oasis redundancy` again") from error
     return dict(recipe)
