@@ -154,7 +154,7 @@ def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
             "--csv @model.csv",
             f"profiler profile_decoder {common} --latents 2x3x4 --width 2 --tile 3x3 --overlap 1 --graph",
             f"profiler profile_pipeline {common} --clip @clip.mkv --model random-tiny --layers 1 --tile 5x16x24",
-            f"profiler profile_key_frames {common} --clip 5x24x32",
+            f"profiler profile_key_frames {common} --clip 5x24x32 --dtype float32",
             "profiler profile_fp8 --device cuda --model @model --frames 1",
         ],
     )

@@ -13,7 +13,6 @@ from oasis.keyframes.resampling import Sampler
 from oasis.keyframes.selection import CONTEXT, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.transfer import KeyFrame, transfer
-from oasis.video.cuts import find_scene_cuts
 from oasis.video.regions import Box
 
 Network = Callable[[int, Box | None], Float[Tensor, "3 y x"]]
@@ -78,6 +77,8 @@ class KeyFrameStream:
             yield from [Output(frame, 0.0)] * (len(self.frames) - count)
 
     def _cuts(self, numbers: list[int]) -> tuple[int, ...]:
+        from oasis.video.cuts import find_scene_cuts  # the light package lacks its dependencies
+
         small = self.frames[numbers, 1:2].float()  # green stands for the brightness
         while min(small.shape[2:]) >= 2 * _THUMBNAIL_SIDE:
             small = halve(small)

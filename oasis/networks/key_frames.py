@@ -1,7 +1,7 @@
 """Let a loaded model run its network on key frames only. See `oasis.keyframes` for the method."""
 
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -11,7 +11,6 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis import files, video
-from oasis.data import builtin
 from oasis.errors import UserError
 from oasis.keyframes.fitting import fit_settings
 from oasis.keyframes.settings import KeyFrameSettings
@@ -56,15 +55,18 @@ def fit(model: Any, clips: Sequence[Float[Tensor, "1 3 t h w"]] = ()) -> KeyFram
     """
     if reason := unsuitable_reason(model):
         raise UserError(f"{model.name} cannot use key frames, because {reason}; run it on every frame")
-    clips = clips or [_builtin_clip(name, model.scale) for name in builtin.builtin_clip_names("train")[:FITTED_CLIPS]]
+    clips = clips or list(_builtin_clips(model.scale))
     triples = [clip[0, :, :3].transpose(0, 1).to(model.device, model.dtype) for clip in clips[:FITTED_CLIPS]]
     return fit_settings(functools.partial(single_frames, model), triples, model.scale)
 
 
-def _builtin_clip(name: str, scale: int) -> Float[Tensor, "1 3 3 h w"]:
-    frames = builtin.render_clip(name, frames=5, height=64 * scale, width=64 * scale, degraded=False).hr[::2]
-    clean = video.to_network(video.frames_to_tensor(frames))
-    return F.interpolate(clean, (64, 64), mode="bicubic", antialias=True).clamp(-1, 1).transpose(0, 1)[None]
+def _builtin_clips(scale: int) -> Iterator[Float[Tensor, "1 3 3 h w"]]:
+    from oasis.data import builtin  # the light package lacks its dependencies
+
+    for name in builtin.builtin_clip_names("train")[:FITTED_CLIPS]:
+        frames = builtin.render_clip(name, frames=5, height=64 * scale, width=64 * scale, degraded=False).hr[::2]
+        clean = video.to_network(video.frames_to_tensor(frames))
+        yield F.interpolate(clean, (64, 64), mode="bicubic", antialias=True).clamp(-1, 1).transpose(0, 1)[None]
 
 
 class KeyFrameForward:

@@ -98,7 +98,8 @@ def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
         may_be_thousands = name in COST_COLUMNS and separator != ";" and re.fullmatch(r"[1-9]\d{0,2},\d{3}", text)
         if not (number := _NUMBER.fullmatch(text)) or may_be_thousands:
             raise UserError(f"{location}: {name} is {text!r}; expected a number such as 1031.42, or an empty cell")
-        values[name] = format(Decimal(number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")), "f")
+        digits = number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")
+        values[name] = format(Decimal(digits), "f") if "e" in digits.lower() else digits
     if values and not method:
         raise UserError(f"{location}: the method has no name; give one in every row")
     is_summary = method.lower() in ("total", "sum", "average", "mean")

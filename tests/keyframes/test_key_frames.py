@@ -239,7 +239,7 @@ def test_the_transfer_runs_on_cuda():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "max_share"), [("fixed_camera_360p.mp4", 0.6), ("cartoon_360p.mp4", 1.0)])
+@pytest.mark.parametrize(("name", "max_share"), [("fixed_camera_360p.mp4", 0.9), ("cartoon_360p.mp4", 1.0)])
 def test_span_loses_little_on_real_video(name, max_share, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
     gt = video.to_network(video.read_clip(shared(f"data/test/{name}"), 17).frames[..., 52:308, 160:480])

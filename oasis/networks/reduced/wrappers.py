@@ -2,13 +2,13 @@
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
 import torch
+import xxhash
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
-from oasis.deploy.dispatch import checksum
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork
 
@@ -81,12 +81,23 @@ class Autocast(nn.Module):
                 vars(cast.layer).pop("forward", None)  # another thread may have; plain autocast gives the same bits
 
 
-class _CastWeight(NamedTuple):
+class _CastWeight:
     """A 16-bit copy of a weight. `source` keeps the original's memory alive, so that its address identifies it."""
 
-    copy: Tensor
-    source: Tensor
-    version: int
+    def __init__(self, weight: Tensor, dtype: torch.dtype) -> None:
+        with torch.inference_mode(False):  # a later backward pass may need to save the copy
+            self.copy, self.source = weight.to(dtype), weight.detach()
+        self.values = self.source.numpy() if weight.is_cpu else None
+        self.version = self._version_of(weight)
+        vars(self.copy)[CAST_FROM] = weight
+
+    def is_of(self, weight: Tensor) -> bool:
+        return self.source.data_ptr() == weight.data_ptr() and self.version == self._version_of(weight)
+
+    def _version_of(self, weight: Tensor) -> int:
+        if self.values is not None:  # a version counter misses writes through `.data`
+            return xxhash.xxh3_64_intdigest(self.values.ravel("K").data)
+        return 0 if weight.is_inference() else weight._version
 
 
 class _CastLayer:
@@ -113,12 +124,8 @@ class _CastLayer:
         for name, weight in self.layer._parameters.items():
             if weight is None or weight.requires_grad or weight.dtype != torch.float32:
                 continue
-            cached = self._cache.get(name)
-            version = checksum([weight]) if weight.is_cpu else 0 if weight.is_inference() else weight._version
-            if cached is None or cached.version != version or cached.source.data_ptr() != weight.data_ptr():
-                with torch.inference_mode(False):  # a later backward pass may need to save the copy
-                    cached = self._cache[name] = _CastWeight(weight.to(self.dtype), weight.detach(), version)
-                vars(cached.copy)[CAST_FROM] = weight
+            if (cached := self._cache.get(name)) is None or not cached.is_of(weight):
+                cached = self._cache[name] = _CastWeight(weight, self.dtype)
             copies[name] = cached.copy
         return copies
 
