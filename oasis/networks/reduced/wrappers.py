@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from typing import Any, Self
 
 import torch
-import xxhash
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
@@ -96,6 +95,8 @@ class _CastWeight:
 
     def _version_of(self, weight: Tensor) -> int:
         if self.values is not None:  # a version counter misses writes through `.data`
+            import xxhash  # the light package lacks it
+
             return xxhash.xxh3_64_intdigest(self.values.ravel("K").data)
         return 0 if weight.is_inference() else weight._version
 

@@ -148,10 +148,10 @@ def median_bounds(values: Sequence[float], confidence: float = 0.95) -> tuple[fl
 
     No distribution is assumed. Both bounds are NaN if even the whole range covers less, as it does for five values.
     """
-    from scipy.special import bdtr  # the binomial distribution function
-
     ordered, n = sorted(values), len(values)
-    rank = int((2 * bdtr(np.arange(n // 2), n, 0.5) <= 1 - confidence).sum())
+    below = np.arange(1, n // 2)
+    log_counts = np.log(np.concatenate([[1], (n + 1 - below) / below])).cumsum()  # of the binomial coefficients
+    rank = int((2 * np.exp(log_counts - n * math.log(2)).cumsum() <= 1 - confidence).sum())
     return (ordered[rank - 1], ordered[-rank]) if rank else (math.nan, math.nan)
 
 
