@@ -19,6 +19,8 @@ from oasis.video.regions import Box
 
 DENOISING = (0.25, 0.5, 1.0, 2.0)
 SHARPENING = (1.0, 1.25, 1.5)
+SHARPNESS = 0.98
+"""What transferred frames should keep of the network's sharpness. The rest would mostly amplify noise."""
 NOISE = 4 / 127.5
 """The first clip is also used with so much noise, which shows whether the network removes noise."""
 Clip = Float[Tensor, "3 3 h w"]
@@ -48,7 +50,7 @@ def fit_settings(network_for: Callable[[Clip], Network], clips: Sequence[Clip], 
 
     def softness(settings: KeyFrameSettings) -> float:
         ratios = [sharpness(frame) / sharpness(other).clamp(min=1e-9) for frame, other in transferred(settings)[:-1]]
-        return abs(float(min(ratios)) - 1)
+        return abs(float(torch.stack(ratios).mean()) - SHARPNESS)
 
     settings = KeyFrameSettings(regions=_takes_crops(trials[0][1], clips[0]))
     settings = min((replace(settings, denoising=value) for value in DENOISING), key=error)

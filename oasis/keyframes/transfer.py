@@ -21,6 +21,7 @@ FALLBACK = (0.15, 0.6)
 """Bicubic upscaling takes over where the blend misses between these shares of the local detail: soft beats wrong."""
 _SAMPLED_ROWS = 64
 _MIN_DETAIL = 0.1
+_ROUNDING = 0.5  # squared levels
 
 
 @dataclass
@@ -34,6 +35,11 @@ class KeyFrame:
     def removed(self) -> Float[Tensor, "1 3 h w"]:
         """What the network removed from the frame: noise, blur, a colour shift."""
         return self.lq - resampling.downscale(self.output, len(self.output) // self.lq.shape[2])
+
+    @cached_property
+    def is_consistent(self) -> bool:
+        """Whether the network removed nothing but rounding errors."""
+        return float(self.removed.square().mean()) * 127.5**2 < _ROUNDING
 
     @cached_property
     def noise(self) -> float:
@@ -70,8 +76,10 @@ def transfer(
     _mix(blend, samplers[0].warp(steps[0]), match.share)
 
     small = resampling.downscale(blend, scale)
-    removed = warp(torch.cat([key.removed for key in keys]), match.flows)
-    residual = (lq - small).sub_(removed[1:].lerp(removed[:1], match.share))
+    residual = lq - small
+    if not all(key.is_consistent for key in keys):
+        removed = warp(torch.cat([key.removed for key in keys]), match.flows)
+        residual -= removed[1:].lerp(removed[:1], match.share)
     details = _detail(torch.cat([lq, residual]))
     wanted = (details[0].abs().mean() + _MIN_DETAIL) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
     lacking = float(wanted / sharpness(blend).clamp(min=1e-9)) - 1

@@ -23,6 +23,8 @@ SMOOTH_CLIPS = {
 }
 DEFOCUS, GRAIN = 0.4, 1.3
 """Smooth clips get a Gaussian blur of so many LQ pixels, and this much sensor noise, in levels."""
+FRAME_STEP = 2
+"""They take every second frame of a built-in clip, which hardly moves at their size."""
 SUBTITLES = ("Where are you going?", "We leave at 7:45!")
 CARD_PIXELS, MAX_CARDS = 48 * 48, 2
 """Small crops get several test cards of each kind, which together have about this many LQ pixels."""
@@ -73,7 +75,8 @@ def _size(cropping: Cropping) -> tuple[int, int]:
 @functools.lru_cache(maxsize=6)
 def _smooth_clip(name: str, frames: int, size: tuple[int, int], scale: int) -> Frames:
     height, width = (4 * math.ceil(scale * side / 4) for side in size)
-    sharp = builtin.render_clip(name, frames=frames, height=height, width=width, degraded=False).hr
+    length = FRAME_STEP * (frames - 1) + 1
+    sharp = builtin.render_clip(name, frames=length, height=height, width=width, degraded=False).hr[::FRAME_STEP]
     blur = ImageFilter.GaussianBlur(DEFOCUS * scale)
     clip = video.frames_to_tensor(
         np.stack([np.asarray(Image.fromarray(frame).filter(blur)) for frame in sharp])

@@ -207,7 +207,7 @@ class KeyFrameSearch:
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
                 if self.reducer.timer.is_faster("the model with key frames", timing["time_ratio_every_frame"]):
                     return candidate, rejected
-            rejected.append((candidate, describe_rejection(candidate, used)))
+            rejected.append((candidate, describe_rejection(candidate, tolerance)))
             if not ACCEPTED < used < math.inf:  # more key frames would neither mend it nor be faster
                 break
         return None, rejected

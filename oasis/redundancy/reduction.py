@@ -156,7 +156,7 @@ class Reducer:
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
                 if self._beats(proposal.variant, timing, 1.0):
                     return self._finish(candidate, rejected)
-            rejected.append((candidate, describe_rejection(candidate, used)))
+            rejected.append((candidate, describe_rejection(candidate, tolerance)))
             if ACCEPTED < used < math.inf:
                 target = self._aim_lower(proposal, used, target, len(rejected))
             elif proposal.pruning.steps:  # it did not run, or was no faster: give up pruning, then this precision
@@ -243,8 +243,8 @@ class Reducer:
         if self.timer.baseline["mode"] == EAGER and not (self.timer.export_plan.whole or self.network.is_simplified):
             return None
         candidate = self._verified(UNCHANGED.variant, 0)
-        if (used := verification.largest_share_used(candidate.verification, _LOSSLESS)) > 1:
-            rejected.append((candidate, describe_rejection(candidate, used)))
+        if verification.largest_share_used(candidate.verification, _LOSSLESS) > 1:
+            rejected.append((candidate, describe_rejection(candidate, _LOSSLESS)))
             return None
         return replace(candidate, result=candidate.result | {"timing": self.lossless_timing()})
 
@@ -351,8 +351,9 @@ class Reducer:
             torch.cuda.empty_cache()
 
 
-def describe_rejection(candidate: Candidate, used: float) -> str:
-    """Return why a model was not handed over, given the largest share of the tolerance that it used."""
+def describe_rejection(candidate: Candidate, tolerance: Tolerance) -> str:
+    """Return why a model was not handed over."""
     if error := candidate.verification.get("error") or candidate.result["timing"].get("error"):
         return f"failed: {error}"
-    return f"used {100 * used:.0f} % of the tolerance" if used > ACCEPTED else "was no faster in its final timing"
+    used, phrase = verification.tightest_limit(candidate.verification, tolerance)
+    return phrase if used > ACCEPTED else "was no faster in its final timing"

@@ -1,6 +1,5 @@
 """The int8 file for TensorRT, which needs zero points of 0. Its quality is verified on the CPU, and it is not timed."""
 
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -65,9 +64,10 @@ def make_file(reducer: Reducer, best: Candidate | None, tolerance: Tolerance) ->
         finally:
             reducer.release()
         assert file.verification is not None
-        if (used := verification.largest_share_used(file.verification, tolerance)) <= ACCEPTED:
+        used, phrase = verification.tightest_limit(file.verification, tolerance)
+        if used <= ACCEPTED:
             return file
-        reason = f"it used {100 * used:.0f} % of the tolerance" if used < math.inf else file.verification["error"]
+        reason = f"it {phrase}"
     return TensorRTFile(reason=reason)
 
 

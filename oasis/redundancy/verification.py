@@ -40,6 +40,8 @@ GENERATED_SHARE, DRAWN_FRAMES = 0.1, 4
 HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
 REQUIRED = (HELD_OUT, SMOOTH)
 """The groups of clips that must be within the tolerance. Drawn frames are only reported."""
+_LIMITS = {"psnr": "PSNR", "lpips": "LPIPS", "flicker": "flicker", "sharpness": "sharpness", "tile": "the worst tile"}
+_LIMITS["distance"] = "the distance to the original"
 Verification = Mapping[str, Any]
 """`clips`: a row for each clip, with its `group`, `size` and scores, and `skipped`: why other clips have no row,
 by name. Or an `error`."""
@@ -184,7 +186,17 @@ def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:
     return [row for row in verification.get("clips", ()) if row["group"] == group]
 
 
+def tightest_limit(verification: Verification, tolerance: Tolerance) -> tuple[float, str]:
+    """Return the largest share of any limit that a model uses on a required group, and a phrase that says so."""
+    groups = {group: mean_scores(rows) for group in REQUIRED if (rows := rows_of(verification, group))}
+    shares = [
+        (share, f"used {100 * share:.0f} % of the tolerance for {_LIMITS[limit]} on the {group} clips")
+        for group, means in groups.items()
+        for limit, share in quality.tolerance_used(means, tolerance).items()
+    ]
+    return max(shares, default=(math.inf, f"failed: {verification.get('error')}"))
+
+
 def largest_share_used(verification: Verification, tolerance: Tolerance) -> float:
     """Return the largest share of any limit that a model uses on a required group; infinite if it did not run."""
-    means = [mean_scores(rows) for group in REQUIRED if (rows := rows_of(verification, group))]
-    return max((max(quality.tolerance_used(scores, tolerance).values()) for scores in means), default=math.inf)
+    return tightest_limit(verification, tolerance)[0]
