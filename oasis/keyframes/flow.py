@@ -77,18 +77,27 @@ def estimate_flow(levels: Sequence[Level], frames: Sequence[int], keys: Sequence
         for _ in range(ITERATIONS[min(depth, len(ITERATIONS) - 1)]):
             # Each window solves for its whole flow, not for an update, which keeps the field smooth.
             flow = enlarge(coarse, image.shape[2:])
-            target = image - warp(key, flow)
+            target = image - warp(key, flow, outside=image)
             target.addcmul_(gradient[:, :1], flow[:, :1]).addcmul_(gradient[:, 1:], flow[:, 1:])
             sums = blur(window_means(gradient * target)).add_(blur(coarse), alpha=PRIOR)
             coarse = torch.addcmul(inverse[:, 0] * sums[:, :1], inverse[:, 1], sums[:, 1:])
     return enlarge(coarse, levels[0].image.shape[2:])
 
 
-def warp(images: Float[Tensor, "n c h w"], flow: Float[Tensor, "n 2 h w"], mode: str = "bilinear") -> Tensor:
-    """Sample images along a flow; the borders are repeated."""
+def warp(
+    images: Float[Tensor, "n c h w"],
+    flow: Float[Tensor, "n 2 h w"],
+    mode: str = "bilinear",
+    outside: Float[Tensor, "n c h w"] | None = None,
+) -> Float[Tensor, "n c h w"]:
+    """Sample images along a flow. Where it leaves them, take the pixel of `outside`, or else repeat their borders."""
     centres, pixel = _grid(*flow.shape[2:], flow.device)
-    grid = torch.addcmul(centres, flow, pixel).permute(0, 2, 3, 1)
-    return F.grid_sample(images, grid, mode, "border", align_corners=False)
+    grid = torch.addcmul(centres, flow, pixel)
+    warped = F.grid_sample(images, grid.permute(0, 2, 3, 1), mode, "border", align_corners=False)
+    if outside is None:
+        return warped
+    across, down = grid.abs_().add_(pixel, alpha=0.25).split(1, dim=1)
+    return warped.lerp_(outside, torch.maximum(across, down).ge_(1))
 
 
 @functools.lru_cache(maxsize=32)

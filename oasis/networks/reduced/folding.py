@@ -7,7 +7,7 @@ are three kinds of fold:
 - ``layer``: a module that amounts to one convolution or linear layer, such as SPAN's Conv3XC, is replaced by it.
 - ``mode``: a module whose ``train()`` or ``eval()`` rewrites weights gets the methods of `nn.Module` back.
 
-Two more kinds, which `oasis.redundancy.exact` finds, list the ``modules`` that they replace:
+Two more kinds, which `oasis.redundancy.ranking.exact` finds, list the ``modules`` that they replace:
 
 - ``unused``: a module whose result never reaches the output gives way to a stand-in.
 - ``merged``: modules that together compute one convolution are replaced by it.

@@ -39,7 +39,8 @@ class _Chain:
     def differentiate(self, shape: Sequence[int], pixel: Sequence[int], weights: Tensor) -> tuple[Tensor, Tensor]:
         """Return an output pixel for a zero input, and the gradient of each weighted sum of its channels."""
         zeros = torch.zeros(len(weights), *shape, device=self.device, requires_grad=True)
-        values = self(zeros).movedim((0, 1), (-2, -1))[tuple(pixel)]
+        # No transposed view: with one sample, torch's batch norm misreads the layout of such a gradient.
+        values = self(zeros)[(slice(None), slice(None), *pixel)]
         return values[0].detach(), torch.autograd.grad((values * weights).sum(), zeros)[0]
 
 
