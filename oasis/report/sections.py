@@ -222,6 +222,7 @@ def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], open
             "anchor": anchors[path.name],
             "tables": [(table, *_preview_table(path / table["file"])) for table in section.tables],
             "url": lambda name, path=path: quote(Path(os.path.relpath(path / name, folder)).as_posix()),
+            "has_file": lambda name, path=path: (path / name).is_file(),
             "record": records.flatten_record(section.record, " ").items(),
         }
         for path, section in sections.items()
