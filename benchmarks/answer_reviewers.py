@@ -27,7 +27,7 @@ from oasis.data import clips
 from oasis.heads import adapters
 from oasis.heads.description import local_head_patterns
 from oasis.heads.probe import measure_heads
-from oasis.redundancy.head_effect import EffectMeter
+from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.report import charts
 from oasis.routing import decide
 from oasis.routing.rules import Rule

@@ -25,7 +25,7 @@ from typing import Any
 
 from oasis import compat as compat
 
-__version__ = "0.2.0.dev0"
+__version__ = "0.2.0"
 __all__ = [
     "ModelSpec",
     "analyze",
@@ -44,7 +44,7 @@ _MODULES_OF_FUNCTIONS = {
     "analyze": "oasis.redundancy.api",
     "bench": "oasis.benchmark.api",
     "evaluate": "oasis.score.evaluation",
-    "head_importance": "oasis.redundancy.head_importance",
+    "head_importance": "oasis.redundancy.ranking.head_importance",
     "load_model": "oasis.networks.loader",
     "profile_model": "oasis.profiling.api",
     "upscale_video": "oasis.upscale.api",

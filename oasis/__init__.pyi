@@ -5,7 +5,7 @@ from oasis.networks.loader import load
 from oasis.networks.spec import ModelSpec as ModelSpec
 from oasis.profiling.api import profile_model as profile_model
 from oasis.redundancy.api import analyze as analyze
-from oasis.redundancy.head_importance import head_importance as head_importance
+from oasis.redundancy.ranking.head_importance import head_importance as head_importance
 from oasis.score.evaluation import evaluate as evaluate
 from oasis.upscale.api import upscale_video as upscale_video
 from oasis.verification import verify as verify

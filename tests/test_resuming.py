@@ -113,10 +113,7 @@ COMMANDS = {
         refusal="seed 0 1",
     ),
 }
-EXTRAS = ("compare", "repair")
-NAMES = [
-    pytest.param(name, marks=pytest.mark.exhaustive if name in EXTRAS else ()) for name in COMMANDS if name != "study"
-]
+NAMES = [name for name in COMMANDS if name != "study"]
 """test_study.py already stops, resumes and refuses a study, whose parts are harm and frontier."""
 each_command = pytest.mark.parametrize("name", NAMES)
 

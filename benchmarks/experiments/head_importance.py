@@ -20,13 +20,13 @@ from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
-from oasis.redundancy.axes.heads import Heads
-from oasis.redundancy.axis import Removal, merge_units
-from oasis.redundancy.execution import Evaluator, build
+from oasis.redundancy.executing.execution import Evaluator, build
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
-from oasis.redundancy.samples import Cropping, Sample, load_samples
+from oasis.redundancy.ranking.axes.heads import Heads
+from oasis.redundancy.ranking.axis import Removal, merge_units
+from oasis.redundancy.ranking.planning import ablate, plan_axes, rank_by_gradients
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "head_importance.csv"
 OTHER_KL = {"dat-light": STORED.parents[1] / "heads" / "harm-dat-light" / "heads.csv"}

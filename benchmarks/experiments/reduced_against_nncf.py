@@ -25,13 +25,14 @@ from oasis import files, runs
 from oasis.deploy.runtime import Session, import_openvino
 from oasis.networks import loader
 from oasis.networks.reduced.graphs import MODEL_FILE
-from oasis.redundancy import generated_clips, quality
-from oasis.redundancy.aggregation import mean_scores
-from oasis.redundancy.exporting import export_frame
+from oasis.redundancy import quality
+from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.executing.exporting import export_frame
+from oasis.redundancy.inputs import generated_clips
+from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples, read_samples
 from oasis.redundancy.options import MAX_SIDE, Tolerance
-from oasis.redundancy.reduction import TARGET
-from oasis.redundancy.samples import Cropping, Sample, load_samples, read_samples
-from oasis.redundancy.verification import GENERATED_SIZE
+from oasis.redundancy.reducing.reduction import TARGET
+from oasis.redundancy.reducing.verification import GENERATED_SIZE
 from oasis.runs.timing import measure
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "nncf.csv"

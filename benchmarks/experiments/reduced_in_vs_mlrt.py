@@ -31,9 +31,9 @@ from oasis.data import builtin
 from oasis.deploy.runtime import Session
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.spec import Convention
+from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.quality import psnr_between, psnr_y
-from oasis.redundancy.samples import Cropping, read_samples
-from oasis.redundancy.tensorrt import FILE as TENSORRT_FILE
+from oasis.redundancy.reducing.tensorrt import FILE as TENSORRT_FILE
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy"
 HEIGHT, WIDTH = 144, 180

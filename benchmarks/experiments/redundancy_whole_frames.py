@@ -19,9 +19,9 @@ from torch import nn
 from oasis import files, runs
 from oasis.networks import loader
 from oasis.redundancy import quality
-from oasis.redundancy.fresh_process import upscale
+from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
-from oasis.redundancy.samples import Cropping, Sample, read_samples
+from oasis.redundancy.reducing.fresh_process import upscale
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "whole_frames.csv"
 MAX_CLIPS = 30

@@ -16,7 +16,7 @@ from oasis.data import builtin
 from oasis.files import tables
 from oasis.heads import adapters
 from oasis.heads.description import local_head_patterns
-from oasis.redundancy.head_effect import EffectMeter
+from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices, Rule
 from oasis.studies.degraded import degrade

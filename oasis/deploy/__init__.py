@@ -2,5 +2,5 @@
 
 A `deployment` is one way to run a model; it lets `dispatch` send calls to a session of the `runtime`. A new runtime
 needs a session class in `runtime`, a mode in `deployment`, and an entry among the alternatives that
-`oasis.redundancy.timing` times and that `oasis.networks.reduced.recipe` loads.
+`oasis.redundancy.executing.timing` times and that `oasis.networks.reduced.recipe` loads.
 """

@@ -21,20 +21,20 @@ from oasis.model.oasis import Oasis
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.loader import LoadedModel
-from oasis.redundancy import exact, quality, temporal
-from oasis.redundancy.axis import Plan, Variant
-from oasis.redundancy.breakdown import cost_by_part
+from oasis.redundancy import quality
 from oasis.redundancy.cache import Cache
-from oasis.redundancy.execution import Batch, Evaluator, Result, run_batch
-from oasis.redundancy.gradients import OUT_OF_MEMORY
+from oasis.redundancy.executing.breakdown import cost_by_part
+from oasis.redundancy.executing.execution import Batch, Evaluator, Result, run_batch
+from oasis.redundancy.executing.timing import Timer
+from oasis.redundancy.executing.workers import Workers
+from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel, use_default_dtype
+from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, load_samples, read_samples
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
-from oasis.redundancy.original_model import OriginalModel, use_default_dtype
-from oasis.redundancy.planning import plan_axes
-from oasis.redundancy.reduction import Reducer
-from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples
-from oasis.redundancy.timing import Timer
-from oasis.redundancy.verification import HeldOut, Verifier
-from oasis.redundancy.workers import Workers
+from oasis.redundancy.ranking import exact, temporal
+from oasis.redundancy.ranking.axis import Plan, Variant
+from oasis.redundancy.ranking.planning import plan_axes
+from oasis.redundancy.reducing.reduction import Reducer
+from oasis.redundancy.reducing.verification import HeldOut, Verifier
 from oasis.runs import dist
 from oasis.runs.code_hashes import hash_sources
 from oasis.runs.precision import exact_float32

@@ -15,10 +15,10 @@ from torch import nn
 from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
+from oasis.redundancy.inputs.samples import Clips
 from oasis.redundancy.options import AXES, Options, Tolerance, Workload, check_finetune
 from oasis.redundancy.outcome import reduce_within
 from oasis.redundancy.result import RedundancyReport, check_folder
-from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
 from oasis.score.devices import choose_device
 

@@ -4,15 +4,15 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from oasis.redundancy import tensorrt
 from oasis.redundancy.analysis import Analysis
-from oasis.redundancy.axis import Variant
-from oasis.redundancy.execution import Result
-from oasis.redundancy.key_frames import KeyFrameOutcome, KeyFrameSearch
+from oasis.redundancy.executing.execution import Result
+from oasis.redundancy.executing.timing import describe_noise
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.reduction import Candidate, Reduction
-from oasis.redundancy.search import key_of
-from oasis.redundancy.timing import describe_noise
+from oasis.redundancy.ranking.axis import Variant
+from oasis.redundancy.reducing import tensorrt
+from oasis.redundancy.reducing.key_frames import KeyFrameOutcome, KeyFrameSearch
+from oasis.redundancy.reducing.reduction import Candidate, Reduction
+from oasis.redundancy.reducing.search import key_of
 from oasis.runs.precision import exact_float32
 
 

@@ -17,8 +17,8 @@ from torch import Tensor
 from oasis import video
 from oasis.data.weights import MissingWeights
 from oasis.keyframes.transfer import sharpness
+from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.samples import Sample
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
 from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse

@@ -24,17 +24,20 @@ from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
-from oasis.redundancy import aggregation, axis_findings, breakdown, exporting, key_frames, temporal, tensorrt
 from oasis.redundancy.analysis import Analysis
-from oasis.redundancy.answer import answer, comparisons
+from oasis.redundancy.executing import aggregation, breakdown, exporting
+from oasis.redundancy.executing.timing import describe_noise
 from oasis.redundancy.options import Tolerance, check_finetune
 from oasis.redundancy.outcome import Outcome, reduce_within
-from oasis.redundancy.reduction import Candidate
-from oasis.redundancy.reduction_findings import describe_key_frames, describe_reduction, measurements
-from oasis.redundancy.saving import checked_clip_graph
-from oasis.redundancy.search import UNCHANGED
-from oasis.redundancy.timing import describe_noise
-from oasis.redundancy.verification import HELD_OUT
+from oasis.redundancy.ranking import temporal
+from oasis.redundancy.reducing import key_frames, tensorrt
+from oasis.redundancy.reducing.reduction import Candidate
+from oasis.redundancy.reducing.saving import checked_clip_graph
+from oasis.redundancy.reducing.search import UNCHANGED
+from oasis.redundancy.reducing.verification import HELD_OUT
+from oasis.redundancy.reporting import axis_findings
+from oasis.redundancy.reporting.answer import answer, comparisons
+from oasis.redundancy.reporting.reduction_findings import describe_key_frames, describe_reduction, measurements
 from oasis.runs.precision import exact_float32
 
 if TYPE_CHECKING:
@@ -145,7 +148,7 @@ class RedundancyReport:
     __repr__ = __str__
 
     def _repr_html_(self) -> str:
-        from oasis.redundancy.figure import render
+        from oasis.redundancy.reporting.figure import render
         from oasis.report.html import render_template
 
         image = base64.b64encode(render(self.figure(), "png")).decode("ascii")
@@ -158,7 +161,7 @@ class RedundancyReport:
 
     def figure(self) -> "Figure":
         """Return the matplotlib figure: quality against cost, and panels on frames, parts, units and precision."""
-        from oasis.redundancy.figure import describe_original, draw
+        from oasis.redundancy.reporting.figure import describe_original, draw
 
         analysis = self._analysis
         name = analysis.record["model"] + ("" if analysis.record["trained"] else " (random weights)")
@@ -368,7 +371,7 @@ def _file_hashes(folder: Path) -> dict[str, str]:
 
 
 def _write_figure(figure: "Figure", *paths: Path) -> None:
-    from oasis.redundancy.figure import render
+    from oasis.redundancy.reporting.figure import render
 
     for path in paths:
         files.write_bytes(path, render(figure, path.suffix.lower().removeprefix(".")))

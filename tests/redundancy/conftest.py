@@ -3,7 +3,9 @@ import weakref
 import pytest
 
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import execution, quality, verification
+from oasis.redundancy import quality
+from oasis.redundancy.executing import execution
+from oasis.redundancy.reducing import verification
 
 
 @pytest.fixture(scope="module")

@@ -5,9 +5,9 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.samples import Cropping, read_samples
 
 WIDTH = 8
 

@@ -12,13 +12,13 @@ from torch import nn
 
 import oasis
 from oasis.errors import UserError
-from oasis.redundancy import planning
-from oasis.redundancy.aggregation import mean_scores
-from oasis.redundancy.axes import precision
-from oasis.redundancy.axis_findings import strongest_within_tolerance
+from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import compare, flicker, is_within, scores
-from oasis.redundancy.samples import Cropping, Sample, load_samples
+from oasis.redundancy.ranking import planning
+from oasis.redundancy.ranking.axes import precision
+from oasis.redundancy.reporting.axis_findings import strongest_within_tolerance
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 CONVENTION = {

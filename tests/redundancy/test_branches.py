@@ -14,9 +14,9 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.stand_ins import Skip, StandIn
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Plan, merge_units
-from oasis.redundancy.planning import plan_axes
+from oasis.redundancy.ranking.axes import apply_steps
+from oasis.redundancy.ranking.axis import Plan, merge_units
+from oasis.redundancy.ranking.planning import plan_axes
 
 KINDS = {
     "flow.coarse": ["zeros"],

@@ -10,12 +10,13 @@ from torch import nn
 from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.networks import loader
-from oasis.redundancy import execution, timing, verification
 from oasis.redundancy.cache import Cache
+from oasis.redundancy.executing import execution, timing
+from oasis.redundancy.executing.timing import Runnable, Timer
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Cropping, Sample
 from oasis.redundancy.options import Options, Workload
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.samples import Cropping, Sample
-from oasis.redundancy.timing import Runnable, Timer
+from oasis.redundancy.reducing import verification
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 

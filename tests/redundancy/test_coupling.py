@@ -6,9 +6,9 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks.reduced import layers
-from oasis.redundancy.channel_order import elimination_order
-from oasis.redundancy.coupling import trace_coupling
-from oasis.redundancy.refit import InputStatistics
+from oasis.redundancy.inputs.refit import InputStatistics
+from oasis.redundancy.ranking.channel_order import elimination_order
+from oasis.redundancy.ranking.coupling import trace_coupling
 
 
 class Wired(nn.Module):

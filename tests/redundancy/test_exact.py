@@ -17,7 +17,7 @@ from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.folding import apply_folds
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import exact
+from oasis.redundancy.ranking import exact
 
 
 class Expanded(nn.Module):

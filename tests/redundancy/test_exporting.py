@@ -11,10 +11,10 @@ from oasis.deploy import export, parts
 from oasis.deploy.runtime import GraphError
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
-from oasis.redundancy import exporting
+from oasis.redundancy.executing import exporting
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.samples import Sample
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}
 

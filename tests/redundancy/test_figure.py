@@ -6,11 +6,11 @@ import pytest
 
 import oasis
 from oasis.networks.reduced.steps import Step
-from oasis.redundancy import breakdown
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import merge_units
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.planning import plan_axes
+from oasis.redundancy.executing import breakdown
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.ranking.axes import apply_steps
+from oasis.redundancy.ranking.axis import merge_units
+from oasis.redundancy.ranking.planning import plan_axes
 
 
 def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():

@@ -13,8 +13,9 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of
-from oasis.redundancy import quality, verification
+from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.reducing import verification
 
 pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 SOURCE = """

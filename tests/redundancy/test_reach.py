@@ -7,9 +7,9 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks.inference import forward_clip, root_of
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.planning import plan_axes
-from oasis.redundancy.samples import Cropping, read_samples
+from oasis.redundancy.inputs.samples import Cropping, read_samples
+from oasis.redundancy.ranking.axes import apply_steps
+from oasis.redundancy.ranking.planning import plan_axes
 
 conv = planted.conv
 

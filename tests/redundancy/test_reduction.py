@@ -28,9 +28,10 @@ from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
-from oasis.redundancy import execution, fresh_process
+from oasis.redundancy.executing import execution
+from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
-from oasis.redundancy.timing import Timer
+from oasis.redundancy.reducing import fresh_process
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}

@@ -144,7 +144,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("engine", ["local", pytest.param("ray", marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("engine", ["local", "ray"])
 def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatch, request):
     if engine == "ray":
         pytest.importorskip("ray")
@@ -160,7 +160,7 @@ def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatc
 @pytest.mark.slow
 def test_int8_runs_on_a_published_network(published, warm_processes, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("basicvsr-reds4")))
-    monkeypatch.setattr("oasis.redundancy.verification.FRAMES", 2)
+    monkeypatch.setattr("oasis.redundancy.reducing.verification.FRAMES", 2)
     small = {"max_clips": 1, "frames": 2, "crop": (16, 16), "modules": "spynet.*.5,forward_trunk.main.2.[0-3],upconv*"}
     report = oasis.analyze("basicvsr-reds4", axes="precision", device="cpu", budget=1, size=(16, 16), **small)
     rows = report.variants.query("variant == 'int8' and selection == 'importance'")

@@ -12,10 +12,13 @@ from oasis import video
 from oasis.deploy.runtime import Session
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
-from oasis.redundancy import exporting, generated_clips, quality, static_int8
+from oasis.redundancy import quality
+from oasis.redundancy.executing import exporting
+from oasis.redundancy.inputs import generated_clips
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import Options
-from oasis.redundancy.original_model import OriginalModel
-from oasis.redundancy.samples import Cropping, read_samples
+from oasis.redundancy.ranking import static_int8
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
 

@@ -9,8 +9,9 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
-from oasis.redundancy import axis_findings, temporal
-from oasis.redundancy.samples import Cropping
+from oasis.redundancy.inputs.samples import Cropping
+from oasis.redundancy.ranking import temporal
+from oasis.redundancy.reporting import axis_findings
 
 CONVENTION = {"value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
 

@@ -16,8 +16,10 @@ from oasis import files, runs
 from oasis.data import builtin
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
-from oasis.redundancy import execution, exporting, fresh_process, samples
 from oasis.redundancy.cache import Cache
+from oasis.redundancy.executing import execution, exporting
+from oasis.redundancy.inputs import samples
+from oasis.redundancy.reducing import fresh_process
 from oasis.runs import failures
 from oasis.upscale.network import load_network
 

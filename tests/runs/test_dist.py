@@ -227,7 +227,6 @@ def address_of_cluster_with_token() -> Iterator[str]:
         head.communicate()  # closes its input, and it ends
 
 
-@pytest.mark.exhaustive
 def test_a_real_cluster_takes_its_token_and_asks_for_it(address_of_cluster_with_token: str) -> None:
     def join(variables: dict[str, str]) -> str:
         environment = os.environ | {"RAY_ADDRESS": address_of_cluster_with_token} | variables

@@ -318,7 +318,6 @@ def launch_training(request: TrainingSettings, out: Path, parallel: str, *launch
 
 
 @pytest.mark.usefixtures("warm_processes")
-@pytest.mark.exhaustive
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
     request = TrainingSettings(
         preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start="tiny"
@@ -332,7 +331,6 @@ def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_
     assert any(not torch.equal(tensor, started[name]) for name, tensor in alone.items())
 
 
-@pytest.mark.exhaustive
 def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tmp_path: Path, shards: Path) -> None:
     request = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, steps=12), start="tiny")
     run_training(request, tmp_path / "whole")

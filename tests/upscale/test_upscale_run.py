@@ -603,7 +603,6 @@ def test_a_full_disk_keeps_finished_segments(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("default_allocator")
-@pytest.mark.exhaustive
 def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
     model, peaks = checkpoint(tmp_path / "little"), []
     for frames in (60, 540):

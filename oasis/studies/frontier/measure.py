@@ -1,4 +1,4 @@
-"""`oasis frontier`: execute whole routings on held-out clips, as a front end of `oasis.redundancy.head_ablation`.
+"""`oasis frontier`: execute whole routings on held-out clips, as a front end of `redundancy`'s `head_ablation`.
 
 For each FLOPs budget, heads are chosen by attention statistics, by importance, by ablation and at random.
 """
@@ -17,7 +17,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import DiffusersOptions, common_grid
 from oasis.heads.description import local_head_patterns
-from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
+from oasis.redundancy.executing.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.sections import Section
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.decide import Rule

@@ -1,4 +1,4 @@
-"""`oasis harm`: head importance by ablation, as a front end of `oasis.redundancy.head_ablation`.
+"""`oasis harm`: head importance by ablation, as a front end of `oasis.redundancy.executing.head_ablation`.
 
 On every clip, each head is restricted to a local pattern alone, then each layer as a whole, then a random sample of
 pairs of heads. Variants are batched by the first layer that changes. `page` shows which statistics predict the error.
@@ -26,7 +26,7 @@ from oasis.heads import adapters
 from oasis.model.attention import attend
 from oasis.model.configs import with_stored_window
 from oasis.model.cost import attended_pairs
-from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
+from oasis.redundancy.executing.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.sections import Section
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid

@@ -277,7 +277,7 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     with replacing_results(out, "profile") as folder:
         head_tables = _measure_clips(plan, pool, {clip: query_attention})
         if plan.request.needs_importance:
-            from oasis.redundancy.head_importance import with_importance
+            from oasis.redundancy.ranking.head_importance import with_importance
 
             heads_with_importance = with_importance(head_tables.heads, adapter, plan.clips, plan.patterns)
             head_tables = head_tables._replace(heads=heads_with_importance)

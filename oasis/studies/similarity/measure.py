@@ -17,7 +17,7 @@ import oasis
 from oasis import files, heads, runs
 from oasis.data import clips
 from oasis.model.oasis import Oasis
-from oasis.redundancy.head_effect import EffectMeter
+from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.report import charts
 from oasis.report.sections import read_section, write_report
 from oasis.routing import RoutingTable

@@ -147,7 +147,7 @@ def small_crops(analysis: Any) -> None:
     change(analysis, IMAGE_CROP=(16, 16), VIDEO_CROP=(16, 16))
 
 
-@shrinks("oasis.redundancy.verification")
+@shrinks("oasis.redundancy.reducing.verification")
 def short_verification(verification: Any) -> None:
     change(verification, FRAMES=2, BUILTIN_SIZE=(16, 24), GENERATED_SIZE=(16, 24))
 
@@ -157,7 +157,7 @@ def few_timings(comparison: Any) -> None:
     change(comparison, LOOKS=(6,))
 
 
-@shrinks("oasis.redundancy.axis")
+@shrinks("oasis.redundancy.ranking.axis")
 def one_level(axis: Any) -> None:
     ranked_batches = axis.ranked_batches
 

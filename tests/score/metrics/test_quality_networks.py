@@ -170,7 +170,6 @@ def plain_maniqa(net, rgb):
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_maniqa_equals_its_paper_on_a_crop():
     from pyiqa.archs.maniqa_arch import MANIQA
 

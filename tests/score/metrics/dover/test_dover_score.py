@@ -176,7 +176,6 @@ def test_both_branches_equal_the_official_code(seeded_file: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_seeded_weights_score_a_clip_as_in_the_official_code(
     seeded_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

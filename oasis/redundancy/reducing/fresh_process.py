@@ -1,0 +1,109 @@
+"""Run a reduced folder in a new Python process, which shows that the folder holds all that the model needs."""
+
+import contextlib
+import os
+import subprocess
+import sys
+import tempfile
+import warnings
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import torch
+from safetensors.torch import load_file, save_file
+from torch import nn
+from torch.utils._python_dispatch import _disable_current_modes
+
+import oasis
+from oasis import video
+from oasis.deploy.dispatch import GraphFallbackWarning
+from oasis.keyframes.stream import Output
+from oasis.networks.inference import forward_clip
+from oasis.networks.key_frames import key_frames_of
+from oasis.redundancy.inputs.samples import Frames, Sample
+from oasis.runs.precision import exact_float32
+from oasis.runs.user_code import describe_error
+from oasis.upscale.network import load_network
+
+
+class Upscaled(NamedTuple):
+    """The frames of a clip as they would be saved, and the share of each that went through the network."""
+
+    frames: Frames
+    computed: torch.Tensor
+
+    @classmethod
+    def of(cls, outputs: Iterable[Output]) -> "Upscaled":
+        """Round outputs one at a time; raise RuntimeError if one is not finite."""
+        frames, computed = [], []
+        for output in outputs:
+            if not output.frame.sum(dtype=torch.float32).isfinite():
+                raise RuntimeError("its output contains NaN or infinity")
+            frames.append(video.from_network(output.frame.permute(2, 0, 1)).cpu())
+            computed.append(output.computed)
+        return cls(torch.stack(frames).contiguous(), torch.tensor(computed, dtype=torch.float64))
+
+
+def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -> Iterator[Upscaled]:
+    """Load a model as `oasis upscale` does, and yield its output for each clip.
+
+    Raises:
+        RuntimeError: If the model cannot be loaded or run.
+    """
+    with tempfile.TemporaryDirectory(prefix="oasis-") as exchange:
+        save_file({str(number): lq.contiguous().clone() for number, lq in enumerate(clips)}, Path(exchange, "lq"))
+        arguments = [str(folder.resolve()), exchange, device, str(torch.get_num_threads())]
+        # The same OASIS as here, and not a module of the working directory that has the name of a dependency.
+        path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(Path(oasis.__file__).parents[1]))))
+        done = subprocess.run(
+            [sys.executable, "-m", __name__, *arguments],
+            env=os.environ | {"PYTHONPATH": path, "PYTHONSAFEPATH": "1"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+        )
+        if done.returncode:
+            lines = done.stderr.strip().splitlines() if done.returncode > 0 else []
+            raise RuntimeError(lines[-1][:300] if lines else "its process was killed, probably for lack of memory")
+        for number in range(len(clips)):
+            yield Upscaled(**load_file(Path(exchange, str(number))))
+
+
+@contextlib.contextmanager
+def without_fallback(device: str) -> Iterator[None]:
+    """Raise RuntimeError where a model would leave its graph for PyTorch, so that PyTorch is not verified instead."""
+    without_modes = _disable_current_modes() if device == "cpu" else contextlib.nullcontext()  # graphs yield to them
+    try:
+        with warnings.catch_warnings(action="error", category=GraphFallbackWarning), without_modes:
+            yield
+    except GraphFallbackWarning as warning:
+        raise RuntimeError(str(warning).partition(";")[0]) from warning
+
+
+@exact_float32()
+def upscale(model: nn.Module, lq: Frames, device: str) -> Upscaled:
+    """Return a model's output for a whole clip, as it would be saved.
+
+    Raises:
+        RuntimeError: If the output is not finite.
+    """
+    with without_fallback(device):
+        output = forward_clip(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
+    computed = key_frames.computed if (key_frames := key_frames_of(model)) else [1.0] * len(lq)
+    return Upscaled.of(map(Output, output[0].permute(1, 2, 3, 0), computed))
+
+
+def _main(folder: str, exchange: str, device: str, threads: str) -> None:
+    torch.set_num_threads(int(threads))
+    try:
+        model = load_network(folder, device).model
+        for name, lq in load_file(Path(exchange, "lq")).items():
+            save_file(upscale(model, lq, device)._asdict(), Path(exchange, name))
+    except Exception as error:  # the user's code may raise anything; the parent reports it
+        sys.exit(describe_error(error))
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

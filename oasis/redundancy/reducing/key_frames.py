@@ -1,0 +1,278 @@
+"""Key frames in the analysis: variants of the frames axis with their controls, and a last step of the reduced model.
+
+They are scored and timed on the whole frames that verify a model, because the video decides what they save.
+"""
+
+import bisect
+import functools
+import itertools
+import math
+import statistics
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import cached_property
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from oasis import video
+from oasis.errors import UserError
+from oasis.keyframes.selection import MIN_SIDE
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.stream import KeyFrameStream, Network, Output
+from oasis.networks import key_frames
+from oasis.networks.inference import forward_clip
+from oasis.networks.reduced import recipe
+from oasis.networks.reduced.steps import Step
+from oasis.networks.state import seeded
+from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.executing.execution import Result
+from oasis.redundancy.executing.timing import Runnable, Timing
+from oasis.redundancy.inputs import samples
+from oasis.redundancy.inputs.samples import Sample
+from oasis.redundancy.options import Tolerance
+from oasis.redundancy.quality import tolerance_used
+from oasis.redundancy.ranking.axis import IMPORTANCE, Variant
+from oasis.redundancy.reducing import fresh_process, verification
+from oasis.redundancy.reducing.fresh_process import Upscaled
+from oasis.redundancy.reducing.reduction import ACCEPTED, Candidate, Reducer, describe_rejection
+from oasis.redundancy.reducing.search import UNCHANGED, key_of
+from oasis.redundancy.reducing.verification import HELD_OUT
+from oasis.runs.user_code import describe_error
+
+NAME = "key frames"
+LEVELS = (1.0, 0.5, 0.2)
+"""The `tolerance` of the settings that are tried, until one passes."""
+CONTROLS = {"repeat": "the last output repeated", "bicubic": "bicubic upscaling"}
+"""What the controls show between the same key frames, by their `selection`."""
+MAX_COMPUTED = 0.95
+"""Key frames that leave a larger share to the network are neither timed nor handed over."""
+_FAILURES = (RuntimeError, ValueError, AssertionError, UserError, MemoryError)
+
+
+@dataclass(frozen=True)
+class KeyFrameOutcome:
+    """What key frames do for a model.
+
+    Attributes:
+        variants: The original with key frames, from the mildest variant to the strongest, and the controls.
+        accepted: The reduced model with key frames, if it passed verification and is faster.
+        rejected: Those that did not, with the reason.
+        note: Why there are no variants, or what the user can do.
+    """
+
+    variants: Sequence[tuple[Variant, Result]] = ()
+    accepted: Candidate | None = None
+    rejected: Sequence[tuple[Candidate, str]] = ()
+    note: str = ""
+
+
+@dataclass
+class KeyFrameSearch:
+    """Tries key frames on the original, and then on top of the reduced model.
+
+    Attributes:
+        reducer: Has made the reduced model.
+        calibration: Clips of several frames, to which the transfer is fitted.
+    """
+
+    reducer: Reducer
+    calibration: Sequence[Sample]
+
+    def run(self, best: Candidate | None, tolerance: Tolerance) -> KeyFrameOutcome:
+        """Return the variants, and `best` with key frames; that needs a folder, so a model with a `spec`."""
+        if not any(len(clip.lq) > 2 and min(clip.lq.shape[2:]) >= MIN_SIDE for clip in self._clips):
+            return KeyFrameOutcome(note="key frames need clips of at least three frames")
+        try:
+            variants, levels = self._variants(tolerance)
+            if not levels or self._unsuitable or self.reducer.loaded.spec is None:
+                return KeyFrameOutcome(variants, note=self._advice(passed=bool(levels)))
+            accepted, rejected = self._search(best, levels, tolerance)
+        except _FAILURES as error:
+            return KeyFrameOutcome(note=f"key frames failed ({describe_error(error)[:200]})")
+        finally:
+            self.reducer.release()
+        return KeyFrameOutcome(variants, accepted, rejected, self._advice(passed=True))
+
+    @cached_property
+    def _unsuitable(self) -> str | None:
+        return key_frames.unsuitable_reason(self.reducer.network.model)
+
+    @cached_property
+    def _clips(self) -> list[Sample]:
+        return self.reducer.verifier.usable(HELD_OUT)
+
+    @cached_property
+    def _settings(self) -> KeyFrameSettings:
+        if self._unsuitable:
+            return KeyFrameSettings(regions=False)
+        clips = [clip.with_length(3) for clip in self.calibration]
+        network = self.reducer.network
+
+        def fit() -> dict[str, Any]:
+            return asdict(key_frames.fit(network.model, [clip.input(network.options.device) for clip in clips]))
+
+        return KeyFrameSettings(**self.reducer.cache.record("key-frames", fit, clips=[clip.digest for clip in clips]))
+
+    def _advice(self, *, passed: bool) -> str:
+        verifier = self.reducer.verifier
+        if not verifier.has_gt:
+            return "without ground truth a gain counts as a loss; pass your own clips as --gt to judge key frames"
+        if passed and self._unsuitable:
+            return f"the reduced model computes every frame, because {self._unsuitable}"
+        if passed and self.reducer.loaded.spec is None:
+            return "a module in memory gets no reduced folder; use oasis.load_model(module, key_frames=True)"
+        if samples.are_builtin(verifier.held_out.lq, verifier.held_out.gt):
+            return "the built-in clips have synthetic motion; pass your own clips as --gt to judge key frames"
+        return ""
+
+    def _variants(self, tolerance: Tolerance) -> tuple[list[tuple[Variant, Result]], Sequence[float]]:
+        """Return the executed variants, and the levels from the strongest one that passes on."""
+        variants, levels = list[tuple[Variant, Result]](), LEVELS[: 1 if self._unsuitable else None]
+        while levels:
+            variants.insert(0, self._variant(levels[0], IMPORTANCE))
+            result = variants[0][1]
+            if result["flops_ratio"] > MAX_COMPUTED:
+                levels = ()
+            elif max(tolerance_used(mean_scores(result["clips"]), tolerance).values()) <= 1:
+                break
+            levels = levels[1:]
+        if (named := variants[0][0]).level < MAX_COMPUTED:
+            timing = self._timing(UNCHANGED.variant, 0, named.steps[0], final=False)
+            variants[0] = named, variants[0][1] | {"timing": timing}
+            variants += [self._variant(named.steps[0].settings["tolerance"], control) for control in CONTROLS]
+        return variants, levels
+
+    def _variant(self, level: float, selection: str) -> tuple[Variant, Result]:
+        settings, reducer = replace(self._settings, tolerance=level), self.reducer
+
+        def score() -> dict[str, Any]:
+            outputs = ((clip, self._upscale(clip, settings, selection)) for clip in self._clips)
+            compare = functools.partial(reducer.verifier.compare, with_lpips=selection == IMPORTANCE)
+            return {"clips": list(itertools.starmap(compare, outputs))}
+
+        key = {"clips": reducer.verifier.key, "selection": selection, **asdict(settings)}
+        clips = reducer.cache.record("key-frame-variant", score, **key)["clips"]
+        share = computed_share(clips)
+        between = f", {CONTROLS[selection]} between them" if selection in CONTROLS else ""
+        variant = Variant(
+            axis="frames",
+            name=NAME,
+            level=round(share, 4),
+            description=f"key frames, with the network on {100 * share:.0f} % of the frames{between}",
+            steps=(Step("frames", settings=asdict(settings)),),
+            selection=selection,
+        )
+        return variant, {"flops_ratio": share, "clips": clips}
+
+    @torch.no_grad()
+    @seeded()
+    def _upscale(self, clip: Sample, settings: KeyFrameSettings, selection: str) -> Upscaled:
+        """Return what the original gives with key frames. Its outputs for whole frames are known from verification."""
+        model, lq = self.reducer.network.model, self._input(clip)
+        frames, scale = lq[0].transpose(0, 1), self.reducer.verifier.held_out.cropping.scale
+        stream = KeyFrameStream(frames, self._replayed(model, clip), scale, settings)
+        steps = list(stream.steps(with_noise=not self._unsuitable))
+        keys = [step for step in steps if isinstance(step, int)]
+        if self._unsuitable and selection == IMPORTANCE:  # it sees only the key frames, as a shorter clip
+            outputs = forward_clip(model, lq[:, :, keys])[0]
+            stream = KeyFrameStream(frames, lambda number, _: outputs[:, keys.index(number)], scale, settings)
+        if selection == IMPORTANCE:
+            return Upscaled.of(stream.outputs(steps))
+        return Upscaled.of(_control(stream, keys, selection))
+
+    def _input(self, clip: Sample) -> Tensor:
+        network = self.reducer.network
+        return clip.input(network.options.device).to(getattr(network.model, "dtype", torch.float32))
+
+    def _replayed(self, model: torch.nn.Module, clip: Sample) -> Network:
+        """Return a network that looks whole frames up, and computes only regions."""
+        lq, known = (
+            self._input(clip),
+            self.reducer.verifier.original_frames(clip).to(self.reducer.network.options.device),
+        )
+        network = key_frames.single_frames(model, lq[0].transpose(0, 1))
+        return lambda number, crop: network(number, crop) if crop else video.to_network(known[number])
+
+    def _search(
+        self, best: Candidate | None, levels: Sequence[float], tolerance: Tolerance
+    ) -> tuple[Candidate | None, list[tuple[Candidate, str]]]:
+        base, rejected = best or self.reducer.saved(UNCHANGED.variant, 0), list[tuple[Candidate, str]]()
+        for level in levels:
+            candidate = self._verified(base, replace(self._settings, tolerance=level))
+            used = verification.largest_share_used(candidate.verification, tolerance)
+            if used <= ACCEPTED and computed_share(candidate.result["clips"]) <= MAX_COMPUTED:
+                timing = self._timing(base.variant, base.finetune, candidate.variant.steps[-1], final=True)
+                candidate = replace(candidate, result=candidate.result | {"timing": timing})
+                if self.reducer.timer.is_faster("the model with key frames", timing["time_ratio_every_frame"]):
+                    return candidate, rejected
+            rejected.append((candidate, describe_rejection(candidate, tolerance)))
+            if not ACCEPTED < used < math.inf:  # more key frames would neither mend it nor be faster
+                break
+        return None, rejected
+
+    def _verified(self, base: Candidate, settings: KeyFrameSettings) -> Candidate:
+        reducer, device = self.reducer, self.reducer.network.options.device
+        add = functools.partial(recipe.add_key_frames, settings=settings)
+        folder = reducer.saver.extend(base.folder, add, **asdict(settings))
+
+        def verify() -> dict[str, Any]:
+            reducer.release()
+            return dict(
+                reducer.verifier.verify(lambda clips: fresh_process.upscale_in_new_process(folder.path, clips, device))
+            )
+
+        key = {"files": folder.hashes, "clips": reducer.verifier.key, "openvino": reducer.timer.openvino}
+        record = reducer.cache.record("verified", verify, **key)
+        clips = verification.rows_of(record, HELD_OUT)
+        flops = base.result["flops_ratio"] * computed_share(clips)
+        variant = replace(
+            base.variant,
+            level=round(1 - flops, 4),
+            description=", ".join([base.variant.description] * bool(base.variant.steps) + [NAME]),
+            steps=(*base.variant.steps, Step("frames", settings=asdict(settings))),
+        )
+        result = {"flops_ratio": flops, "clips": clips, "timing": {}}
+        return replace(base, variant=variant, result=result, verification=record, folder=folder)
+
+    def _timing(self, variant: Variant, finetune: int, step: Step, *, final: bool) -> Timing:
+        """Time a model with key frames on the held-out clips, against itself on every frame."""
+        reducer, settings = self.reducer, KeyFrameSettings(**step.settings)
+
+        def compute() -> Timing:
+            lossless = Runnable(reducer.network.model, reducer.timer.lossless)
+            runnable = reducer.runnable(variant, finetune) if variant.steps else lossless
+            clips, model = [self._input(clip) for clip in self._clips], runnable.model
+            timer, with_key_frames = reducer.timer, key_frames.KeyFrameForward(model, settings)
+            if final and timer.can_time_whole(runnable, clips):
+                calls = [functools.partial(with_key_frames, lq) for lq in clips]
+                return timer.compare_on_clips(runnable, clips, calls, whole=True, final=final)
+            scale = reducer.verifier.held_out.cropping.scale
+            networks = [self._replayed(model, clip) for clip in self._clips]
+
+            def transfer(lq: Tensor, network: Network) -> float:
+                outputs = KeyFrameStream(lq[0].transpose(0, 1), network, scale, settings).outputs()
+                return sum(output.computed == 1 for output in outputs) * lq[0, 0, 0].numel()
+
+            parts = [functools.partial(transfer, *pair) for pair in zip(clips, networks, strict=True)]
+            return timer.compare_on_clips(runnable, clips, parts, whole=False, final=final)
+
+        key = {"model": key_of(variant, finetune), "clips": reducer.verifier.key, "final": final, **step.settings}
+        return reducer.cache.record("key-frame-time", compute, **key, **reducer.timer.key)
+
+
+def computed_share(clips: Sequence[Any]) -> float:
+    """Return the share of all frames of some scored clips that went through the network."""
+    shares = [share for clip in clips for share in clip["frames"]["computed"]]
+    return statistics.fmean(shares) if shares else math.nan
+
+
+def _control(stream: KeyFrameStream, keys: Sequence[int], selection: str) -> Iterator[Output]:
+    for number, frame in enumerate(stream.frames):
+        if number in keys or selection == "repeat":
+            output = stream.network(keys[bisect.bisect_right(keys, number) - 1], None)
+        else:
+            output = F.interpolate(frame[None].float(), scale_factor=stream.scale, mode="bicubic")[0]
+        yield Output(output.permute(1, 2, 0), float(number in keys))

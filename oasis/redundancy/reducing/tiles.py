@@ -1,0 +1,66 @@
+"""Find where in a clip a reduced model loses the most, because a mean hides a local artefact."""
+
+import base64
+import io
+import math
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from PIL import Image
+
+from oasis.redundancy.inputs.samples import Frames, Sample
+from oasis.video.luma import BT601_LIMITED
+
+TILE, CROP = 32, 96
+"""Sides in output pixels: of the tiles that are scored, and of the crops that show them."""
+
+
+def compare_tiles(output: Frames, original: Frames, clip: Sample) -> dict[str, Any]:
+    """Return `worst_tile`, the largest loss of a tile in dB, and `crops` of that tile and of a typical one.
+
+    The frame's mean squared error is added to both errors of a tile, so that a nearly exact tile cannot lose much.
+    Without ground truth, tiles are ranked by their distance to the original, and `worst_tile` is NaN.
+    """
+    reference = original if clip.gt is None else clip.gt
+    side = min(TILE, *output.shape[2:])
+    errors = _tile_errors(output, reference, side)
+    before = _tile_errors(original, reference, side)
+    floor = before.mean((1, 2), keepdim=True) + 1
+    losses = 10 * ((errors + floor) / (before + floor)).log10()
+    # A typical tile has the median loss among the quarter of the tiles with the most contrast.
+    contrast = _tile_errors(reference, reference.roll(2, 3), side).flatten()
+    detailed = contrast.topk(math.ceil(len(contrast) / 4)).indices
+    indices = {"typical": detailed[losses.flatten()[detailed].median(0).indices], "worst": losses.argmax()}
+    crops = {}
+    for name, index in indices.items():
+        frame, row, column = (int(value) for value in torch.unravel_index(index, losses.shape))
+        centre = (row * side + side // 2, column * side + side // 2)
+        top, left = (
+            max(0, min(at - CROP // 2, size - CROP)) for at, size in zip(centre, output.shape[2:], strict=True)
+        )
+        videos = {"original": original, "reduced": output} | ({} if clip.gt is None else {"ground truth": clip.gt})
+        images = {
+            label: _png(frames[frame, :, top : top + CROP, left : left + CROP]) for label, frames in videos.items()
+        }
+        crops[name] = {
+            "frame": frame,
+            "corner": [top, left],
+            "loss": float(losses[frame, row, column]),
+            "images": images,
+        }
+    return {"worst_tile": math.nan if clip.gt is None else crops["worst"]["loss"], "crops": crops}
+
+
+def _tile_errors(frames: Frames, reference: Frames, side: int) -> torch.Tensor:
+    weights = torch.tensor(BT601_LIMITED, dtype=torch.float32)
+    errors = (
+        torch.tensordot(weights, one.float() - other, 1).square_() for one, other in zip(frames, reference, strict=True)
+    )
+    return torch.cat([F.avg_pool2d(error[None], side, ceil_mode=True) for error in errors])
+
+
+def _png(image: torch.Tensor) -> str:
+    file = io.BytesIO()
+    Image.fromarray(image.permute(1, 2, 0).contiguous().numpy()).save(file, "PNG")
+    return base64.b64encode(file.getvalue()).decode("ascii")

@@ -1,0 +1,96 @@
+"""The result in three short lines, and the images that show it: what a reader needs before any detail."""
+
+import math
+import shlex
+import statistics
+from pathlib import Path
+from typing import Any
+
+from oasis.deploy.deployment import EAGER
+from oasis.networks.reduced.graphs import MODEL_FILE
+from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.inputs.original_model import ALREADY_ONNX
+from oasis.redundancy.outcome import Outcome
+from oasis.redundancy.reducing.key_frames import computed_share
+from oasis.redundancy.reducing.reduction import Candidate, Reducer
+from oasis.runs.timing.comparison import verdict
+
+
+def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str, str]:
+    """Return how much faster the reduced model is and by which steps, what it loses, and what to run.
+
+    Args:
+        outcome: The result.
+        reducer: What made it.
+        folder: The reduced folder, if it was saved.
+    """
+    final = outcome.final
+    warning = "; see the warning below" * bool(outcome.problems)
+    if final is None or verdict(final.result["timing"].get("time_ratio", ())) != "faster":
+        return {
+            "Speed": f"nothing within the tolerance was measurably faster{warning}",
+            "Loss": "none",
+            "Use": "your original model, or allow a larger loss with --max-drop",
+        }
+    speed = 1 / statistics.median(final.result["timing"]["time_ratio"])
+    is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
+    reference = "your ONNX file" if is_onnx else "your model in PyTorch"
+    hardware = "this CPU" if reducer.network.options.device == "cpu" else "this GPU"
+    return {
+        "Speed": f"{speed:.1f}x as fast as {reference} on {hardware}, by {_steps(final, reducer)}{warning}",
+        "Loss": _loss(final),
+        "Use": _use(outcome, reducer, folder),
+    }
+
+
+def _steps(model: Candidate, reducer: Reducer) -> str:
+    steps = ["removing unneeded computation"] * reducer.network.is_simplified
+    steps += [model.mode] * (model.mode != EAGER)
+    steps += ["pruning"] * any(step.axis in ("channels", "blocks", "heads") for step in model.variant.steps)
+    for step in model.variant.steps:
+        if step.axis == "precision":
+            steps.append(step.settings["dtype"])
+        elif step.axis == "frames":
+            steps.append(f"running the network on {100 * computed_share(model.result['clips']):.0f} % of the frames")
+    return " and ".join(filter(None, (", ".join(steps[:-1]), steps[-1])))
+
+
+def _loss(model: Candidate) -> str:
+    clips = model.result["clips"]
+    means, where = mean_scores(clips), f"on {len(clips)} test clip{'s' * (len(clips) > 1)}"
+    if math.isnan(change := means["psnr_change"]):
+        return (
+            f"the output is {means['psnr_to_original']:.1f} dB PSNR from the original's, {where} without ground truth"
+        )
+    lpips = means["lpips_change"]
+    text = _change("PSNR", change, f"{abs(change):.2f} dB")
+    text += "" if math.isnan(lpips) else f", {_change('LPIPS', -lpips, f'{abs(lpips):.3f}')}"
+    worst = min(clips, key=lambda clip: clip["psnr_change"])
+    return f"{text} {where} (worst: {worst['clip']}, {worst['psnr_change']:+.2f} dB)"
+
+
+def _change(metric: str, gain: float, amount: str) -> str:
+    return f"{metric} {amount} {'better' if gain > 0 else 'worse'}" if amount.strip("0. dB") else f"{metric} unchanged"
+
+
+def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
+    has_file = outcome.final is not None and MODEL_FILE in outcome.final.folder.hashes
+    if reducer.loaded.spec is None:
+        return "report.reduce() for a module" + ', or report.export("fast.onnx") for the fastest file' * has_file
+    if folder is None:
+        return 'report.save("results"), then: oasis upscale video.mp4 --model results/reduced'
+    file = f" (other programs take its {MODEL_FILE}{', without key frames' * bool(outcome.key_frames.accepted)})"
+    return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
+
+
+def comparisons(model: Candidate | None) -> list[dict[str, Any]]:
+    """Return crops of a typical tile and of the worst one, each with its `title`, `clip`, `frame` and PNG `images`."""
+    clips = model.result["clips"] if model else []
+    if not clips:
+        return []
+    typical = sorted(clips, key=lambda clip: clip["crops"]["typical"]["loss"])[len(clips) // 2]
+    worst = max(clips, key=lambda clip: clip["crops"]["worst"]["loss"])
+    return [
+        {"title": "A typical region", "clip": typical["clip"], **typical["crops"]["typical"]},
+        {"title": "The worst region", "clip": worst["clip"], **worst["crops"]["worst"]},
+    ]
