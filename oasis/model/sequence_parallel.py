@@ -2,6 +2,9 @@
 
 Only self-attention and the output layer are affected: all else treats tokens one by one, and rotary angles are in the
 same order.
+
+Sequence parallelism splits tokens across GPUs and exchanges whole heads around self-attention, assigning the most
+expensive heads first. FSDP shards linear layers, because the modulation of all blocks is read up front.
 """
 
 import functools

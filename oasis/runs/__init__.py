@@ -1,4 +1,7 @@
-"""Infrastructure for runs: result caches (`store`), worker processes (`dist`, `torchrun`) and timing."""
+"""Infrastructure for runs: result caches (`store`), worker processes (`dist`, `torchrun`) and timing.
+
+Ray listens on all interfaces unless `dist` starts it.
+"""
 
 import json
 import platform

@@ -5,6 +5,15 @@ and folders of them by `folders`. `random_access` seeks to frames. Writing start
 the ffmpeg binary; `remux` joins segments with the source's other `streams`, and `remux_check` verifies the result.
 `tensors` converts clips for networks. Names are imported lazily, so reading does not import torch, and profiling
 attention heads does not import PyAV.
+
+Pitfalls of the libraries and formats:
+
+- PyAV's `frame.side_data` creates a reference cycle, and PyAV crashes on a PNG with a colour profile unless the
+  profile's name is hidden.
+- FFmpeg decodes tiled TIFF as black, PyAV returns single tiles of HEIC, and ffmpeg starts the clock at the first stream
+  that it maps.
+- Matroska has no edit lists, so trimmed audio is re-encoded. Chrome marks every recording as transparent; only frames
+  with a BlockAddition can be.
 """
 
 from importlib import import_module

@@ -4,6 +4,13 @@ There is one module per backend: `masked` is the reference and `folded` the defa
 values, and keep the order of the heads; `ordered` needs its tokens in window order. `sliding` is the sliding-window
 path of `folded`, `lse` serves head profiling, `biased` supports models with their own masks, and `limits` handles the
 restrictions of CUDA kernels.
+
+Pitfalls of torch:
+
+- Eager `flex_attention` materialises all scores, and torch silently falls back to it past the recompile limit;
+  `flex.py` raises instead.
+- torch fixes its kernel priority at the first attention call, so that call must not be inside `sdpa_kernel(...,
+  set_priority=True)`.
 """
 
 from collections.abc import Callable, Sequence

@@ -40,7 +40,7 @@ class _Chain:
         """Return an output pixel for a zero input, and the gradient of each weighted sum of its channels."""
         zeros = torch.zeros(len(weights), *shape, device=self.device, requires_grad=True)
         # No transposed view: with one sample, torch's batch norm misreads the layout of such a gradient.
-        values = self(zeros)[(slice(None), slice(None), *pixel)]
+        values = self(zeros)[:, :, *pixel]  # type: ignore[index]
         return values[0].detach(), torch.autograd.grad((values * weights).sum(), zeros)[0]
 
 
