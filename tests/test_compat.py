@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 import torch
 import yaml
-from oasis.report.chapters import read_chapter
 
 from oasis import files, runs, video
 from oasis.cli import main
@@ -22,6 +21,7 @@ from oasis.data.cards import methods
 from oasis.data.degrade import named
 from oasis.files import tables
 from oasis.model.checkpoint import read_config
+from oasis.report.chapters import read_chapter
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.train import stages
