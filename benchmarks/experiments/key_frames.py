@@ -10,22 +10,27 @@ consecutive frames.
 """
 
 import argparse
+import contextlib
 import functools
 import json
 import statistics
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pandas as pd
 import torch
 from PIL import Image
 
 import oasis
-from oasis import files, video
+from oasis import files
+from oasis.keyframes.stream import KeyFrameStream, Output
 from oasis.networks.key_frames import key_frames_of
-from oasis.redundancy import quality, tiles
+from oasis.redundancy import quality
+from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
-from oasis.redundancy.samples import Cropping, Sample, read_samples
+from oasis.redundancy.reducing import tiles
 from oasis.runs.timing import TOTAL, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.timing.rounds import MIN_ROUNDS
@@ -40,34 +45,42 @@ def run(model: Network, clip: Sample) -> torch.Tensor:
     return torch.stack(list(upscale(model, clip.lq, model.tiling(*clip.lq.shape[2:]))))
 
 
-def computed_shares(model: Network, clip: Sample) -> list[float]:
-    """Return the share of each frame that goes through the network, in the chunks that `upscale` uses."""
-    key_frames, shares = key_frames_of(model), []
-    assert key_frames is not None
-    for chunk in video.to_network(clip.lq).split(key_frames.chunk_frames):
-        model(chunk.transpose(0, 1)[None])
-        shares += key_frames.computed
-    return shares
+@contextlib.contextmanager
+def recording_shares() -> Iterator[list[float]]:
+    """Record the share of each frame that goes through the network."""
+    shares, outputs = list[float](), KeyFrameStream.outputs
+
+    def recorded(stream: KeyFrameStream) -> Iterator[Output]:
+        for output in outputs(stream):
+            shares.append(output.computed)
+            yield output
+
+    with mock.patch.object(KeyFrameStream, "outputs", recorded):
+        yield shares
 
 
 def compare(models: dict[str, Network], clip: Sample, rounds: int, image: Path) -> dict[str, Any]:
     """Return the row of one clip, and draw its worst tile."""
     assert clip.gt is not None
     outputs = dict[str, torch.Tensor]()
-    run(models["original"], clip.part(slice(1)))
-    clock = wall_clock("cpu")
-    original_seconds = clock(lambda: outputs.update(original=run(models["original"], clip)))[TOTAL]
-    reduced = {name: functools.partial(run, models[name], clip) for name in ("every_frame", "key_frames")}
-    outputs |= {name: call() for name, call in reduced.items()}  # also the warm-up
-    times = {name: phases[TOTAL] for name, phases in measure(reduced, rounds, warm_up=0).items()}
-    shares = computed_shares(models["key_frames"], clip)
+
+    def upscale_with(name: str) -> None:
+        outputs[name] = run(models[name], clip)
+
+    for model in models.values():
+        run(model, clip.part(slice(1)))
+    calls, clock = {name: functools.partial(upscale_with, name) for name in models}, wall_clock("cpu")
+    with recording_shares() as shares:
+        seconds = {name: clock(call)[TOTAL] for name, call in calls.items()}  # also the warm-up of the rounds
+    del calls["original"]
+    if rounds:
+        seconds |= {name: phases[TOTAL].p50 for name, phases in measure(calls, rounds, warm_up=0).items()}
     row: dict[str, Any] = {"clip": clip.name, "frames": len(clip.lq), "size": "x".join(map(str, clip.lq.shape[2:]))}
-    row |= {"computed": statistics.fmean(shares), "rounds": rounds, "original_seconds": original_seconds}
+    row |= {"computed": statistics.fmean(shares), "rounds": rounds}
     for name, frames in outputs.items():
         scores = quality.scores(frames / 255, clip.gt, "cpu", lpips_frames=8)
         row |= {f"{name}_{metric}": scores.get(metric) for metric in ("psnr", "lpips")}
-        row |= {f"{name}_flicker": quality.flicker(frames / 255, clip)}
-        row |= {f"{name}_seconds": times[name].p50} if name in times else {}
+        row |= {f"{name}_flicker": quality.flicker(frames / 255, clip), f"{name}_seconds": seconds[name]}
     if (transferred := torch.tensor(shares) < 1).any():
         row["sharpness"] = quality.sharpness_ratio(outputs["key_frames"][transferred], outputs["original"][transferred])
     found = tiles.compare_tiles(outputs["key_frames"], outputs["every_frame"], clip)
@@ -88,27 +101,28 @@ def main() -> None:
     parser.add_argument("--gt", type=Path, required=True, help="a folder of clean clips")
     parser.add_argument("--reduced", type=Path, nargs="+", required=True, help="reduced models with key frames")
     parser.add_argument("--frames", type=int, default=50, help="use the first FRAMES of each clip")
-    parser.add_argument("--rounds", type=int, default=MIN_ROUNDS, help="timed rounds of the reduced model")
+    parser.add_argument("--rounds", type=int, default=MIN_ROUNDS, help="timed rounds; with 0, one pass is timed")
     parser.add_argument("--work", type=Path, default=Path("runs/key-frames"), help="folder for the images")
     parser.add_argument("--out", type=Path, default=STORED, help="the table to update")
     args = parser.parse_args()
     args.work.mkdir(parents=True, exist_ok=True)
     for folder in args.reduced:
         network = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))["model"]
-        models = {"original": oasis.load_model(network).model, "key_frames": oasis.load_model(folder).model}
+        models = {"original": oasis.load_model(network).model}
+        models["every_frame"] = oasis.load_model(folder, key_frames=False).model
+        models["key_frames"] = oasis.load_model(folder).model
         if key_frames_of(models["key_frames"]) is None:
             parser.error(f"{folder} does not use key frames")
-        models["every_frame"] = oasis.load_model(folder, key_frames=False).model
         size, scale = (MAX_SIDE, MAX_SIDE), models["original"].scale
         cropping = Cropping(frames=args.frames, crop=size, scale=scale, max_clips=MAX_CLIPS, degradation="bicubic")
         for clip in read_samples(None, args.gt, cropping):
-            row = {"network": network, "footage": args.gt.name}
+            row = {"network": network}
             row |= compare(models, clip, args.rounds, args.work / f"{network}-{clip.name}.png")
             table = pd.DataFrame([row | {"processor": processor_name("cpu"), "threads": torch.get_num_threads()}])
             print(table.round(4).to_csv(index=False), flush=True)
             if args.out.exists():
                 table = pd.concat([pd.read_csv(args.out, dtype={"clip": str}), table])
-            files.write_csv(args.out, table.drop_duplicates(["network", "footage", "clip"], keep="last"), 4)
+            files.write_csv(args.out, table.drop_duplicates(["network", "clip"], keep="last"), 4)
 
 
 if __name__ == "__main__":

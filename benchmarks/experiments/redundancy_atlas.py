@@ -20,9 +20,11 @@ from matplotlib.figure import Figure
 
 import oasis
 from oasis import files
-from oasis.redundancy import axis_findings, figure, panels, temporal
-from oasis.redundancy.axes.blocks import BRANCH
+from oasis.redundancy.executing import aggregation
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.ranking import temporal
+from oasis.redundancy.ranking.axes.blocks import BRANCH
+from oasis.redundancy.reporting import figure, panels
 from oasis.report import charts
 
 REPORTS = Path(__file__).parents[2] / "reports"
@@ -43,19 +45,28 @@ SURVEY = {"max_clips": 4, "crop": (32, 32), "budget": 30}
 NETWORKS = {
     "basicvsr-reds4": Entry("BasicVSR", {}, is_video=True),
     "sof-vsr": Entry("SOF-VSR", SURVEY | {"align_corners": True, "frames": 4}, is_video=True),
-    "vespcn": Entry("VESPCN", SURVEY, is_video=True),
     "animesr-v2": Entry("AnimeSR", SURVEY | DEGRADED, is_video=True, is_for_animation=True),
     "tspan": Entry("TSPAN", SURVEY | DEGRADED, is_video=True, is_for_animation=True),
     "tiny": Entry("OASIS tiny", SURVEY | DEGRADED | {"frames": 5}, is_video=True),
     "rlfn": Entry("RLFN", {}),
     "span-48": Entry("SPAN", {}),
-    "realesr-general-x4v3": Entry("Real-ESRGAN general", DEGRADED),
+    "realesr-general-x4v3": Entry("Real-ESRGAN general", {}),
     "realesr-animevideov3": Entry("Real-ESRGAN anime", SURVEY | DEGRADED | {"crop": (48, 48)}, is_for_animation=True),
     "imdn": Entry("IMDN", SURVEY | {"crop": (48, 48)}),
     "dat-light": Entry("DAT-light", SURVEY),
     "craft": Entry("CRAFT", SURVEY),
     "ditn": Entry("DITN", SURVEY),
 }
+CONTENTS = {
+    "juggle_720p": "camera motion, people",
+    "teddy_text_jacket": "camera motion, text",
+    "fixed_camera_360p": "fixed camera",
+    "talking_head_720p": "talking head",
+    "screen_1024x768": "screen",
+    "cartoon_360p": "animation, drawn",
+    "sintel_cgi_1024x436": "animation, rendered",
+}
+"""The kind of content of each test clip."""
 RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings")
 
 
@@ -66,6 +77,7 @@ def measure(name: str, model: dict[str, Any], gt: Path, work: Path, stored: Path
         print(oasis.analyze(**model, gt=gt, out=out, **NETWORKS[name].options), flush=True)
     record = json.loads((out / "redundancy.json").read_text(encoding="utf-8"))
     summary = {key: record[key] for key in RECORDED} | {"clips": [*record["held_out"]]}
+    summary["method"] = record["method"]
     summary |= {key: record["options"][key] for key in ("crop", "frames")}
     tables = {"atlas": pd.read_csv(out / "redundancy.csv")}
     if NETWORKS[name].is_video:
@@ -126,9 +138,35 @@ def draw_video(stored: Path) -> Figure:
     return page
 
 
+@matplotlib.rc_context(charts.STYLE)
+def draw_speed(records: dict[str, dict]) -> Figure:
+    """Draw the speed of each folder that uses key frames, with its confidence interval, beside the steps before it."""
+    reduced = {name: record["reduced"] for name, record in records.items() if "key_frames" in (record["reduced"] or {})}
+    rows = pd.DataFrame(reduced.values())
+    speed, positions = 1 / rows["time_ratio"], rows.index.to_numpy()
+    steps = {
+        "lossless, in OpenVINO": (speed * rows["time_ratio_lossless"], "#b8bec6"),
+        "with int8": (speed * [step["time_ratio"][0] for step in rows["key_frames"]], "#7fb2d9"),
+        "with int8 and key frames": (speed, "#0b62a4"),
+    }
+    page = Figure(figsize=(charts.WIDTH, 0.65 * len(rows) + 0.9), layout="constrained")
+    axes = page.subplots()
+    for offset, (label, (values, colour)) in enumerate(steps.items(), -1):
+        bars = axes.barh(positions + 0.28 * offset, values, 0.26, color=colour, label=label)
+        axes.bar_label(bars, fmt="%.1fx", label_type="center", color="white" if offset == 1 else "black", fontsize=8)
+    interval = speed - 1 / rows["time_ratio_high"], 1 / rows["time_ratio_low"] - speed
+    axes.errorbar(speed, positions + 0.28, xerr=interval, fmt="none", color="black", linewidth=0.8, capsize=2)
+    axes.set_yticks(positions, [NETWORKS[name].title for name in reduced])
+    axes.set_xlabel("speed against eager PyTorch, with its 95 % confidence interval")
+    axes.invert_yaxis()
+    axes.grid(False, axis="y")
+    page.legend(loc="outside upper center", ncols=3, frameon=False)
+    return page
+
+
 def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
     """Return what one network can lose along each curve; None where nothing can go, no key where it does not apply."""
-    best = {row["variant"]: row for row in axis_findings.strongest_within_tolerance(rows).to_dict("records")}
+    best = {row["variant"]: row for row in aggregation.strongest_within_tolerance(rows).to_dict("records")}
     curves = {curve: best.get(curve) for curve in rows["variant"]}
     return {"name": name, **NETWORKS[name]._asdict(), **record, "best": curves}
 
@@ -163,7 +201,17 @@ def page_text(stored: Path) -> str:
     environment = Environment(
         undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
-    names = ("head_importance", "cost", "whole_frames", "nncf", "runtimes", "temporal", "branches")
+    names = (
+        "head_importance",
+        "cost",
+        "whole_frames",
+        "nncf",
+        "runtimes",
+        "temporal",
+        "branches",
+        "key_frames",
+        "tensorrt",
+    )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
     speeds = tables["nncf"].pivot(index="network", columns="method", values="speed")
     return environment.from_string(template).render(
@@ -172,6 +220,7 @@ def page_text(stored: Path) -> str:
         contexts={name: context_row(profile) for name, profile in tables["temporal"].groupby("network")},
         against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
+        contents=CONTENTS,
         **tables,
     )
 
@@ -180,7 +229,8 @@ def write_page(reports: Path) -> None:
     """Write the page and its figures from the stored rows."""
     stored = reports / "redundancy"
     files.write_text(reports / "redundancy.md", page_text(stored))
-    for name, page in {"atlas": draw(*read(stored)), "video": draw_video(stored)}.items():
+    rows, records = read(stored)
+    for name, page in {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(records)}.items():
         with files.replacing_file(stored / f"{name}.png") as temporary:
             temporary.write_bytes(figure.render(page, "png"))
 
