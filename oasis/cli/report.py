@@ -79,7 +79,8 @@ def _check_overwrite(out: Path, frames: Path) -> None:
 def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
     """Print which files in `out` differ from what the rows give, are missing, or are left over in generated folders.
 
-    Without index.html only the tables are compared, because the page was never made there.
+    Without index.html only the tables are compared, because the page was never made there. The SVG version of a PNG
+    figure may be missing.
     """
     from oasis.report.leaderboard import write_leaderboard, write_tables
 
@@ -101,5 +102,6 @@ def _compare_files(present: Path, new: Path) -> str:
     if not new.exists():
         return "is no longer generated"
     if not present.exists():
-        return "is missing"
+        is_optional = new.suffix == ".svg" and new.with_suffix(".png").exists()
+        return "" if is_optional else "is missing"
     return "" if present.is_file() and filecmp.cmp(present, new, shallow=False) else "differs"

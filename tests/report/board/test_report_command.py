@@ -51,6 +51,15 @@ def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: 
     (board / "out" / "index.html").unlink()
     assert run(board, "--stale") == 0
 
+    # A figure needs its PNG file, but not its SVG file.
+    figure = min((board / "out" / "pictures").glob("*.png"))
+    figure.with_suffix(".svg").unlink()
+    assert run(board, "--stale") == 0
+    content = figure.read_bytes()
+    figure.unlink()
+    assert run(board, "--stale") == 1
+    figure.write_bytes(content)
+
     # A changed and a missing file are named, and left as they are.
     (board / "out" / "leaderboard.md").write_text("edited", encoding="utf-8")
     (board / "out" / "leaderboard.tex").unlink()
