@@ -6,6 +6,7 @@ import pytest
 from messages import assert_mentions
 
 from oasis.cli import main
+from oasis.cli.report import _compare_files
 
 
 def run(root: Path, *more: str) -> int:
@@ -23,6 +24,13 @@ def pair(folder: Path, method: str, **more: object) -> tuple[str, str]:
     """Write a card and a score file outside of the reports, as someone has them before contributing."""
     card = board_rows.card(folder, method)
     return str(card), str(board_rows.scores(folder, "s.csv", board_rows.of_values(method, [31.0] * 8, **more)))
+
+
+def test_only_the_svg_version_of_a_png_figure_may_be_missing(tmp_path: Path) -> None:
+    names = ("flops.png", "flops.svg", "teaser.svg")
+    for name in names:
+        (tmp_path / name).touch()
+    assert [bool(_compare_files(tmp_path / "out" / name, tmp_path / name)) for name in names] == [True, False, True]
 
 
 def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -50,15 +58,6 @@ def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: 
     assert run(board, "--stale") == 1
     (board / "out" / "index.html").unlink()
     assert run(board, "--stale") == 0
-
-    # A figure needs its PNG file, but not its SVG file.
-    figure = min((board / "out" / "pictures").glob("*.png"))
-    figure.with_suffix(".svg").unlink()
-    assert run(board, "--stale") == 0
-    content = figure.read_bytes()
-    figure.unlink()
-    assert run(board, "--stale") == 1
-    figure.write_bytes(content)
 
     # A changed and a missing file are named, and left as they are.
     (board / "out" / "leaderboard.md").write_text("edited", encoding="utf-8")
