@@ -23,6 +23,7 @@ from oasis.networks.onnx_operators import attributes_of, upgraded
 Arrays = dict[str, Any]
 _ROUNDING = 1e-3
 """The error, relative to the standard deviation of a result, up to which two implementations are equal."""
+_INT8_FAILS = "they fail or saturate on this graph"
 
 
 class ReferenceSession:
@@ -32,6 +33,7 @@ class ReferenceSession:
         self.model = model
         self._upgraded = upgraded(onnx.load_model_from_string(model))
         graph = self._upgraded.graph
+        self.is_quantized = any("QuantizeLinear" in node.op_type for node in graph.node)
         self._opsets = {opset.domain: opset.version for opset in self._upgraded.opset_import}
         self._weights = {item.name: _widened(numpy_helper.to_array(item).copy()) for item in graph.initializer}
         self._last_use = {name: index for index, node in enumerate(graph.node) for name in _names_read(node)}
@@ -125,21 +127,34 @@ def checked(session: Session, probe: Tensor) -> tuple[Session | ReferenceSession
         GraphError: If the reference implementation cannot run the graph on `probe`.
     """
     assert isinstance(session.model, bytes)
-    reference = ReferenceSession(session.model)
+    reference, reason = ReferenceSession(session.model), ""
+    if reference.is_quantized and _saturates(session, probe):
+        session, reason = Session(session.model, int8_kernels=False), _INT8_FAILS
     expected = max(reference(probe), key=Tensor.numel).float()
     error = _session_error(session, probe, expected)
     if error <= _ROUNDING * expected.std() + 1e-6:
-        return session, ""
+        return session, reason
     if node := reference.first_difference(probe):
         return reference, f"OpenVINO computes its {node} differently"
     # Rounding flips levels in a quantised graph, but does no more than rounding the input to 8 bits does.
     tolerance = _session_error(reference, _nudged(probe), expected)
     if error <= tolerance:
-        return session, ""
+        return session, reason
     in_float = Session(session.model, int8_kernels=False)
     if _session_error(in_float, probe, expected) <= tolerance:
-        return in_float, "they fail or saturate on this graph"
+        return in_float, _INT8_FAILS
     return reference, "OpenVINO gives another result" if np.isfinite(error) else "OpenVINO cannot run it"
+
+
+def _saturates(session: Session, probe: Tensor) -> bool:
+    """Return whether the int8 kernels err by far more than rounding at full contrast, as they can without VNNI."""
+    is_bright = torch.rand(probe.shape, generator=torch.Generator().manual_seed(1)) < 0.5
+    extreme, in_float = torch.where(is_bright, probe.max(), probe.min()), Session(session.model, int8_kernels=False)
+    try:
+        expected = max(in_float(extreme), key=Tensor.numel).float()
+    except GraphError:
+        return False
+    return _session_error(session, extreme, expected) > 3 * _session_error(in_float, _nudged(extreme), expected)
 
 
 def _nudged(probe: Tensor) -> Tensor:
