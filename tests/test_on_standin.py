@@ -34,7 +34,9 @@ from oasis.studies.harm import measure as harm
 harm.STOPPING_RULE = harm.StoppingRule(spread=10.0, seconds=0.01, min_rounds=2)
 render_clip, clips = builtin.render_clip, ("coffee-turn", "chelsea-zoom")  # one to profile and one held out, both small
 builtin.CLIPS = {name: builtin.CLIPS[name] for name in clips}
-builtin.render_clip = lambda name, **given: render_clip(name, **{"frames": 9, "height": 176, "width": 176, **given})
+builtin.render_clip = lambda name, **given: render_clip(
+    name if name in clips else clips[0], **{"frames": 9, "height": 176, "width": 176, **given}
+)
 
 def profiler(name, *arguments):
     sys.argv = [name, *arguments]
