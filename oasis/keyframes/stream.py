@@ -86,7 +86,10 @@ class KeyFrameStream:
         return find_scene_cuts(levels.repeat(3, axis=3))
 
     def _key(self, number: int) -> KeyFrame:
-        if number not in self._keys:
+        """Return a key frame, and keep it and the one that was used before it."""
+        if number in self._keys:
+            self._keys[number] = self._keys.pop(number)
+        else:
             self._keys = dict(list(self._keys.items())[-1:])
             frame = self._memory(number).copy_(self.network(number, None).permute(1, 2, 0))
             self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))

@@ -13,6 +13,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.errors import UserError
+from oasis.keyframes.selection import select
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import sharpness
@@ -65,6 +66,15 @@ def test_a_pan_is_transferred_far_better_than_by_bicubic_and_does_not_pulse(scal
         for one, other in zip(frames, gt, strict=True)
     ]
     assert 0.95 < min(ratios) <= max(ratios) < 1.05
+
+
+def test_key_frames_that_were_loaded_to_choose_steps_do_not_change_the_output():
+    gt, settings = pan(12), KeyFrameSettings()
+    used, fresh = (KeyFrameStream(downscaled(gt), lambda number, _: gt[number], 2, settings) for _ in range(2))
+    assert [step for step in used.steps() if isinstance(step, int)] == [0, 6, 11]
+    steps = list(select(used.frames, range(4), settings))  # as if the first group had been split
+    for one, other in zip(used.outputs(steps), fresh.outputs(steps), strict=True):
+        assert torch.equal(one.frame, other.frame)
 
 
 def test_identical_frames_get_identical_outputs_without_the_network():
