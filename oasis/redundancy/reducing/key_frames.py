@@ -253,7 +253,8 @@ class KeyFrameSearch:
             networks = [self._replayed(model, clip) for clip in self._clips]
 
             def transfer(lq: Tensor, network: Network) -> float:
-                outputs = KeyFrameStream(lq[0].transpose(0, 1), network, scale, settings).outputs()
+                stream = KeyFrameStream(lq[0].transpose(0, 1), network, scale, settings)
+                outputs = stream.outputs(stream.steps(with_noise=not self._unsuitable))  # as in `_upscale`
                 return sum(output.computed == 1 for output in outputs) * lq[0, 0, 0].numel()
 
             parts = [functools.partial(transfer, *pair) for pair in zip(clips, networks, strict=True)]
