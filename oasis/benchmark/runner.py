@@ -33,6 +33,7 @@ from oasis.benchmark.stopwatch import Elapsed
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError, one_line
 from oasis.files import tables
+from oasis.networks.key_frames import key_frames_of
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.datasets import input_name, title
@@ -205,7 +206,14 @@ class Bench:
             return
         names = ", ".join(network.name for network in self.networks)
         self.log(f"timing {names} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
-        path = timing.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
+        with_key_frames = [network for network in self.networks if key_frames_of(network.loaded.model)]
+        dataset = self.prepared_datasets[0] if with_key_frames else None
+        self.results.remarks += tuple(
+            timing.describe_key_frames(network.title, dataset) for network in with_key_frames if dataset
+        )
+        path = timing.time_networks(
+            self.networks, self.request.device, self.work, attention=self.request.studies_heads, dataset=dataset
+        )
         rows, fingerprint = tables.read_rows(path, tables.Timing)
         self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
         self.forecast.measured |= timing.seconds_per_frame(rows)
@@ -322,7 +330,7 @@ class Bench:
     def _profile_methods(self) -> None:
         from oasis.benchmark import method_profiling
 
-        method_profiling.profile_methods(self.methods, self.request, self.results, self.work)
+        method_profiling.profile_methods(self.methods, self.request, self.results, self.work, self.prepared_datasets[0])
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark import routing_fidelity

@@ -3,6 +3,8 @@
 Every model upscales the same random clip from 8-bit frames in memory to 8-bit frames in memory: once to warm up, then
 in `TURNS` interleaved rounds. On a CPU the whole clip would take minutes, so each distinct piece of it is timed and
 counted as often as it occurs. Rounds during which other processes loaded the machine are left out.
+
+What key frames save depends on the content, so a model that uses them gets the dataset's clips at the same frame size.
 """
 
 import statistics
@@ -17,7 +19,8 @@ import numpy as np
 import torch
 
 import oasis
-from oasis import runs, upscale
+from oasis import runs, upscale, video
+from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_types import NetworkMethod
 from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
@@ -25,6 +28,7 @@ from oasis.files import tables
 from oasis.model.attention import attend
 from oasis.networks.base import Recurrent
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.key_frames import key_frames_of
 from oasis.profiling.clips import Size, format_size, works_frame_by_frame
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
@@ -38,6 +42,8 @@ SIZE = (32, 180, 320)
 """Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
+KEY_FRAME_CLIPS, KEY_FRAME_PIECE = 4, 17
+"""A model with key frames is timed on so many clips of the dataset, and on so many frames of each."""
 TURNS = MIN_ROUNDS
 HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
@@ -81,6 +87,23 @@ Calls = dict[Callable[[], Any], TimedCall]
 """Functions to time, with their descriptions."""
 
 
+def timed_clips(dataset: PreparedDataset, height: int, width: int) -> list[torch.Tensor]:
+    """Return the first LQ frames of a dataset's first clips, cropped at the centre or extended by mirroring."""
+
+    def indices(length: int, wanted: int) -> torch.Tensor:
+        positions = (torch.arange(wanted) + (length - wanted) // 2) % (2 * length)
+        return torch.minimum(positions, 2 * length - 1 - positions)
+
+    clips = (video.read_clip(clip.lq, KEY_FRAME_PIECE).frames for clip in dataset.clips[:KEY_FRAME_CLIPS])
+    return [clip[:, :, indices(clip.shape[2], height)][..., indices(clip.shape[3], width)] for clip in clips]
+
+
+def describe_key_frames(title: str, dataset: PreparedDataset) -> str:
+    """Return a sentence for the caption of a table with a model that uses key frames."""
+    clips = dataset.original.card.title
+    return f"{title} uses key frames, so it was timed on the first frames of {clips}; its FLOPs are for a key frame"
+
+
 def describe_size() -> str:
     """Return the size of the timed clip in words."""
     return f"{SIZE[0]} frames of {SIZE[2]}x{SIZE[1]}"
@@ -99,8 +122,10 @@ def pieces(network: Network, size: Size) -> Mapping[Size, float]:
     return {(length, height, width): network.padded(size)[0] / length} if length < frames else {size: 1}
 
 
-def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[Size, float]) -> Calls:
-    """Return a call for each piece of a clip of `size`."""
+def model_calls(
+    name: str, network: Network, size: Size, piece_counts: Mapping[Size, float], dataset: PreparedDataset | None = None
+) -> Calls:
+    """Return a call for each piece of a clip of `size`; with key frames, for each timed clip of `dataset`."""
     dtype = str(network.dtype).removeprefix("torch.")
 
     @torch.no_grad()
@@ -108,13 +133,19 @@ def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[S
         for _ in upscale.upscale(network, frames, network.tiling(*size[1:]), restarts=False):
             pass
 
-    calls: Calls = {}
-    for (length, height, width), count in piece_counts.items():
+    def random_frames(length: int, height: int, width: int) -> torch.Tensor:
         generator = torch.Generator().manual_seed(0)
-        frames = torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
-        call = partial(upscale_piece, frames)
-        calls[call] = TimedCall(subject=name, what="model", case=size, dtype=dtype, count=count)
-    return calls
+        return torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
+
+    if dataset and key_frames_of(network):
+        clips = timed_clips(dataset, *size[1:])
+        counted = [(frames, size[0] / sum(map(len, clips))) for frames in clips]
+    else:
+        counted = [(random_frames(*piece), count) for piece, count in piece_counts.items()]
+    return {
+        partial(upscale_piece, frames): TimedCall(subject=name, what="model", case=size, dtype=dtype, count=count)
+        for frames, count in counted
+    }
 
 
 def _attention_calls(device: str) -> Calls:
@@ -213,17 +244,25 @@ def describe_machine(device: str, before: MachineState | None = None) -> dict[st
     return record | {"measured_with": "time.perf_counter", "size": describe_size()}
 
 
-def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *, attention: bool) -> Path:
+def time_networks(
+    networks: Sequence[NetworkMethod],
+    device: str,
+    work: Path,
+    *,
+    attention: bool,
+    dataset: PreparedDataset | None = None,
+) -> Path:
     """Time built-in networks against each other, or reuse cached timings, and return the file of rows.
 
-    `attention` also times one attention layer by pattern and clip length. Raises UserError if a network fails.
+    `attention` also times one attention layer by pattern and clip length, and `dataset` is for networks with key
+    frames. Raises UserError if a network fails.
     """
     networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
 
     def write_rows(path: Path) -> None:
         calls: Calls = {}
         for network in networks:
-            calls |= model_calls(network.name, network.loaded.model, SIZE, pieces(network.loaded.model, SIZE))
+            calls |= model_calls(network.name, network.loaded.model, SIZE, pieces(network.loaded.model, SIZE), dataset)
         before = machine_state(device)
         with reporting_errors(f"{', '.join(network.name for network in networks)} could not be timed{HOW_TO_SKIP}"):
             timed_calls = time_calls(calls, TURNS, device)
@@ -233,7 +272,8 @@ def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *,
         tables.write_rows(path, tables.Timing, rows, describe_machine(device, before) | {"busy": busy})
 
     store = runs.Store(work / "times")
-    path = store.folder / f"{_cache_key(networks, device, attention=attention)[:16]}.csv"
+    key = _cache_key(networks, device, attention=attention)[:16]
+    path = store.folder / (f"{key}-{dataset.content[:8]}.csv" if dataset else f"{key}.csv")
     if path.exists() and (_was_busy(path) or not all(network.uses_cache for network in networks)):
         path.unlink()
     return store.file(path.name, write_rows)

@@ -9,6 +9,9 @@ import torch.nn.functional as F
 
 import oasis
 from oasis import video
+from oasis.benchmark import timing
+from oasis.benchmark.datasets import find_datasets
+from oasis.benchmark.inputs import PreparedDataset
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.networks.inference import forward_clip
@@ -87,10 +90,19 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
         assert ((video.read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
     if model == "net.py:Net":
         assert key_frames_of(oasis.load_model("out/reduced/model.onnx").model) is None
-        command = f"bench --data {workspace}/gt --method fast=out/reduced --metrics psnr --no-timing --out bench"
-        assert main(command.split()) == 0
+        monkeypatch.setattr(timing, "SIZE", (18, 48, 32))
+        assert main(f"bench --data {workspace}/gt --method fast=out/reduced --metrics psnr --out bench".split()) == 0
+        assert "key frames" in (tmp_path / "bench/table.md").read_text()
         output = video.read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
         assert quality.psnr_between(output / 255, expected / 255) > 52
+
+        dataset = PreparedDataset(find_datasets(workspace / "gt")[0], None, tmp_path / "work")
+        calls = timing.model_calls("fast", loaded.model, timing.SIZE, {timing.SIZE: 1}, dataset)
+        sizes = []
+        loaded.model.network.register_forward_pre_hook(lambda _, inputs: sizes.append(inputs[0].shape[2:]))
+        for call in calls:
+            call()
+        assert [call.count for call in calls.values()] == [1, 1] and 4 <= sizes.count((48, 32)) < 12
 
 
 @pytest.mark.slow
