@@ -39,7 +39,8 @@ def compare_tiles(output: Frames, original: Frames, clip: Sample) -> dict[str, A
         top, left = (
             max(0, min(at - CROP // 2, size - CROP)) for at, size in zip(centre, output.shape[2:], strict=True)
         )
-        videos = {"original": original, "reduced": output} | ({} if clip.gt is None else {"ground truth": clip.gt})
+        videos = {"original model": original, "reduced model": output}
+        videos |= {} if clip.gt is None else {"ground truth": clip.gt}
         images = {
             label: _png(frames[frame, :, top : top + CROP, left : left + CROP]) for label, frames in videos.items()
         }

@@ -13,7 +13,7 @@ from oasis.redundancy.inputs.original_model import ALREADY_ONNX
 from oasis.redundancy.outcome import Outcome
 from oasis.redundancy.reducing.key_frames import computed_share
 from oasis.redundancy.reducing.reduction import Candidate, Reducer
-from oasis.runs.timing.comparison import verdict
+from oasis.runs.timing.comparison import ratios_of, verdict
 
 
 def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str, str]:
@@ -32,26 +32,35 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
             "Loss": "none",
             "Use": "your original model, or allow a larger loss with --max-drop",
         }
-    speed = 1 / statistics.median(final.result["timing"]["time_ratio"])
     is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
     reference = "your ONNX file" if is_onnx else "your model in PyTorch"
     hardware = "this CPU" if reducer.network.options.device == "cpu" else "this GPU"
+    steps = _steps(final, outcome.reduction.best, reducer)
     return {
-        "Speed": f"{speed:.1f}x as fast as {reference} on {hardware}, by {_steps(final, reducer)}{warning}",
+        "Speed": f"{_speed(final):.1f}x as fast as {reference} on {hardware}, by {steps}{warning}",
         "Loss": _loss(final),
         "Use": _use(outcome, reducer, folder),
     }
 
 
-def _steps(model: Candidate, reducer: Reducer) -> str:
+def _speed(model: Candidate) -> float:
+    return float(1 / statistics.median(model.result["timing"]["time_ratio"]))
+
+
+def _steps(model: Candidate, per_frame: Candidate | None, reducer: Reducer) -> str:
     steps = ["removing unneeded computation"] * reducer.network.is_simplified
     steps += [model.mode] * (model.mode != EAGER)
+    timing = per_frame.result["timing"] if per_frame else {}  # the rounds of the `lossless` line
+    if steps and model.variant.steps and model.mode == reducer.timer.baseline["mode"] and "time_ratio" in timing:
+        lossless = statistics.median(ratios_of(timing["time_ratio_lossless"], timing["time_ratio"]))
+        steps[-1] += f" ({lossless:.1f}x without any loss)" * (lossless >= 1.05)
     steps += ["pruning"] * any(step.axis in ("channels", "blocks", "heads") for step in model.variant.steps)
     for step in model.variant.steps:
         if step.axis == "precision":
             steps.append(step.settings["dtype"])
         elif step.axis == "frames":
-            steps.append(f"running the network on {100 * computed_share(model.result['clips']):.0f} % of the frames")
+            share = computed_share(model.result["clips"])
+            steps.append(f"computing {100 * share:.0f} % of the frames (the others are made from their neighbours)")
     return " and ".join(filter(None, (", ".join(steps[:-1]), steps[-1])))
 
 
@@ -66,7 +75,7 @@ def _loss(model: Candidate) -> str:
     text = _change("PSNR", change, f"{abs(change):.2f} dB")
     text += "" if math.isnan(lpips) else f", {_change('LPIPS', -lpips, f'{abs(lpips):.3f}')}"
     worst = min(clips, key=lambda clip: clip["psnr_change"])
-    return f"{text} {where} (worst: {worst['clip']}, {worst['psnr_change']:+.2f} dB)"
+    return f"{text} {where} (worst clip: {worst['clip']}, {worst['psnr_change']:+.2f} dB)"
 
 
 def _change(metric: str, gain: float, amount: str) -> str:
@@ -79,7 +88,11 @@ def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
         return "report.reduce() for a module" + ', or report.export("fast.onnx") for the fastest file' * has_file
     if folder is None:
         return 'report.save("results"), then: oasis upscale video.mp4 --model results/reduced'
-    file = f" (other programs take its {MODEL_FILE}{', without key frames' * bool(outcome.key_frames.accepted)})"
+    file = f"  # other programs take its {MODEL_FILE}"
+    if outcome.key_frames.accepted:
+        file += ", which computes every frame"
+        if (per_frame := outcome.reduction.best) and "time_ratio" in per_frame.result["timing"]:
+            file += f" ({_speed(per_frame):.1f}x)"
     return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
 
 
@@ -92,5 +105,5 @@ def comparisons(model: Candidate | None) -> list[dict[str, Any]]:
     worst = max(clips, key=lambda clip: clip["crops"]["worst"]["loss"])
     return [
         {"title": "A typical region", "clip": typical["clip"], **typical["crops"]["typical"]},
-        {"title": "The worst region", "clip": worst["clip"], **worst["crops"]["worst"]},
+        {"title": "The worst region of all frames", "clip": worst["clip"], **worst["crops"]["worst"]},
     ]
