@@ -41,7 +41,7 @@ class Entry(NamedTuple):
 
 DEGRADED = {"degradation": "standard"}
 SURVEY = {"max_clips": 4, "crop": (32, 32), "budget": 30}
-"""Smaller than the defaults, which only BasicVSR, RLFN, SPAN and the general Real-ESRGAN get."""
+"""Smaller than the defaults, which the networks without options get."""
 NETWORKS = {
     "basicvsr-reds4": Entry("BasicVSR", {}, is_video=True),
     "sof-vsr": Entry("SOF-VSR", SURVEY | {"align_corners": True, "frames": 4}, is_video=True),
@@ -53,7 +53,7 @@ NETWORKS = {
     "realesr-general-x4v3": Entry("Real-ESRGAN general", {}),
     "realesr-animevideov3": Entry("Real-ESRGAN anime", SURVEY | DEGRADED | {"crop": (48, 48)}, is_for_animation=True),
     "imdn": Entry("IMDN", SURVEY | {"crop": (48, 48)}),
-    "dat-light": Entry("DAT-light", SURVEY),
+    "dat-light": Entry("DAT-light", {}),
     "craft": Entry("CRAFT", SURVEY),
     "ditn": Entry("DITN", SURVEY),
 }
@@ -65,9 +65,11 @@ CONTENTS = {
     "screen_1024x768": "screen",
     "cartoon_360p": "animation, drawn",
     "sintel_cgi_1024x436": "animation, rendered",
+    "walk": "fast motion: every fourth frame of `walk`",
 }
 """The kind of content of each test clip."""
-RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings")
+VID4 = ("calendar", "city", "foliage", "walk")
+RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings", "method")
 
 
 def measure(name: str, model: dict[str, Any], gt: Path, work: Path, stored: Path) -> None:
@@ -77,7 +79,6 @@ def measure(name: str, model: dict[str, Any], gt: Path, work: Path, stored: Path
         print(oasis.analyze(**model, gt=gt, out=out, **NETWORKS[name].options), flush=True)
     record = json.loads((out / "redundancy.json").read_text(encoding="utf-8"))
     summary = {key: record[key] for key in RECORDED} | {"clips": [*record["held_out"]]}
-    summary["method"] = record["method"]
     summary |= {key: record["options"][key] for key in ("crop", "frames")}
     tables = {"atlas": pd.read_csv(out / "redundancy.csv")}
     if NETWORKS[name].is_video:
@@ -138,26 +139,45 @@ def draw_video(stored: Path) -> Figure:
     return page
 
 
+def on_vid4(stored: Path) -> pd.DataFrame:
+    """Return the key-frame rows of all whole clips of Vid4."""
+    clips = pd.read_csv(stored / "key_frames.csv")
+    return clips[clips["clip"].isin(VID4) & (clips["step"] == 1)]
+
+
+def key_frame_totals(clips: pd.DataFrame) -> pd.DataFrame:
+    """Return each network's sums of seconds and frames, its extremes over clips, and the means of its other scores."""
+    speeds = clips["every_frame_seconds"] / clips["key_frames_seconds"]
+    groups = clips.assign(computed=clips["computed"] * clips["frames"], speed=speeds).groupby("network", sort=False)
+    sums = groups[[*clips.filter(like="_seconds"), "computed", "frames"]].sum()
+    extremes = groups.agg(
+        slowest=("speed", "min"),
+        fastest=("speed", "max"),
+        sharpness=("sharpness", "min"),
+        worst_tile=("worst_tile", "max"),
+    )
+    return groups.mean(numeric_only=True).assign(**sums, **extremes)
+
+
 @matplotlib.rc_context(charts.STYLE)
-def draw_speed(records: dict[str, dict]) -> Figure:
-    """Draw the speed of each folder that uses key frames, with its confidence interval, beside the steps before it."""
-    reduced = {name: record["reduced"] for name, record in records.items() if "key_frames" in (record["reduced"] or {})}
-    rows = pd.DataFrame(reduced.values())
-    speed, positions = 1 / rows["time_ratio"], rows.index.to_numpy()
+def draw_speed(clips: pd.DataFrame) -> Figure:
+    """Draw the speed of each folder on all clips, without and with key frames, and with them on each clip."""
+    totals = key_frame_totals(clips)
+    positions = pd.Series(range(len(totals)), totals.index)
     steps = {
-        "lossless, in OpenVINO": (speed * rows["time_ratio_lossless"], "#b8bec6"),
-        "with int8": (speed * [step["time_ratio"][0] for step in rows["key_frames"]], "#7fb2d9"),
-        "with int8 and key frames": (speed, "#0b62a4"),
+        "every_frame": ("reduced model on every frame", -0.2, "#9cc3e0", "black"),
+        "key_frames": ("with key frames", 0.2, "#0b62a4", "white"),
     }
-    page = Figure(figsize=(charts.WIDTH, 0.65 * len(rows) + 0.9), layout="constrained")
+    page = Figure(figsize=(charts.WIDTH, 0.55 * len(totals) + 0.9), layout="constrained")
     axes = page.subplots()
-    for offset, (label, (values, colour)) in enumerate(steps.items(), -1):
-        bars = axes.barh(positions + 0.28 * offset, values, 0.26, color=colour, label=label)
-        axes.bar_label(bars, fmt="%.1fx", label_type="center", color="white" if offset == 1 else "black", fontsize=8)
-    interval = speed - 1 / rows["time_ratio_high"], 1 / rows["time_ratio_low"] - speed
-    axes.errorbar(speed, positions + 0.28, xerr=interval, fmt="none", color="black", linewidth=0.8, capsize=2)
-    axes.set_yticks(positions, [NETWORKS[name].title for name in reduced])
-    axes.set_xlabel("speed against eager PyTorch, with its 95 % confidence interval")
+    for name, (label, offset, colour, text_colour) in steps.items():
+        speeds = totals["original_seconds"] / totals[f"{name}_seconds"]
+        bars = axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)
+        axes.bar_label(bars, fmt="%.1fx", label_type="center", color=text_colour, fontsize=9)
+    speeds, rows = clips["original_seconds"] / clips["key_frames_seconds"], clips["network"].map(positions) + 0.2
+    axes.scatter(speeds, rows, 18, "white", edgecolors="black", linewidths=0.8, label="single clips", zorder=3)
+    axes.set_yticks(positions, [NETWORKS[name].title for name in totals.index])
+    axes.set_xlabel("speed against eager PyTorch on Vid4")
     axes.invert_yaxis()
     axes.grid(False, axis="y")
     page.legend(loc="outside upper center", ncols=3, frameon=False)
@@ -204,7 +224,6 @@ def page_text(stored: Path) -> str:
     names = (
         "head_importance",
         "cost",
-        "whole_frames",
         "nncf",
         "runtimes",
         "temporal",
@@ -221,6 +240,8 @@ def page_text(stored: Path) -> str:
         against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
         contents=CONTENTS,
+        by_content=tables["key_frames"].drop(on_vid4(stored).index),
+        vid4=key_frame_totals(on_vid4(stored)),
         **tables,
     )
 
@@ -230,7 +251,8 @@ def write_page(reports: Path) -> None:
     stored = reports / "redundancy"
     files.write_text(reports / "redundancy.md", page_text(stored))
     rows, records = read(stored)
-    for name, page in {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(records)}.items():
+    pages = {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(on_vid4(stored))}
+    for name, page in pages.items():
         with files.replacing_file(stored / f"{name}.png") as temporary:
             temporary.write_bytes(figure.render(page, "png"))
 
