@@ -23,7 +23,7 @@ from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing.fresh_process import upscale
 
-STORED = Path("runs/whole-frames.csv")
+STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "whole_frames.csv"
 MAX_CLIPS = 30
 
 
