@@ -3,17 +3,23 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import numpy as np
 import torch
+import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes import flow as optical_flow
 from oasis.keyframes.flow import enlarge, window_means
+from oasis.video.regions import Box
 
 FLOOR = 2.0
 """Squared grey levels below which a difference is rounding."""
 STILL, STILL_FLOOR = 0.5, 0.05
 """A window does not move if the flow does not even halve its squared error."""
+BAR_LEVEL, BAR_NOISE, BAR_CONTRAST = 32, 4, 0.75
+"""A black bar stays below this grey level. Unlike a shadow, it ends in a step: along most of it, its level plus the
+noise is below this share of the level beside it."""
 _LUMA = (0.299, 0.587, 0.114)
 
 
@@ -43,12 +49,35 @@ def grey_levels(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
     return (127.5 * _LUMA[0] * red).add_(green, alpha=127.5 * _LUMA[1]).add_(blue, alpha=127.5 * _LUMA[2])
 
 
+def active_area(grey: Float[Tensor, "t 1 h w"]) -> Box:
+    """Return the part of some frames that lies between black bars; `grey` is from `grey_levels`."""
+    height, width = grey.shape[2:]
+    rows = grey[[0, -1], 0].numpy(force=True) + 127.5
+    top, bottom, left, right = (
+        _bar_width(lines[:, ::step]) for lines in (rows, rows.swapaxes(1, 2)) for step in (1, -1)
+    )
+    if min(height - top - bottom, width - left - right) < optical_flow.MIN_SIDE:
+        return Box(0, height, 0, width)
+    return Box(top, height - bottom, left, width - right)
+
+
+def _bar_width(lines: Float[np.ndarray, "t lines length"]) -> int:
+    """Return how many of the first lines are a black bar, or hold its edge. A bar can be thinner than one line."""
+    edge = min(int((lines.max((0, 2)) > BAR_LEVEL).argmax()), lines.shape[1] - 2)
+    is_step = lines[:, max(edge - 1, 0)] + BAR_NOISE < BAR_CONTRAST * lines[:, edge + 1]
+    return edge + 1 if is_step.mean(1).min() > 0.5 else 0
+
+
 class Matcher:
-    """Matches the frames of a short clip, and remembers the flow of every pair."""
+    """Matches the frames of a short clip, and remembers the flow of every pair.
+
+    The flow is estimated in the `area` between black bars, whose strong, still edges would hold back what moves.
+    """
 
     def __init__(self, frames: Float[Tensor, "t 3 h w"]) -> None:
         self.grey = grey_levels(frames)
-        self._levels = optical_flow.pyramid(self.grey)
+        self.area = active_area(self.grey)
+        self._levels = optical_flow.pyramid(self.grey[..., *self.area.slices()])
         self._warped: dict[tuple[int, int], _Warped] = {}
 
     def match(self, numbers: Sequence[int], keys: tuple[int, int], noise: float) -> list[Match]:
@@ -63,9 +92,21 @@ class Matcher:
             matches.append(Match(torch.stack([first.flow, second.flow]), share, second.error.lerp(first.error, share)))
         return matches
 
+    def _extended(self, flow: Float[Tensor, "n 2 rows columns"]) -> Float[Tensor, "n 2 h w"]:
+        """Extend a flow over the bars. At their edge, content moves along them, and nothing moves into them."""
+        (top, bottom, left, right), (height, width) = self.area, self.grey.shape[2:]
+        if flow.shape[2:] == (height, width):
+            return flow
+        flow = F.pad(flow, (left, width - right, top, height - bottom), mode="replicate")
+        for offsets, start, stop in ((flow[:, 0], left, right), (flow[:, 1].mT, top, bottom)):
+            positions = torch.arange(start, stop, device=flow.device)
+            offsets[..., :start], offsets[..., stop:] = 0, 0
+            offsets[..., start:stop].clamp_(start - positions, stop - 1 - positions)
+        return flow
+
     def _warp(self, numbers: Sequence[int], keys: Sequence[int]) -> list[_Warped]:
         frames, references = self.grey[list(numbers)], self.grey[list(keys)]
-        flow = optical_flow.estimate_flow(self._levels, numbers, keys)
+        flow = self._extended(optical_flow.estimate_flow(self._levels, numbers, keys))
         moved, still = frames - optical_flow.warp(references, flow, "bicubic"), frames - references
         moved_energy, still_energy = window_means(moved.square()), window_means(still.square())
         is_still = still_energy <= STILL * moved_energy + STILL_FLOOR  # so that still content stays exact

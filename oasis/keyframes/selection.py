@@ -93,9 +93,11 @@ class _Group:
         self.matcher = Matcher(frames[list(numbers)].float())
         self.size = frames.shape[2], frames.shape[3]
         self.finest, self.floor = self.matcher.grey - blur(self.matcher.grey), NOISE_WEIGHT * noise + MIN_DETAIL
-        detail = self.finest.square()
+        # The edge of a black bar is neither detail that hides a mismatch, nor a drawn outline.
+        detail, area = torch.zeros_like(self.finest), self.matcher.area.slices()
+        detail[..., *area] = self.finest[..., *area].square()
         self.detail = _cell_means(detail) + self.floor
-        self.weight = _drawn_weight(detail[len(detail) // 2, None]) / max(settings.tolerance, 1e-9)
+        self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area]) / max(settings.tolerance, 1e-9)
 
     def steps(self, first: int, last: int) -> list[Step]:
         """Return the steps after one key frame, up to and including another; both are indices into the group."""
