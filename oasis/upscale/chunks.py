@@ -171,10 +171,11 @@ def _upscale_frame_by_frame(
 def _upscale_with_key_frames(
     model: Network, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
+    upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
     for chunk in chunks(((frame, False) for frame in frames), replace(tiling, overlap_frames=0)):
 
         def attempt(tiling: Tiling, chunk: Chunk[Tensor] = chunk) -> list[Tensor]:
-            outputs = run_key_frames(model, torch.stack(chunk.frames), "the video", chunk.span, tiling)
+            outputs = run_key_frames(model, torch.stack(chunk.frames), "the video", chunk.span, tiling, upscaler)
             return [video.from_network(output.frame.permute(2, 0, 1)) for output in outputs]
 
         failed_at = f"out of memory at frame {chunk.first}"
@@ -189,12 +190,21 @@ def streams_key_frames(model: Network) -> bool:
 
 @torch.no_grad()
 def run_key_frames(
-    model: Network, frames: UInt8[Tensor, "t 3 h w"], name: object, span: range, tiling: Tiling
+    model: Network,
+    frames: UInt8[Tensor, "t 3 h w"],
+    name: object,
+    span: range,
+    tiling: Tiling,
+    upscaler: FrameUpscaler | None,
 ) -> Iterator[Output]:
-    """Like `run_chunk`, one frame at a time, for a frame-wise model with key frames."""
+    """Like `run_chunk`, one frame at a time, for a frame-wise model with key frames.
+
+    All chunks share the `upscaler` of a single-image network, so that its receptive field is measured once.
+    """
     key_frames, lq = key_frames_of(model), video.to_network(frames).to(model.device, model.dtype)
     assert key_frames is not None
-    upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
+    if upscaler is not None:
+        upscaler.reset()  # makes a chunk independent of process and order
     output = None
 
     def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:

@@ -76,9 +76,7 @@ class SegmentWorker:
         self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
         self.previous_chunk: Chunk[Pixels] | None = None
         self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
-        self.frame_upscaler = (
-            FrameUpscaler(model) if isinstance(model, SingleImage) and not key_frames_of(model) else None
-        )
+        self.frame_upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
         self.computed: list[float] = []  # with key frames, the share of each frame of the segment that was computed
 
     def run(self, segments: Iterable[Segment]) -> int:
@@ -125,7 +123,7 @@ class SegmentWorker:
         self.tiling = tiling
         self.finished_frames = 0
         if self.process.is_first or not self.process.shares_segments:
-            upscaler = self.frame_upscaler
+            upscaler = None if key_frames_of(self.model) else self.frame_upscaler
             self.store.add(
                 number,
                 self._upscaled_frames(segment),
@@ -143,10 +141,11 @@ class SegmentWorker:
     def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
         dtype = torch.uint8 if self.job.target.bits == 8 else torch.uint16
         self.computed.clear()
-        if self.frame_upscaler:
-            outputs = self._frame_by_frame(self.frame_upscaler, segment)
-        elif streams_key_frames(self.model):
+        outputs: Iterator[Tensor | None]
+        if streams_key_frames(self.model):
             outputs = self._with_key_frames(segment)
+        elif self.frame_upscaler:
+            outputs = self._frame_by_frame(self.frame_upscaler, segment)
         elif self.whole_clip:
             outputs = self._in_whole_clip(self.whole_clip, segment)
         else:
@@ -173,7 +172,8 @@ class SegmentWorker:
         """Yield the upscaled frames of a frame-wise network that runs on key frames only."""
         for chunk in segment:
             frames = video.frames_to_tensor(np.stack(chunk.frames[: chunk.final_count]))
-            for output in run_key_frames(self.model, frames, self.job.source.path, chunk.span, self.tiling):
+            name = self.job.source.path
+            for output in run_key_frames(self.model, frames, name, chunk.span, self.tiling, self.frame_upscaler):
                 self.computed.append(output.computed)
                 yield output.frame.permute(2, 0, 1)[None]
 

@@ -70,11 +70,18 @@ def _thumbnail(rgb: UInt8[ndarray, "h w 3"]) -> Float[ndarray, "y x"]:
 
 
 def _is_scene_cut(before: list[Thumbnail], after: list[Thumbnail]) -> bool:
-    if not before or _difference(before[-1], after[0]) <= MIN_CHANGE:
+    if not before or (change := _difference(before[-1], after[0])) <= MIN_CHANGE:
+        return False
+    usual = _least_difference(before)
+    if change <= MIN_RATIO * usual:  # fast motion ends here, before most pairs are compared
         return False
     after = _without_repeats(after)
-    usual = max(min((_difference(*pair) for pair in combinations(side, 2)), default=0.0) for side in (before, after))
+    usual = max(usual, _least_difference(after))
     return min(_difference(*pair) for pair in product(before, after)) > max(MIN_CHANGE, MIN_RATIO * usual)
+
+
+def _least_difference(images: list[Thumbnail]) -> float:
+    return min((_difference(*pair) for pair in combinations(images, 2)), default=0.0)
 
 
 def _without_repeats(images: list[Thumbnail]) -> list[Thumbnail]:

@@ -2,6 +2,7 @@
 
 import functools
 import json
+from unittest import mock
 
 import pytest
 import torch
@@ -13,13 +14,14 @@ from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.errors import UserError
+from oasis.keyframes.matching import active_area, grey_levels
 from oasis.keyframes.selection import select
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import sharpness
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of, use_key_frames
-from oasis.upscale import job
+from oasis.upscale import job, unchanged, upscale
 
 
 @functools.cache
@@ -89,6 +91,34 @@ def test_what_stands_still_keeps_its_values_beside_what_moves():
     frames, computed = run(gt, tolerance=1e3, sharpening=0)
     assert sum(computed) == 2
     torch.testing.assert_close(frames[..., :24, :], gt[..., :24, :], atol=2e-6, rtol=0)
+
+
+@pytest.mark.parametrize("bar", [2, 4, 9, 22])
+@pytest.mark.parametrize("turns", range(4))
+def test_a_black_bar_does_not_hold_back_what_moves_beside_it(bar, turns):
+    gt = pan(scale=4, speed=2) / 2 + 0.5
+    boxed = gt.clone()
+    boxed[..., :bar] = -1
+    frames = run(boxed.rot90(turns, (2, 3)), 4, tolerance=1e3)[0].rot90(-turns, (2, 3))
+    beside = slice(bar + 8, bar + 32)
+    assert psnr(frames[..., beside], gt[..., beside]) > 27  # a flow over the whole frame gives less than 26
+
+
+def test_shadows_and_shapes_on_black_are_no_bars():
+    shadow = (pan() + 1) * torch.linspace(-0.5, 1, 96).clamp(min=0.05) - 1
+    black = torch.full_like(shadow, -1)
+    shape, line = black.clone(), black.clone()
+    shape[..., 30:60, 30:60], line[..., 40:44, :] = 1, 1
+    assert {active_area(grey_levels(clip)) for clip in (shadow, black, shape, line)} == {(0, 96, 0, 96)}
+
+
+def test_the_receptive_field_is_measured_once_for_all_chunks():
+    frames = video.from_network(downscaled(pan(70, speed=0)))
+    frames[:, :, 0, 0] = torch.arange(70)[:, None]
+    model = oasis.load_model("bicubic", key_frames=True).model
+    with mock.patch.object(unchanged, "measure_receptive_field", return_value=2) as measure:
+        assert len(list(upscale(model, frames, model.tiling(48, 48)))) == 70
+    assert measure.call_count == 1
 
 
 def flash(gt):
@@ -243,16 +273,19 @@ def test_a_resumed_upscale_gives_the_same_bytes_and_names_the_share(model, tmp_p
 def test_the_transfer_runs_on_cuda():
     lq = downscaled(pan()).transpose(0, 1)[None]
     lq[:, :, 4, 10:14, 10:14] += 0.1
+    lq[..., :3, :] = -1  # a black bar
     models = [oasis.load_model("bicubic", device=device, key_frames=True).model for device in ("cpu", "cuda")]
     expected, output = (forward_clip(model, lq.to(model.device)) for model in models)
     assert output.is_cuda and sum(key_frames_of(models[1]).computed) < 6 and psnr(output.cpu(), expected) > 55
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("name", "max_share"), [("fixed_camera_360p.mp4", 0.9), ("cartoon_360p.mp4", 1.0)])
-def test_span_loses_little_on_real_video(name, max_share, shared, published, monkeypatch):
+@pytest.mark.parametrize(
+    ("name", "start", "max_share"), [("fixed_camera_360p.mp4", 0, 0.9), ("cartoon_360p.mp4", 100, 1.0)]
+)
+def test_span_loses_little_on_real_video(name, start, max_share, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
-    gt = video.to_network(video.read_clip(shared(f"data/test/{name}"), 17).frames[..., 52:308, 160:480])
+    gt = video.to_network(video.read_clip(shared(f"data/test/{name}"), start + 17).frames[start:, :, 52:308, 160:480])
     lq = video.to_network(video.from_network(downscaled(gt, 4))).transpose(0, 1)[None]
     models = [oasis.load_model("span-48", key_frames=wanted).model for wanted in (False, True)]
     before, after = (psnr(forward_clip(model, lq)[0].transpose(0, 1).clamp(-1, 1), gt) for model in models)
