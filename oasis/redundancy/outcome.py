@@ -69,7 +69,7 @@ def reduce_within(analysis: Analysis, tolerance: Tolerance, finetune: int = 0) -
         *((model.variant, model.result) for model in candidates if model.result["clips"]),
     ]
 
-    problems = [*reduction.problems, *(describe_noise(*pair) for pair in reducer.timer.unclear.items())]
+    problems = [*reduction.problems, *describe_noise(reducer.timer.unclear)]
     for clip, why in outcome.final.verification["skipped"].items() if outcome.final else ():
         problems.append(f"{clip} is not verified, because the original fails on it ({why})")
     for problem in problems:

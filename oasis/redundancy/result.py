@@ -1,7 +1,6 @@
 """The result of an analysis: it has `reduction` search for a tolerance, and gives tables, a page and the model."""
 
 import base64
-import itertools
 import json
 import math
 import warnings
@@ -278,10 +277,7 @@ class RedundancyReport:
             return best
         with torch.inference_mode(False), exact_float32():
             reduction = self._analysis.reducer.search(tolerance, finetune, as_module=as_module)
-        for problem in (
-            *reduction.problems,
-            *itertools.starmap(describe_noise, self._analysis.reducer.timer.unclear.items()),
-        ):
+        for problem in (*reduction.problems, *describe_noise(self._analysis.reducer.timer.unclear)):
             warnings.warn(problem, stacklevel=3)
         return reduction.best
 

@@ -167,4 +167,4 @@ def test_a_noisy_machine_gets_a_warning(monkeypatch):
     monkeypatch.setattr(execution, "seconds_of", lambda *call: 1e-9 * counted(*call) * generator.lognormal(0, 3))
     with pytest.warns(UserWarning, match="noisy"):
         report = oasis.analyze(planted.Net(dead_block=True), LQ, **SMALL, runtime="torch")
-    assert "noisy" in report.findings["warning"] and "64 rounds" in report.findings["warning"]
+    assert report.findings["warning"].count("noisy") == 1 and "64 rounds" in report.findings["warning"]

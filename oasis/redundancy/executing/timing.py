@@ -403,12 +403,11 @@ class Timer:
             return sum(execution.seconds_of(call, self.network.options.device) for call in timed) / repeats
 
 
-def describe_noise(what: str, ratios: Sequence[float]) -> str:
-    """Return a warning about a decision that noise left open."""
-    return (
-        f"the machine was too noisy to tell whether {what} is faster ({describe_speed(ratios)} in {len(ratios)} "
-        "rounds), so it was not chosen; run again on idle cores, or raise --budget"
-    )
+def describe_noise(unclear: Mapping[str, Sequence[float]]) -> list[str]:
+    """Return one warning about all decisions that noise left open, or none."""
+    cases = "; ".join(f"{what}: {describe_speed(ratios)} in {len(ratios)} rounds" for what, ratios in unclear.items())
+    advice = "run again on idle cores, or raise --budget"
+    return [f"not chosen, because the machine was too noisy to show a speed-up ({advice}): {cases}"] if cases else []
 
 
 def describe_speed(ratios: Sequence[float]) -> str:
