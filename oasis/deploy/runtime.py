@@ -6,7 +6,8 @@ import importlib
 import math
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextvars import ContextVar
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -22,6 +23,7 @@ _CONVERTER = "openvino.tools.ovc"
 MAX_COMPILED_SHAPES = 4
 """Input shapes that get a compiled graph of their own; tiles at the borders of a frame can have four sizes."""
 _MUCH_LARGER, _FREE = 1.5, -1
+_is_crop = ContextVar("is_crop", default=False)
 Shapes = tuple[tuple[int, ...], ...]
 
 
@@ -73,6 +75,20 @@ def version() -> str:
 def output_types(model: bytes) -> list[tuple[np.dtype[Any], tuple[int, ...]]]:
     """Return the type and the shape of each output of a graph with fixed input shapes, without running it."""
     return [(np.dtype(port.element_type.to_dtype()), tuple(port.shape)) for port in _core().read_model(model).outputs]
+
+
+@contextlib.contextmanager
+def running_crops() -> Iterator[None]:
+    """Let the calls in a block share one graph for all sizes.
+
+    A graph for one size rounds differently, and which sizes have one depends on earlier calls. With crops of many
+    sizes, a resumed run would then give other pixels.
+    """
+    token = _is_crop.set(True)
+    try:
+        yield
+    finally:
+        _is_crop.reset(token)
 
 
 class Session:
@@ -135,6 +151,8 @@ class _CompiledGraphs:
 
     def request(self, shapes: Shapes) -> Any:
         """Return an inference request that takes these shapes."""
+        if _is_crop.get() and self._as_declared is not None and _takes(self._as_declared, shapes):
+            return self._as_declared
         if shapes in self.fixed:
             return self.fixed[shapes]
         if len(self.fixed) >= MAX_COMPILED_SHAPES:
@@ -146,6 +164,13 @@ class _CompiledGraphs:
             del self.fixed[min(self.fixed, key=_elements)]
         self.fixed[shapes] = request
         return request
+
+    @functools.cached_property
+    def _as_declared(self) -> Any:
+        """A request with the free dimensions that the file declares; None if that does not compile."""
+        with contextlib.suppress(RuntimeError):
+            return self._compile(None)
+        return None
 
     def _flexible_request(self, shapes: Shapes) -> Any:
         """Return a request for these shapes and all earlier ones; None if the graph needs fixed sizes."""
@@ -162,11 +187,12 @@ class _CompiledGraphs:
                 self.flexible = {common: self._compile(common)}
         return self.flexible.get(common)
 
-    def _compile(self, shapes: Shapes) -> Any:
+    def _compile(self, shapes: Shapes | None) -> Any:
         graph = _core().read_model(self.model)
-        if len(shapes) != len(graph.inputs):
-            raise RuntimeError(f"it has {len(graph.inputs)} inputs, but got {len(shapes)}")
-        graph.reshape({index: list(shape) for index, shape in enumerate(shapes)})
+        if shapes is not None:
+            if len(shapes) != len(graph.inputs):
+                raise RuntimeError(f"it has {len(graph.inputs)} inputs, but got {len(shapes)}")
+            graph.reshape({index: list(shape) for index, shape in enumerate(shapes)})
         settings = {
             "PERFORMANCE_HINT": "LATENCY",
             "INFERENCE_PRECISION_HINT": "f32",  # the default is bfloat16 where the CPU has it
@@ -177,6 +203,13 @@ class _CompiledGraphs:
         if not self.int8_kernels or graph.has_rt_info(["framework", SYMMETRIC_PROPERTY]):
             settings["LP_TRANSFORMS_MODE"] = False  # 8-bit weights saturate in the int8 kernels of CPUs without VNNI
         return _core().compile_model(graph, "CPU", settings).create_infer_request()
+
+
+def _takes(request: Any, shapes: Shapes) -> bool:
+    ports, given = request.model_inputs, (import_openvino().PartialShape(list(shape)) for shape in shapes)
+    return len(ports) == len(shapes) and all(
+        port.get_partial_shape().compatible(shape) for port, shape in zip(ports, given, strict=True)
+    )
 
 
 def _elements(shapes: Shapes) -> int:

@@ -11,6 +11,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis import files, video
+from oasis.deploy.runtime import running_crops
 from oasis.errors import UserError
 from oasis.keyframes.fitting import fit_settings
 from oasis.keyframes.settings import KeyFrameSettings
@@ -37,7 +38,12 @@ def single_frames(model: Any, frames: Float[Tensor, "t 3 h w"]) -> Network:
     """Return a function that gives a model's output for one frame of a clip in [-1, 1], or for a crop of it."""
 
     def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:
-        clip = frames if crop is None else frames[..., *crop.slices()]
+        if crop is None:
+            return upscale(frames, number)
+        with running_crops():
+            return upscale(frames[..., *crop.slices()], number)
+
+    def upscale(clip: Tensor, number: int) -> Float[Tensor, "3 y x"]:
         if is_frame_wise(model):
             return type(model).forward(model, clip[number][None, :, None].contiguous())[0, :, 0]
         window = clip[window_indices(number, len(frames), model.convention)].float()

@@ -19,6 +19,7 @@ from numpy import ndarray
 from torch import Tensor
 
 from oasis import video
+from oasis.deploy.runtime import running_crops
 from oasis.errors import UserError, one_line
 from oasis.keyframes.stream import KeyFrameStream, Output
 from oasis.model import cuda_graphs
@@ -210,7 +211,8 @@ def run_key_frames(
     def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:
         nonlocal output
         if crop is not None:
-            return upscale_chunk(model, lq[number, :, None, *crop.slices()][None], tiling)[0, :, 0]
+            with running_crops():
+                return upscale_chunk(model, lq[number, :, None, *crop.slices()][None], tiling)[0, :, 0]
         if upscaler is None:
             return run_chunk(model, frames[number, None], name, span[number : number + 1], tiling)[0, :, 0]
         changed = run_frame(upscaler, frames[number], name, span[number], tiling)

@@ -9,6 +9,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.deploy.runtime import running_crops
 from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
@@ -81,7 +82,8 @@ class FrameUpscaler:
         height, width = lq.shape[2:]
         affected = changed.grown(self._radius, height, width)
         context = affected.grown(self._radius, height, width)
-        part = self.model(lq[:, :, None, *context.slices()])[:, :, 0]
+        with running_crops():
+            part = self.model(lq[:, :, None, *context.slices()])[:, :, 0]
         top, left = context.top, context.left
         inner = Box(affected.top - top, affected.bottom - top, affected.left - left, affected.right - left)
         output[:, :, *affected.slices(self.model.scale)] = part[:, :, *inner.slices(self.model.scale)]

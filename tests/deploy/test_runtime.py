@@ -81,6 +81,20 @@ def test_only_the_first_call_at_a_size_compiles_and_few_graphs_are_kept(sides, m
         session(torch.rand(1, 3, 8))
 
 
+@pytest.mark.parametrize(("free", "expected"), [(FREE, [None]), ({}, [None, ((1, 3, 8, 8),)])])
+def test_crops_share_the_declared_graph_if_it_takes_them(free, expected, monkeypatch):
+    layer, compiled = nn.Conv2d(3, 4, 3).requires_grad_(False), []
+    session = Session(export_graph(layer, layer, [torch.rand(1, 3, 9, 9)], {"input": free}, {"output": free}))
+    compile_graph = runtime._CompiledGraphs._compile
+    monkeypatch.setattr(
+        runtime._CompiledGraphs, "_compile", lambda *args: compiled.append(args[1]) or compile_graph(*args)
+    )
+    with runtime.running_crops():
+        for image in (torch.rand(1, 3, side, side) for side in (9, 8, 9)):
+            torch.testing.assert_close(session(image)[0], layer(image))
+    assert compiled == expected
+
+
 def test_threads_get_their_own_results():
     layer = nn.Conv2d(3, 4, 3).requires_grad_(False)
     session, images = Session(exported(layer, layer)), [torch.rand(1, 3, 8, 8 + n % 7) for n in range(600)]

@@ -13,6 +13,8 @@ import oasis
 from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.deploy import runtime
+from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.errors import UserError
 from oasis.keyframes.matching import active_area, grey_levels
 from oasis.keyframes.selection import select
@@ -21,6 +23,8 @@ from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import sharpness
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of, use_key_frames
+from oasis.networks.reduced.graphs import frame_graph
+from oasis.redundancy.executing.exporting import export_frame
 from oasis.upscale import job, unchanged, upscale
 
 
@@ -218,6 +222,20 @@ def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
     assert keys.sum() <= 5 and torch.equal(output[:, :, keys], expected[:, :, keys]) and psnr(output, expected) > 34
     assert key_frames_of(plain.model) is None
     assert torch.equal(forward_clip(oasis.load_model(fast, key_frames=False).model, lq).clamp(-1, 1), expected)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_regions_get_no_graph_for_their_size_which_a_resumed_run_might_lack():
+    model = oasis.load_model(Convolution(), layout="bchw", value_range="0..1").model
+    Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
+    use_key_frames(model, KeyFrameSettings())
+    lq = downscaled(pan(side=176, name="coffee-turn", speed=0)) + 0.01 * torch.arange(9).view(-1, 1, 1, 1)
+    lq[3, :, 30:50, 40:42] = -lq[3, :, 30:50, 40:42].mean().sign()
+    graphs = runtime._CompiledGraphs
+    with mock.patch.object(graphs, "_compile", autospec=True, side_effect=graphs._compile) as compile_graph:
+        list(upscale(model, video.from_network(lq), model.tiling(176, 176)))
+        forward_clip(model, lq.transpose(0, 1)[None])
+    assert [call.args[1] for call in compile_graph.call_args_list] == [((1, 3, 176, 176),), None]
 
 
 def test_the_transfer_removes_noise_if_the_network_does():
