@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
-import xxhash
 from torch import Tensor, nn
 
 from oasis.deploy.runtime import GraphError, Session
@@ -95,6 +94,8 @@ def _inspect(root: nn.Module) -> tuple[list[Tensor], int, int]:
 
 def checksum(weights: Sequence[Tensor]) -> int:
     """Hash the values, in any memory format. Version counters would miss writes through ``.data`` and NumPy."""
+    import xxhash  # the light package lacks it
+
     digest = xxhash.xxh3_64()
     for weight in weights:
         try:

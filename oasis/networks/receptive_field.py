@@ -4,7 +4,9 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.deploy.dispatch import GraphCall, remove_graphs
 from oasis.networks.base import SingleImage
+from oasis.networks.state import copy_module
 
 MAX_RADIUS = 48
 """The largest radius of interest, in pixels. Beyond it, computing only part of a frame saves almost nothing."""
@@ -18,6 +20,9 @@ def measure_receptive_field(model: SingleImage) -> int | None:
 
     The result is also None if the network is not shift-equivariant, as with window attention.
     """
+    if any(isinstance(value, GraphCall) for module in model.modules() for value in vars(module).values()):
+        model = copy_module(model)
+        remove_graphs(model)  # NaN does not pass their int8 layers
     with torch.no_grad():
         radii = [_radius_along_strip(model, transposed) for transposed in (False, True)]
     return None if None in radii else max(radius for radius in radii if radius is not None)

@@ -8,6 +8,7 @@ from mini_models import moving
 from torch import nn
 
 from oasis import networks, video
+from oasis.deploy.dispatch import GraphCall
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
@@ -54,6 +55,13 @@ def convolutions(count: int) -> SingleImage:
 )
 def test_the_receptive_field_is_measured(network: SingleImage, radius: int | None) -> None:
     assert measure_receptive_field(network) == radius
+
+
+def test_a_graph_that_swallows_nan_has_the_receptive_field_of_its_module() -> None:
+    model = convolutions(5)
+    call = GraphCall(model.network, "forward", None, lambda _, args, __: convolutions(5).network(args[0].nan_to_num()))
+    vars(model.network)["forward"] = call
+    assert measure_receptive_field(model) == 5 and model.network.forward is call
 
 
 def still_with_changes(*regions: tuple[int, int, int, int]) -> torch.Tensor:
