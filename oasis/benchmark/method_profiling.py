@@ -96,19 +96,15 @@ def profile_methods(
         costs = _cached_costs(method, request, results, work, dataset, timed=is_timed and method.name in custom_names)
         if costs.flops is not None:
             counts.append(_total_row(method.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
-        _put_costs(method, costs, results, request.device, dataset)
+        _put_costs(method, costs, results, request.device)
     results.put_rows(counts, _count_settings(), tables.Cost, request.device, names)
 
 
-def _put_costs(
-    method: Method, costs: _Costs, results: ResultsFolder, device: str, dataset: PreparedDataset | None
-) -> None:
+def _put_costs(method: Method, costs: _Costs, results: ResultsFolder, device: str) -> None:
     for failure in costs.failures:
         results.log(f"{method.title} {failure}")
     if costs.remark:
         results.remarks += (f"The FLOPs of {method.title} {costs.remark}",)
-    if dataset and costs.timed_on:
-        results.remarks += (timing.describe_key_frames(method.title, dataset),)
     if costs.parameters is not None:
         results.put_card(replace(method.card(), parameters=costs.parameters))
     if costs.timings:

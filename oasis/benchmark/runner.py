@@ -206,11 +206,8 @@ class Bench:
             return
         names = ", ".join(network.name for network in self.networks)
         self.log(f"timing {names} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
-        with_key_frames = [network for network in self.networks if key_frames_of(network.loaded.model)]
-        dataset = self.prepared_datasets[0] if with_key_frames else None
-        self.results.remarks += tuple(
-            timing.describe_key_frames(network.title, dataset) for network in with_key_frames if dataset
-        )
+        has_key_frames = any(key_frames_of(network.loaded.model) for network in self.networks)
+        dataset = self.prepared_datasets[0] if has_key_frames else None
         path = timing.time_networks(
             self.networks, self.request.device, self.work, attention=self.request.studies_heads, dataset=dataset
         )

@@ -67,6 +67,7 @@ class TimedCall:
         what: Which of the two it is.
         case: The size of the whole clip, or the token grid.
         dtype: The precision.
+        backend: With key frames, `tables.KEY_FRAMES_ON` and the title of the timed dataset.
         count: How often the call occurs in the whole clip.
         turn: The round in which it was timed.
         seconds: Its wall-clock time.
@@ -77,6 +78,7 @@ class TimedCall:
     what: Literal["model", "attention"]
     case: Sequence[int]
     dtype: str
+    backend: str = ""
     count: float = 1
     turn: int = 0
     seconds: float = 0.0
@@ -96,12 +98,6 @@ def timed_clips(dataset: PreparedDataset, height: int, width: int) -> list[torch
 
     clips = (video.read_clip(clip.lq, KEY_FRAME_PIECE).frames for clip in dataset.clips[:KEY_FRAME_CLIPS])
     return [clip[:, :, indices(clip.shape[2], height)][..., indices(clip.shape[3], width)] for clip in clips]
-
-
-def describe_key_frames(title: str, dataset: PreparedDataset) -> str:
-    """Return a sentence for the caption of a table with a model that uses key frames."""
-    clips = dataset.original.card.title
-    return f"{title} uses key frames, so it was timed on the first frames of {clips}; its FLOPs are for a key frame"
 
 
 def describe_size() -> str:
@@ -126,7 +122,7 @@ def model_calls(
     name: str, network: Network, size: Size, piece_counts: Mapping[Size, float], dataset: PreparedDataset | None = None
 ) -> Calls:
     """Return a call for each piece of a clip of `size`; with key frames, for each timed clip of `dataset`."""
-    dtype = str(network.dtype).removeprefix("torch.")
+    call = TimedCall(subject=name, what="model", case=size, dtype=str(network.dtype).removeprefix("torch."))
 
     @torch.no_grad()
     def upscale_piece(frames: torch.Tensor) -> None:
@@ -138,14 +134,12 @@ def model_calls(
         return torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
 
     if dataset and key_frames_of(network):
+        call = replace(call, backend=tables.KEY_FRAMES_ON + dataset.original.card.title)
         clips = timed_clips(dataset, *size[1:])
         counted = [(frames, size[0] / sum(map(len, clips))) for frames in clips]
     else:
         counted = [(random_frames(*piece), count) for piece, count in piece_counts.items()]
-    return {
-        partial(upscale_piece, frames): TimedCall(subject=name, what="model", case=size, dtype=dtype, count=count)
-        for frames, count in counted
-    }
+    return {partial(upscale_piece, frames): replace(call, count=count) for frames, count in counted}
 
 
 def _attention_calls(device: str) -> Calls:
@@ -209,7 +203,7 @@ def timing_rows(timed_calls: Sequence[TimedCall], device: str) -> tuple[list[tab
                 what=calls[0].what,
                 phase="total",
                 case=case,
-                backend="",
+                backend=calls[0].backend,
                 dtype=calls[0].dtype,
                 device="cpu" if device == "cpu" else "cuda",
                 cache="warm",

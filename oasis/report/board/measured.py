@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 import pandas as pd
 
+from oasis.files.tables import KEY_FRAMES_ON
 from oasis.report.board import columns, costs, datasets
 from oasis.report.board.cells import (
     BUSY,
@@ -221,9 +222,19 @@ class ScoredDataset:
         apart = self.means[self.means["apart"] != ""].drop_duplicates(["method", "apart"])
         for row in apart.to_dict("records"):
             yield f"{self.rows.cards[row['method']].title} is not ranked ({row['apart']})"
+        yield from self._key_frame_caveats()
         yield from self._demonstration_caveat()
         if any(self._was_tuned_here(method) for method, _ in self.conditions):
             yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
+
+    def _key_frame_caveats(self) -> Iterator[str]:
+        """Yield which times depend on the content."""
+        timed = costs.seconds_per_frame(self.rows)
+        shown = [] if self.seconds_with_io else [method for method, _ in self.conditions]
+        for backend, methods in timed[timed.index.isin(shown)].groupby("backend").groups.items():
+            if dataset := str(backend).partition(KEY_FRAMES_ON)[2]:
+                titles = "; ".join(self.rows.cards[method].title for method in methods)
+                yield f"With key frames ({titles}), time is for the first frames of {dataset}, and FLOPs per key frame"
 
     def _demonstration_caveat(self) -> Iterator[str]:
         """Yield what the tiny OASIS is, if it is worse than bicubic by a full-reference metric of single frames."""
