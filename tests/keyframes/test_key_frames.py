@@ -229,13 +229,13 @@ def test_regions_get_no_graph_for_their_size_which_a_resumed_run_might_lack():
     model = oasis.load_model(Convolution(), layout="bchw", value_range="0..1").model
     Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
     use_key_frames(model, KeyFrameSettings())
-    lq = downscaled(pan(side=176, name="coffee-turn", speed=0)) + 0.01 * torch.arange(9).view(-1, 1, 1, 1)
+    lq = downscaled(scene("coffee-turn")[None, :, 150:, :352]) + 0.01 * torch.arange(9).view(-1, 1, 1, 1)
     lq[3, :, 30:50, 40:42] = -lq[3, :, 30:50, 40:42].mean().sign()
     graphs = runtime._CompiledGraphs
     with mock.patch.object(graphs, "_compile", autospec=True, side_effect=graphs._compile) as compile_graph:
-        list(upscale(model, video.from_network(lq), model.tiling(176, 176)))
+        list(upscale(model, video.from_network(lq), model.tiling(*lq.shape[2:])))
         forward_clip(model, lq.transpose(0, 1)[None])
-    assert [call.args[1] for call in compile_graph.call_args_list] == [((1, 3, 176, 176),), None]
+    assert [call.args[1] for call in compile_graph.call_args_list] == [(lq[:1].shape,), None]
 
 
 def test_the_transfer_removes_noise_if_the_network_does():
