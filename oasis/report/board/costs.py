@@ -44,4 +44,5 @@ def describe_timing(runs: pd.DataFrame) -> str:
     first = runs.iloc[0]
     frames, *sides = str(first["case"]).split("x")
     clip = f"{'x'.join(reversed(sides))} input frame in a {frames}-frame clip"
-    return f"seconds per {clip} on {first['device']}, median of {first['rounds']} rounds"
+    rounds = " to ".join(map(str, sorted({runs["rounds"].min(), runs["rounds"].max()})))
+    return f"seconds per {clip} on {first['device']}, median of {rounds} rounds"
