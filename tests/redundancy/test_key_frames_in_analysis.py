@@ -19,6 +19,7 @@ from oasis.networks.key_frames import key_frames_of
 from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import verification
+from oasis.redundancy.reducing.key_frames import capped_by_steps
 
 pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 SOURCE = """
@@ -126,3 +127,9 @@ def test_key_frames_are_guarded_by_sharpness_and_tiles_and_without_lpips_by_the_
     means = {"psnr_original": 28, "psnr_to_original": 35, "psnr_change": 0.2, "lpips_change": 0.005}
     assert not quality.is_within(means, Tolerance())
     assert quality.is_within(means | {"sharpness": 0.97, "worst_tile": 3} | change, Tolerance()) == is_within
+
+
+@pytest.mark.parametrize(("per_frame", "expected"), [([0.8] * 16, 0.2), ([0.2] * 8, 0.1), ([], 0.1)])
+def test_rounds_in_which_the_original_was_slow_do_not_raise_the_speed_up(per_frame, expected):
+    timed = {"time_ratio": [0.1] * 8, "time_ratio_every_frame": [0.25] * 8}
+    assert capped_by_steps(timed, {"time_ratio": per_frame})["time_ratio"] == [expected] * 8

@@ -7,6 +7,7 @@ import bisect
 import functools
 import itertools
 import math
+import operator
 import statistics
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -205,6 +206,7 @@ class KeyFrameSearch:
             used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED and computed_share(candidate.result["clips"]) <= MAX_COMPUTED:
                 timing = self._timing(base.variant, base.finetune, candidate.variant.steps[-1], final=True)
+                timing = capped_by_steps(timing, base.result["timing"])
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
                 if self.reducer.timer.is_faster("the model with key frames", timing["time_ratio_every_frame"]):
                     return candidate, rejected
@@ -262,6 +264,17 @@ class KeyFrameSearch:
 
         key = {"model": key_of(variant, finetune), "clips": reducer.verifier.key, "final": final, **step.settings}
         return reducer.cache.record("key-frame-time", compute, **key, **reducer.timer.key)
+
+
+def capped_by_steps(timing: Timing, per_frame: Timing) -> Timing:
+    """Return a timing with key frames whose speed-up over the original is at most the product of those of its steps.
+
+    Eager PyTorch can take twice as long in one set of rounds as in another, which is no merit of the reduced model.
+    """
+    if not per_frame.get("time_ratio"):
+        return timing
+    product = list(map(operator.mul, timing["time_ratio_every_frame"], per_frame["time_ratio"]))
+    return timing | {"time_ratio": max(timing["time_ratio"], product, key=statistics.median)}
 
 
 def computed_share(clips: Sequence[Any]) -> float:
