@@ -5,8 +5,7 @@
 
 Run it on idle cores. Each folder must be in the result folder of a published single-image network's analysis. Clips are
 downscaled bicubically, and upscaled from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames
-upscale the whole clip. The original and the model on every frame, whose times do not depend on the content, upscale the
-next part of it, so that they see each frame once.
+upscale the whole clip. The other models upscale the next part of it, so that they see each frame once.
 
 Each clip's row replaces the stored one, and its worst tile is drawn into --work: the original, every frame, key frames
 and the ground truth, at three consecutive frames.
@@ -14,6 +13,7 @@ and the ground truth, at three consecutive frames.
 
 import argparse
 import contextlib
+import itertools
 import json
 import statistics
 import time
@@ -28,23 +28,37 @@ from PIL import Image
 
 import oasis
 from oasis import files
+from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.keyframes.stream import KeyFrameStream, Output
-from oasis.networks.key_frames import key_frames_of
+from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy import quality
+from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing import tiles
+from oasis.runs.timing.comparison import Seconds
 from oasis.runs.timing.machine import processor_name
 from oasis.upscale import upscale
 from oasis.upscale.network import Network
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
-MAX_CLIPS = 30
+MAX_CLIPS, FEW_FRAMES = 30, 3
+REDUCED = ("every_frame", "key_frames")
 Outputs = dict[str, torch.Tensor]
 
 
-def run(model: Network, clip: Sample) -> torch.Tensor:
-    return torch.stack(list(upscale(model, clip.lq, model.tiling(*clip.lq.shape[2:]))))
+def run(model: Network, clip: Sample) -> Iterator[torch.Tensor]:
+    return upscale(model, clip.lq, model.tiling(*clip.lq.shape[2:]))
+
+
+def load_models(network: str, folder: Path, *, lossless: bool) -> dict[str, Network]:
+    """Load what is compared. Each clip gets new copies, because OpenVINO compiles only the first few sizes."""
+    models = {"original": oasis.load_model(network).model}
+    if lossless:
+        model = models["lossless"] = oasis.load_model(network).model
+        Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
+    models["every_frame"] = oasis.load_model(folder, key_frames=False).model
+    return models | {"key_frames": oasis.load_model(folder).model}
 
 
 @contextlib.contextmanager
@@ -61,35 +75,46 @@ def recording_shares() -> Iterator[list[float]]:
         yield shares
 
 
-def upscale_in_turns(models: dict[str, Network], clip: Sample, rounds: int) -> tuple[Outputs, dict[str, float]]:
-    """Return the output of each model, and its seconds for the whole clip."""
-    pieces = {name: list[torch.Tensor]() for name in models}
-    seconds = dict.fromkeys(models, 0.0)
-    for model in models.values():
-        run(model, clip.part(slice(1)))
-    for number, frames in enumerate(torch.arange(len(clip.lq)).tensor_split(rounds)):
+def upscale_in_turns(
+    models: dict[str, Network], clip: Sample, rounds: int, *, is_unchanged: bool
+) -> tuple[Outputs, Seconds]:
+    """Return the output of each model, and its seconds in every round, scaled to the whole clip.
+
+    If the reduced network `is_unchanged`, its output stands for the original's, which is timed on a few frames only.
+    """
+    for name, model in models.items():  # reduced models compile the sizes of their regions
+        list(run(model, clip if rounds > 1 and name in REDUCED else clip.part(slice(1))))
+    streams = {name: run(model, clip) for name, model in models.items()}
+    frames, seconds = {name: list[torch.Tensor]() for name in models}, {name: list[float]() for name in models}
+    for number, part in enumerate(clip.lq.tensor_split(rounds)):
+        streams["key_frames"], frames["key_frames"] = run(models["key_frames"], clip), []
+        parts = {"key_frames": clip.lq, "original": part[:FEW_FRAMES] if is_unchanged else part}
         for name in list(models)[:: -1 if number % 2 else 1]:
-            part, start = clip if name == "key_frames" else clip.part(frames), time.perf_counter()
-            pieces[name].append(run(models[name], part))
-            seconds[name] += time.perf_counter() - start
-        del pieces["key_frames"][1:]
-    seconds["key_frames"] /= rounds
-    return {name: torch.cat(parts) for name, parts in pieces.items()}, seconds
+            count, start = len(parts.get(name, part)), time.perf_counter()
+            frames[name] += itertools.islice(streams[name], count)
+            seconds[name].append((time.perf_counter() - start) * len(clip.lq) / count)
+    if is_unchanged:
+        frames["original"] = frames["every_frame"]
+    return {name: torch.stack(frames[name]) for name in ("original", *REDUCED)}, seconds
 
 
-def compare(models: dict[str, Network], clip: Sample, rounds: int, image: Path) -> dict[str, Any]:
+def compare(
+    models: dict[str, Network], clip: Sample, rounds: int, image: Path, *, is_unchanged: bool
+) -> dict[str, Any]:
     """Return the row of one clip, and draw its worst tile."""
     assert clip.gt is not None
     rounds = min(rounds, len(clip.lq))
     with recording_shares() as shares:
-        outputs, seconds = upscale_in_turns(models, clip, rounds)
+        outputs, seconds = upscale_in_turns(models, clip, rounds, is_unchanged=is_unchanged)
     shares = shares[-len(clip.lq) :]
     row: dict[str, Any] = {"clip": clip.name, "frames": len(clip.lq), "size": "x".join(map(str, clip.lq.shape[2:]))}
     row |= {"computed": statistics.fmean(shares), "rounds": rounds}
     for name, frames in outputs.items():
         scores = quality.scores(frames / 255, clip.gt, "cpu", lpips_frames=8)
         row |= {f"{name}_{metric}": scores.get(metric) for metric in ("psnr", "lpips")}
-        row |= {f"{name}_flicker": quality.flicker(frames / 255, clip), f"{name}_seconds": seconds[name]}
+        row |= {f"{name}_flicker": quality.flicker(frames / 255, clip)}
+    row |= {f"{name}_seconds": statistics.fmean(times) for name, times in seconds.items()}
+    row |= {f"{name}_rounds": " ".join(f"{value:.4g}" for value in seconds[name]) for name in REDUCED}
     if (transferred := torch.tensor(shares) < 1).any():
         row["sharpness"] = quality.sharpness_ratio(outputs["key_frames"][transferred], outputs["original"][transferred])
     found = tiles.compare_tiles(outputs["key_frames"], outputs["every_frame"], clip)
@@ -115,24 +140,24 @@ def main() -> None:
     parser.add_argument("--gt", type=Path, required=True, help="a folder of clean clips")
     parser.add_argument("--reduced", type=Path, nargs="+", required=True, help="reduced models with key frames")
     parser.add_argument("--frames", type=frame_range, default="50", help="of each clip: [START:]STOP[:STEP]")
-    parser.add_argument("--rounds", type=int, default=3, choices=range(1, 9), help="timed rounds")
+    parser.add_argument("--rounds", type=int, default=6, choices=range(1, 9), help="six give a confidence interval")
+    parser.add_argument("--lossless", action="store_true", help="also time the original as one graph in OpenVINO")
     parser.add_argument("--work", type=Path, default=Path("runs/key-frames"), help="folder for the images")
     parser.add_argument("--out", type=Path, default=STORED, help="the table to update")
     args = parser.parse_args()
     args.work.mkdir(parents=True, exist_ok=True)
     for folder in args.reduced:
         network = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))["model"]
-        models = {"original": oasis.load_model(network).model}
-        models["every_frame"] = oasis.load_model(folder, key_frames=False).model
-        models["key_frames"] = oasis.load_model(folder).model
-        if key_frames_of(models["key_frames"]) is None:
+        recipe = json.loads((folder / "reduced.json").read_text(encoding="utf-8"))
+        if not recipe.get("key_frames"):
             parser.error(f"{folder} does not use key frames")
-        size, scale = (MAX_SIDE, MAX_SIDE), models["original"].scale
+        size, scale = (MAX_SIDE, MAX_SIDE), oasis.load_model(network).model.scale
         cropping = Cropping(frames=args.frames.stop, crop=size, scale=scale, max_clips=MAX_CLIPS, degradation="bicubic")
         for clip in read_samples(None, args.gt, cropping):
             row = {"network": network, "start": args.frames.start or 0, "step": args.frames.step or 1}
             image = args.work / f"{network}-{clip.name}-{row['step']}.png"
-            row |= compare(models, clip.part(args.frames), args.rounds, image)
+            models = load_models(network, folder, lossless=args.lossless)
+            row |= compare(models, clip.part(args.frames), args.rounds, image, is_unchanged=not recipe["steps"])
             table = pd.DataFrame([row | {"processor": processor_name("cpu"), "threads": torch.get_num_threads()}])
             print(table.round(4).to_csv(index=False), flush=True)
             if args.out.exists():

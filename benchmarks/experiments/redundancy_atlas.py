@@ -26,6 +26,7 @@ from oasis.redundancy.ranking import temporal
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.reporting import figure, panels
 from oasis.report import charts
+from oasis.runs.timing.rounds import median_bounds
 
 REPORTS = Path(__file__).parents[2] / "reports"
 
@@ -145,6 +146,15 @@ def on_vid4(stored: Path) -> pd.DataFrame:
     return clips[clips["clip"].isin(VID4) & (clips["step"] == 1)]
 
 
+def speed_interval(clips: pd.DataFrame) -> tuple[float, float]:
+    """Return the 95 % interval over rounds of the speed against every frame; NaN for fewer than six rounds."""
+    every_frame, key_frames = (
+        clips[f"{name}_rounds"].astype(str).str.split(expand=True).astype(float).sum()
+        for name in ("every_frame", "key_frames")
+    )
+    return median_bounds(list(every_frame / key_frames))
+
+
 def key_frame_totals(clips: pd.DataFrame) -> pd.DataFrame:
     """Return each network's sums of seconds and frames, its extremes over clips, and the means of its other scores."""
     speeds = clips["every_frame_seconds"] / clips["key_frames_seconds"]
@@ -152,11 +162,11 @@ def key_frame_totals(clips: pd.DataFrame) -> pd.DataFrame:
     sums = groups[[*clips.filter(like="_seconds"), "computed", "frames"]].sum()
     extremes = groups.agg(
         slowest=("speed", "min"),
-        fastest=("speed", "max"),
         sharpness=("sharpness", "min"),
         worst_tile=("worst_tile", "max"),
     )
-    return groups.mean(numeric_only=True).assign(**sums, **extremes)
+    intervals = pd.Series({name: speed_interval(rows) for name, rows in groups})
+    return groups.mean(numeric_only=True).assign(**sums, **extremes, interval=intervals)
 
 
 @matplotlib.rc_context(charts.STYLE)
@@ -173,7 +183,7 @@ def draw_speed(clips: pd.DataFrame) -> Figure:
     for name, (label, offset, colour, text_colour) in steps.items():
         speeds = totals["original_seconds"] / totals[f"{name}_seconds"]
         bars = axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)
-        axes.bar_label(bars, fmt="%.1fx", label_type="center", color=text_colour, fontsize=9)
+        axes.bar_label(bars, fmt="%.1fx", padding=-26, color=text_colour, fontsize=9)
     speeds, rows = clips["original_seconds"] / clips["key_frames_seconds"], clips["network"].map(positions) + 0.2
     axes.scatter(speeds, rows, 18, "white", edgecolors="black", linewidths=0.8, label="single clips", zorder=3)
     axes.set_yticks(positions, [NETWORKS[name].title for name in totals.index])
