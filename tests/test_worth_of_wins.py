@@ -35,6 +35,12 @@ def test_the_section_is_what_its_rows_give(tmp_path):
     assert (tmp_path / "wins" / "leads.png").stat().st_size > 10_000
 
 
+def test_reduced_copies_of_a_network_do_not_count_as_other_methods():
+    methods = {method for scores in by_clip.read_measured(REPORTS / "results") for method in scores.values}
+    assert read("results/measured/rlfn-reduced-vid4-bi.csv")
+    assert methods & {"rlfn", "rlfn-reduced"} == {"rlfn"}
+
+
 def test_plans_take_the_spreads_of_the_section():
     pairs = files.read_csv(REPORTS / "wins" / "spreads.csv")
     assert SPREADS_FILE.read_text(encoding="utf-8") == spreads.package_file(pairs)

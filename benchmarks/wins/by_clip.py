@@ -51,6 +51,7 @@ def read_measured(results: Path) -> list[Scores]:
     """Return the per-clip scores measured here: on uniformly degraded real videos, and on the leaderboard."""
     videos = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=VIDEOS)
     board = pd.concat(files.read_csv(path) for path in sorted(results.glob("measured/*.csv")))
+    board = board[~board["method"].str.endswith("-reduced")]  # nearly copies of their originals
     board["dataset"] = board["dataset"].map(DATASETS)
     rows = pd.concat([videos, board], ignore_index=True)
     rows["metric"] = rows["measure"].str.replace(r"-every\d+$", "", regex=True).map(METRICS)
