@@ -7,14 +7,18 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
+from oasis import runs
 from oasis.deploy import export, parts
+from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.deploy.runtime import GraphError
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
-from oasis.redundancy.executing import exporting
+from oasis.redundancy.cache import Cache
+from oasis.redundancy.executing import execution, exporting
+from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Sample
-from oasis.redundancy.options import Options
+from oasis.redundancy.options import Options, Workload
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}
 
@@ -35,7 +39,9 @@ def upscaler(channels, window=1):
 
 def planned(module, **convention):
     model = loader.load(module, **KNOWN | convention).model
-    network = OriginalModel(model, [Sample("clip", (255 * planted.clips(1)[0]).byte(), None)], Options())
+    network = OriginalModel(
+        model, [Sample("clip", (255 * planted.clips(1)[0]).byte(), None)], Options(runtime="openvino")
+    )
     return network, exporting.plan_export(network, model, with_parts=True)
 
 
@@ -134,3 +140,14 @@ def test_a_failed_export_names_the_operator_and_prints_nothing(capfd):
     _, plan = planned(Antialiased(3, 3, 1))
     assert not plan.whole and "upsample_bicubic2d_aa" in plan.reason
     assert capfd.readouterr().out == ""
+
+
+@pytest.mark.parametrize(
+    ("module", "expected"),
+    [(upscaler(3), OPENVINO), (nn.Sequential(nn.Conv2d(3, 3, 3, padding=1), Antialiased(3, 3, 1)), EAGER)],
+)
+def test_openvino_wins_a_tie_only_with_a_whole_graph(module, expected, monkeypatch, tmp_path):
+    monkeypatch.setattr(execution, "seconds_of", lambda function, device: 0.01)
+    baseline = Timer(planned(module)[0], Cache(runs.Store(tmp_path)), Workload(), (16, 16)).baseline
+    assert OPENVINO in baseline["seconds"]
+    assert baseline["mode"] == expected

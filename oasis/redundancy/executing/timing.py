@@ -250,8 +250,8 @@ class Timer:
         model, size = self.network.model, self._size()
         deployments = [Deployment(), *self._lossless_alternatives()]
         runnables = {deployment.mode: Runnable(model, deployment) for deployment in deployments}
-        # OpenVINO gives a portable file, and a tie is no reason to change the memory format.
-        default = OPENVINO if OPENVINO in runnables else EAGER
+        # A whole graph gives a portable file. Nothing else is a reason to leave eager PyTorch in a tie.
+        default = OPENVINO if OPENVINO in runnables and self.export_plan.whole else EAGER
 
         def to_default(seconds: Seconds) -> list[list[float]]:
             return [ratios_of(rounds, seconds[default]) for rounds in seconds.values()]
