@@ -296,3 +296,34 @@ def test_names_and_keywords_that_packages_exported_at_e391b4d_work(capsys: pytes
     legacy = capsys.readouterr().err
     runs.log_cached(folder=Path("here"), cached=2, total=5)
     assert "2 of 5" in legacy and legacy == capsys.readouterr().err
+
+
+def test_published_networks_are_told_from_other_models() -> None:
+    from oasis.networks import is_published
+
+    assert [is_published(source) for source in ("rlfn", "4x.PTH", "tiny")] == [True, True, False]
+
+
+def test_one_metric_is_checked_on_an_example(tmp_path: Path) -> None:
+    from oasis.score.fetch import check_example
+    from oasis.score.metrics.groups import example_frames
+    from oasis.score.registry import Example
+
+    output, gt = (torch.tensor(frame).double() for frame in example_frames())
+    psnr = float(10 * torch.log10(255**2 / (output - gt).square().mean()))
+    assert f"{psnr:.4f}" in check_example("psnr@rgb", Example(value=psnr, within=1e-4, source="torch"), tmp_path)
+    with pytest.raises(ValueError, match="official"):
+        check_example("psnr@rgb", Example(value=psnr + 1, within=1e-4, source="torch"), tmp_path)
+
+
+def test_steps_apply_without_calibration_clips() -> None:
+    from oasis.networks.base import SingleImage
+    from oasis.redundancy.axes import Step, apply_steps
+
+    layers = torch.nn.Sequential(torch.nn.Conv2d(3, 4, 1), torch.nn.Conv2d(4, 3, 1))
+    layers[1].weight.data[:, 2] = 0
+    model, clip = SingleImage("net", 1, layers), torch.rand(1, 3, 4, 8, 8)
+    expected = model(clip)
+    steps = [Step("frames", settings={"frames": 2}), Step("channels", {"0:out": [2], "1:in": [2]})]
+    torch.testing.assert_close(apply_steps(model, steps)(clip), expected)
+    assert layers[0].out_channels == 3

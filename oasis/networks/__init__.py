@@ -29,6 +29,11 @@ def build(name: str) -> PublishedNetwork:
     return importlib.import_module(f"oasis.networks.{weights.WEIGHTS[name].network}").build(name)
 
 
+def is_published(source: str) -> bool:
+    """Return whether `load` accepts a source: a name in `NAMES`, or a weights file."""
+    return source in NAMES or Path(source).suffix.lower() in spandrel.SUFFIXES
+
+
 def is_onnx(source: str | Path) -> bool:
     """Return whether a source is named like an ONNX file, which `onnx_model.load_onnx` loads."""
     return Path(source).suffix.lower() == ONNX_SUFFIX
@@ -43,9 +48,9 @@ def load(source: str) -> LoadedWeights[PublishedNetwork]:
     """
     if source == BICUBIC:
         return LoadedWeights(build(source), "")
-    is_published = source in NAMES
-    path = weights.find_weights(source) if is_published else Path(source)
-    module = weights.WEIGHTS[source].network if is_published else "spandrel"
+    is_named = source in NAMES
+    path = weights.find_weights(source) if is_named else Path(source)
+    module = weights.WEIGHTS[source].network if is_named else "spandrel"
     if module == "spandrel":
         chosen, line = checkpoints.find_network(path, spandrel.is_recognised) or (None, "")
         upscaler = spandrel.SpandrelNetwork(path, chosen)

@@ -9,10 +9,11 @@ An axis that prunes reduced models also fills `Plan.removals` and `Plan.settings
 """
 
 from collections.abc import Iterable
+from typing import cast
 
 from torch import nn
 
-from oasis.networks.reduced.steps import Step
+from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axes.blocks import Blocks
 from oasis.redundancy.ranking.axes.channels import Channels
@@ -25,16 +26,21 @@ from oasis.redundancy.ranking.axis import Axis
 _IN_BUILD_ORDER: tuple[type[Axis], ...] = (Channels, Blocks, Heads, Precision, Frames, Regions)
 AXES = {axis.name: axis for axis in _IN_BUILD_ORDER}
 """Axes by name. Those that change layers come before those that wrap the model."""
+_REFITTED = (Channels.name, Blocks.name, Precision.name)
+"""The axes whose `build` reads the original."""
 
 
-def apply_steps(model: nn.Module, steps: Iterable[Step], network: OriginalModel) -> nn.Module:
+def apply_steps(model: nn.Module, steps: Iterable[Step], network: OriginalModel | None = None) -> nn.Module:
     """Apply steps to a copy of a model, which they change in place, and return the result.
 
     Args:
         model: The copy.
         steps: At most one step of each axis.
-        network: The original, with the calibration clips on which weights are refitted.
+        network: The original, with the calibration clips on which weights are refitted. Without it, none are.
     """
     for step in sorted(steps, key=lambda step: list(AXES).index(step.axis)):
-        model = AXES[step.axis].build(model, step, network)
+        if network is None and step.axis in _REFITTED:
+            model = apply_stored_steps(model, [step])
+        else:
+            model = AXES[step.axis].build(model, step, cast(OriginalModel, network))
     return model
