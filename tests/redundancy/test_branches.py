@@ -162,6 +162,7 @@ def test_layers_that_only_feed_a_removed_branch_count_where_they_run(runtime, hi
     expected = pytest.approx((ends + hidden_layers * planted.WIDTH) / (ends + 3 * planted.WIDTH))
     flops = report.variants.set_index("variant")["flops_ratio"]
     assert flops["branch last"] == expected and flops["combined"] == expected
+    assert "branch" in report.variants.iloc[-1]["description"]
     if runtime == "openvino":
         kernels = Session(report.export(tmp_path / "fast.onnx")).kernels([(1, 3, 16, 16)])
         assert sum(kernel["layerType"] == "Convolution" for kernel in kernels) == 2

@@ -155,6 +155,7 @@ def test_a_clip_that_cannot_be_verified_is_named_and_most_clips_must_be(failing)
         report = oasis.analyze(FailsOnWideFrames(dead_block=True), clips, **SMALL, runtime="torch", size=(24, 24))
     if failing == 1:
         assert "wide-0" in report.findings["warning"] and any("wide-0" in str(item.message) for item in caught)
+        assert "warning" in report.summary["Speed"]
         assert set(report.loss_by_frame.query("group == 'held-out'")["clip"]) == {"a", "b"}
     else:
         assert "verified" not in report.findings and "wide-0, wide-1" in report.findings["rejected"]
@@ -168,3 +169,4 @@ def test_a_noisy_machine_gets_a_warning(monkeypatch):
     with pytest.warns(UserWarning, match="noisy"):
         report = oasis.analyze(planted.Net(dead_block=True), LQ, **SMALL, runtime="torch")
     assert report.findings["warning"].count("noisy") == 1 and "64 rounds" in report.findings["warning"]
+    assert "noise" in report.summary["Speed"] and "warning" not in report.summary["Speed"]

@@ -46,6 +46,7 @@ MIN_OPTIONAL_SHARE = 0.05
 """Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
 FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
 _VERBS = {name: axis.verb for name, axis in AXES.items() if axis.verb}
+_NOUNS = {"blocks": ("block or branch", "blocks or branches")}
 
 
 @dataclass(frozen=True)
@@ -250,7 +251,8 @@ def _pruning(removals: Sequence[tuple[str, Removal]], plans: Mapping[str, Plan],
         if selected := [removal for name, removal in remaining if name == axis]:
             count = sum(removal.count for removal in selected)
             steps.append(Step(axis, merge_units(selected), plans[axis].settings))
-            phrases.append(f"{count} {axis if count > 1 else axis.removesuffix('s')} {verb}")
+            singular, plural = _NOUNS.get(axis, (axis.removesuffix("s"), axis))
+            phrases.append(f"{count} {plural if count > 1 else singular} {verb}")
     return Change(tuple(steps), ", ".join(phrases), time)
 
 

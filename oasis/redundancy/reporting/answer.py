@@ -9,6 +9,7 @@ from typing import Any
 from oasis.deploy.deployment import EAGER
 from oasis.networks.reduced.graphs import MODEL_FILE
 from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.executing.timing import describe_noise
 from oasis.redundancy.inputs.original_model import ALREADY_ONNX
 from oasis.redundancy.outcome import Outcome
 from oasis.redundancy.reducing.key_frames import computed_share
@@ -25,7 +26,7 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
         folder: The reduced folder, if it was saved.
     """
     final = outcome.final
-    warning = "; see the warning below" * bool(outcome.problems)
+    warning = _warning(outcome, reducer)
     if final is None or verdict(final.result["timing"].get("time_ratio", ())) != "faster":
         return {
             "Speed": f"nothing within the tolerance was measurably faster{warning}",
@@ -41,6 +42,12 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
         "Loss": _loss(final),
         "Use": _use(outcome, reducer, folder),
     }
+
+
+def _warning(outcome: Outcome, reducer: Reducer) -> str:
+    if set(outcome.problems) - set(describe_noise(reducer.timer.unclear)):
+        return "; see the warning below"
+    return "; timing noise may hide a faster model" * bool(outcome.problems)
 
 
 def _speed(model: Candidate) -> float:
