@@ -2,6 +2,7 @@ import weakref
 
 import pytest
 
+from oasis.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
 from oasis.redundancy.executing import execution
@@ -33,3 +34,16 @@ def counted_time():
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "FRAMES", 5)
         yield
+
+
+@pytest.fixture(scope="module")
+def favour_openvino(counted_time):
+    """Return a function that lets OpenVINO save a tenth of the counted time, for as long as a patch lasts."""
+    counted = execution.seconds_of
+
+    def seconds_of(function, device):
+        models = [value for value in (function.func, *function.args) if hasattr(value, "modules")]
+        values = (value for model in models for module in model.modules() for value in vars(module).values())
+        return counted(function, device) * (0.9 if any(isinstance(value, GraphCall) for value in values) else 1)
+
+    return lambda patch: patch.setattr(execution, "seconds_of", seconds_of)

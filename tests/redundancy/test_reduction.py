@@ -181,7 +181,8 @@ def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypa
     assert count_int8_layers(report.export(tmp_path / "same.onnx").read_bytes()) == 0
 
 
-def test_a_lucky_short_timing_does_not_decide(monkeypatch):
+def test_a_lucky_short_timing_does_not_decide(monkeypatch, favour_openvino):
+    favour_openvino(monkeypatch)
     reported = {"time_ratio": [1.0] * 8, "time_ratio_lossless": [1.0] * 8}
     monkeypatch.setattr(Timer, "compare", lambda *_, **__: {"time_ratio_lossless": [0.1] * 8})
     monkeypatch.setattr(Timer, "compare_with_both", lambda *_, **__: reported)

@@ -31,7 +31,7 @@ OUT = Path("runs/redundancy-Net")
 
 
 @pytest.fixture(scope="module")
-def finished(tmp_path_factory, counted_time):
+def finished(tmp_path_factory, favour_openvino):
     folder = tmp_path_factory.mktemp("user")
     shutil.copy(planted.__file__, folder / "my_net.py")
     torch.save({"params": planted.Net(dead_block=True).state_dict()}, folder / "net.pth")
@@ -41,6 +41,7 @@ def finished(tmp_path_factory, counted_time):
             video.write_clip(folder / name / f"{number}.mkv", (255 * clip).to(torch.uint8), 25)
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
+        favour_openvino(patch)
         assert main([*COMMAND, "--workers", "1"]) == 0
     return folder
 
