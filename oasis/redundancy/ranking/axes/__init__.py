@@ -6,6 +6,7 @@ which makes it run by default, and a colour in `panels.COLOURS` for each `Varian
 
 An axis that prunes reduced models also fills `Plan.removals` and `Plan.settings`. It needs a `verb`, a function in
 `oasis.networks.reduced.steps`, and in `breakdown` an entry in `REMOVABLE` and a case in `_removed_by_module`.
+If its `build` reads the original, it also belongs in `_REFITTED`.
 """
 
 from collections.abc import Iterable
