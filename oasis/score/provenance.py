@@ -16,6 +16,8 @@ from oasis.score import clip, custom_meter, registry
 from oasis.score.metrics import groups
 
 PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
+_COMPUTING = tuple(f"oasis/{part}" for part in ("score/", "video/", "data/", "files/pth.py", "runs/precision.py"))
+"""The sources that values depend on. Scoring also imports others, for workers, files, errors and legacy names."""
 
 
 def hash_of_all_code() -> str:
@@ -24,11 +26,12 @@ def hash_of_all_code() -> str:
 
 
 def hash_of_code(metric: str) -> str:
-    """Hash the sources that scoring a clip with one metric runs, excluding the code of other metrics."""
+    """Hash the sources that compute the value of one metric for a clip, excluding the code of other metrics."""
     metric_sources = sources_of(custom_meter.__name__ if registry.find_custom(metric) else groups.module_of(metric))
     sources = {
         path: digest
         for path, digest in sources_of(clip.__name__).items()
+        if path.startswith(_COMPUTING) and path != "oasis/data/weights.yaml"  # weights have their own hashes
         if path in metric_sources or not path.startswith("oasis/score/metrics/")
     }
     return runs.hash_of_values(**sources)
