@@ -33,7 +33,7 @@ from oasis.cli.options import parse_sizes
 from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
-from oasis.networks.dove import Dove
+from oasis.networks.published.dove import Dove
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.sections import section
 from oasis.runs.timing import Clock

@@ -16,7 +16,7 @@ from oasis.model.loading import packaged_routing
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel, kind_of
-from oasis.networks.sources import DIFFUSERS_PREFIX
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.report.html import file_names
 from oasis.routing import RoutingTable
 from oasis.upscale.network import Network

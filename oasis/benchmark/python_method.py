@@ -23,12 +23,13 @@ from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
-from oasis.networks import detection, loader
+from oasis.networks import loader
 from oasis.networks.base import SCALE, PublishedNetwork, SingleImage
-from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of
 from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loading import detection
+from oasis.networks.loading.custom import CustomNetwork, FunctionModule
 from oasis.networks.state import preserved_state, seeded
 from oasis.profiling.flops import is_external
 from oasis.runs import limits, user_code

@@ -27,8 +27,8 @@ from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
 from oasis.networks.base import Recurrent
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.key_frames import key_frames_of
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.clips import Size, format_size, works_frame_by_frame
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares

@@ -15,6 +15,13 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
+_NETWORKS = {
+    "published": "animesr basicvsr dove imdn realesrgan rlfn span",
+    "loading": "align_corners averaged_weights border building cells checkpoints cuda_calls custom detection "
+    "gradient_checkpointing ncnn onnx_graph onnx_model onnx_operators onnx_reference onnx_weights restrictions "
+    "sources trial user_models",
+}
+"""The modules that were directly in `oasis.networks`, by their subpackage."""
 MODULES = {
     "align": "score.align",
     "attention": "model.attention",
@@ -84,10 +91,11 @@ MODULES = {
     "model.graphed": "model.cuda_graphs",
     "model.kept": "model.cache",
     "model.tokens": "model.sequence_parallel",
+    **{f"networks.{name}": f"networks.{folder}.{name}" for folder in _NETWORKS for name in _NETWORKS[folder].split()},
     "networks.view": "networks.receptive_field",
     "opencv": "data.opencv",
     "peers": "networks",
-    "peers.dove": "networks.dove",
+    "peers.dove": "networks.published.dove",
     "pixels": "video.pixels",
     "profiling.library": "profiling.api",
     "records": "files.records",
@@ -186,12 +194,12 @@ MODULES = {
     "train.trial": "train.sanity_checks",
     "upscale.choice": "upscale.defaults",
     "upscale.comparison": "extras.compare",
-    "upscale.dove": "networks.dove",
+    "upscale.dove": "networks.published.dove",
     "upscale.earlier": "compat",
     "upscale.film": "upscale.planning",
     "upscale.library": "upscale.api",
     "upscale.peers": "networks",
-    "upscale.peers.dove": "networks.dove",
+    "upscale.peers.dove": "networks.published.dove",
     "upscale.work": "upscale.worker",
     "video.clock": "video.timestamps",
     "video.contents": "video.stream_contents",
@@ -306,7 +314,7 @@ NAMES = {
     "model.wan_decoder": {"Memory": "FeatureCache"},
     "networks": {"Loaded": "LoadedWeights", "LoadedPublishedNetwork": "model.checkpoint:LoadedWeights"},
     "networks.receptive_field": {"measure_view": "measure_receptive_field"},
-    "networks.restrictions": {"check_place": "check_import"},
+    "networks.loading.restrictions": {"check_place": "check_import"},
     "redundancy.ranking.axes": {"Network": "OriginalModel"},
     "redundancy.ranking.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},
     "redundancy.ranking.axis": {"Cut": "Removal"},

@@ -82,7 +82,7 @@ class Weight:
 
 def _read_weight_lists() -> Iterator[Weight]:
     here = Path(__file__).parent
-    for path in (here / "weights.yaml", *sorted((here.parent / "networks").glob("*.yaml"))):
+    for path in (here / "weights.yaml", *sorted((here.parent / "networks/published").glob("*.yaml"))):
         network = path.stem if path.parent != here else ""
         for name, entry in records.parse_file(path, lambda file: file.value).items():
             instead = entry.pop("instead", None)

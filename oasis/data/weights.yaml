@@ -1,4 +1,4 @@
-# Published weights that metrics need; those of networks are listed in oasis/networks/*.yaml.
+# Published weights that metrics need; those of networks are listed in oasis/networks/published/*.yaml.
 # Origin of the hashes: torchvision, DISTS, CLIP and MUSIQ have theirs, or its first digits, in the file name or URL. Those of
 # DOVER, RAFT-things, MANIQA and BRISQUE are pinned by several public projects. Those of NIQE and imquality were computed.
 

@@ -28,7 +28,7 @@ from oasis.heads.routed import attend_by
 from oasis.heads.watching import watch
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks import loader
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable

@@ -1,7 +1,7 @@
-"""Published baseline networks, which `oasis upscale --model` accepts in addition to OASIS models.
+"""Everything that `--model` accepts, behind one calling convention. `loader` is the way in.
 
-Each network has a module with a `build` function, and a card of the same name (.yaml) with the sources of its weights.
-The networks in spandrel.yaml are built by the spandrel package.
+`published` has the baselines, `loading` reads research code and file formats, and `reduced` reads the folders that an
+analysis saves. This module loads a published network by its name.
 """
 
 import importlib
@@ -13,8 +13,8 @@ from oasis.data import weights
 from oasis.files.pth import read_pth
 from oasis.model import spandrel
 from oasis.model.checkpoint import LoadedWeights
-from oasis.networks import checkpoints, ncnn
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
+from oasis.networks.loading import checkpoints, ncnn
 
 BICUBIC = "bicubic"
 ONNX_SUFFIX = ".onnx"
@@ -26,7 +26,7 @@ def build(name: str) -> PublishedNetwork:
     """Build a network that is implemented in this package, with random weights."""
     if name == BICUBIC:
         return SingleImage(name, SCALE, Bicubic())
-    return importlib.import_module(f"oasis.networks.{weights.WEIGHTS[name].network}").build(name)
+    return importlib.import_module(f"oasis.networks.published.{weights.WEIGHTS[name].network}").build(name)
 
 
 def is_published(source: str) -> bool:

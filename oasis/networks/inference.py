@@ -9,7 +9,7 @@ from torch import Tensor, nn
 
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork, SingleImage
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.state import seeded
 from oasis.runs.failures import noting_out_of_memory
 

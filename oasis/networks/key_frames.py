@@ -16,9 +16,9 @@ from oasis.errors import UserError
 from oasis.keyframes.fitting import fit_settings
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream, Network
-from oasis.networks.custom import CustomNetwork, window_indices
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.loaded import LoadedModel
+from oasis.networks.loading.custom import CustomNetwork, window_indices
 from oasis.networks.state import copy_module, seeded
 from oasis.video.regions import Box
 

@@ -13,14 +13,14 @@ from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model import tensors
 from oasis.model.loading import load_model
-from oasis.networks.building import UserCode
-from oasis.networks.custom import FunctionModule
 from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.sources import DIFFUSERS_PREFIX, kind_of, with_absolute_paths
+from oasis.networks.loading.building import UserCode
+from oasis.networks.loading.custom import FunctionModule
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of, with_absolute_paths
+from oasis.networks.loading.user_models import check_no_options, load_checkpoint, load_object, load_user_code
 from oasis.networks.spec import Convention, ModelSpec
 from oasis.networks.state import copy_module, seeded
-from oasis.networks.user_models import check_no_options, load_checkpoint, load_object, load_user_code
 from oasis.routing import RoutingTable
 from oasis.runs import user_code
 
@@ -104,7 +104,7 @@ def _load_spec(
         location, expression = user_code.split_reference(spec.source) or ("", "")
         return load_user_code(spec, UserCode(location, expression), device, name)
     if kind == "onnx":
-        from oasis.networks.onnx_model import load_onnx
+        from oasis.networks.loading.onnx_model import load_onnx
 
         return load_onnx(spec, device, dtype, name)
     check_no_options(spec, spec.source, takes_weights=kind == "published")
@@ -113,7 +113,7 @@ def _load_spec(
 
         loaded = load_reduced(Path(spec.source), str(device), load)
     elif kind == "diffusers":
-        from oasis.networks import dove
+        from oasis.networks.published import dove
 
         pipeline = dove.load(Path(spec.source.removeprefix(DIFFUSERS_PREFIX)), dtype or "float32")
         loaded = LoadedModel(pipeline, pipeline.name, pipeline.weights_sha256)

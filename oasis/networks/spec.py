@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass, fields
 from typing import Any
 
 from oasis.errors import UserError
-from oasis.networks import cells
+from oasis.networks.loading import cells
 from oasis.score.metric_conventions import RANGES as RANGES
 
 LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")

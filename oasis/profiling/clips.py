@@ -10,7 +10,7 @@ from torch import Tensor
 
 from oasis.errors import UserError, one_line
 from oasis.networks.base import SingleImage
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.flops import FlopCount
 from oasis.profiling.shapes import Answers, NeedsValues, ShapeCounter, TrialCounter, copy_sharing_weights
 

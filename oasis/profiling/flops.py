@@ -5,7 +5,7 @@ normalisation, activations and interpolation, are listed by name and not counted
 attention kernels of other packages are counted from their arguments, for the query-key pairs that their masks keep.
 
 A module that computes outside PyTorch declares the cost of a call with a method ``external_cost(*inputs)``, which
-returns an object like `oasis.networks.onnx_graph.GraphCost`.
+returns an object like `oasis.networks.loading.onnx_graph.GraphCost`.
 """
 
 import contextlib

@@ -12,7 +12,7 @@ from torch.profiler import ProfilerActivity
 
 from oasis.errors import UserError
 from oasis.networks.base import Recurrent, SingleImage
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.clips import Size, format_size, random_clip
 from oasis.profiling.flops import is_external
 from oasis.runs import limits

@@ -18,8 +18,8 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
 
-from oasis.networks.custom import FunctionModule
 from oasis.networks.inference import tensors_in
+from oasis.networks.loading.custom import FunctionModule
 from oasis.profiling.flops import FlopCount, FlopCounter
 
 Answers: TypeAlias = dict[tuple[str, int], bool | float | None]

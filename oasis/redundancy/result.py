@@ -18,7 +18,7 @@ from oasis import files
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.files.ownership import visible_names
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE

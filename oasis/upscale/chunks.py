@@ -26,9 +26,9 @@ from oasis.model import cuda_graphs
 from oasis.model.feather import linear_ramp, run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.key_frames import key_frames_of
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.state import preserved_state, seeded
 from oasis.runs.failures import is_out_of_memory
 from oasis.upscale import drift

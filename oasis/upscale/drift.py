@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 from oasis.model.feather import linear_ramp
 from oasis.networks.base import CHUNK, Recurrent
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 
 WINDOW, OVERLAP = 15, 3
 """Frames that a restarted state runs for, as in BasicVSR's training, and frames that it shares with the next one."""

@@ -7,7 +7,7 @@ import torch
 
 from oasis.model.oasis import Oasis
 from oasis.networks.base import SingleImage
-from oasis.networks.detection import trial_clip
+from oasis.networks.loading.detection import trial_clip
 from oasis.networks.state import copy_module
 from oasis.runs.timing import TOTAL, measure
 from oasis.runs.timing.rounds import MIN_ROUNDS

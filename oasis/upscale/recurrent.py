@@ -13,7 +13,7 @@ from torch import Tensor
 from oasis import files, video
 from oasis.errors import UserError
 from oasis.networks.base import Recurrent
-from oasis.networks.basicvsr import Features, Frame
+from oasis.networks.published.basicvsr import Features, Frame
 from oasis.runs import limits
 from oasis.upscale import drift
 from oasis.video import source

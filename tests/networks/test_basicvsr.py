@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from oasis import networks, video
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
-from oasis.networks.basicvsr import BasicVSR
+from oasis.networks.published.basicvsr import BasicVSR
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
 from oasis.video.source import describe_source

@@ -10,8 +10,8 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, load
+from oasis.networks.loading.trial import trial_clip
 from oasis.networks.state import seeded
-from oasis.networks.trial import trial_clip
 
 CLIP = trial_clip(5, 14, 19, seed=5)
 

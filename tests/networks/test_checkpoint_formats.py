@@ -13,7 +13,7 @@ from torch import nn
 
 from oasis import networks
 from oasis.errors import UserError
-from oasis.networks.checkpoints import load_weights
+from oasis.networks.loading.checkpoints import load_weights
 
 
 class AttributeDict(dict):

@@ -17,8 +17,8 @@ from torch import Tensor, nn
 from oasis import networks
 from oasis.errors import UserError
 from oasis.model.loading import packaged_routing
-from oasis.networks import custom, detection
 from oasis.networks.loader import LoadedModel, ModelSpec, load
+from oasis.networks.loading import custom, detection
 
 CLIP = detection.trial_clip(6, 14, 19, seed=5)
 AXES = {"tchw": "t c h w", "btchw": "1 t c h w", "bcthw": "1 c t h w", "thwc": "t h w c"}
@@ -206,7 +206,7 @@ def test_state_that_cannot_be_reset_is_rejected_but_noise_is_not() -> None:
         ("bicubic", {"channels": "bgr"}, "--channels"),
         ("net.py", {}, "net.py:Net"),
         ("oasis.networks.base:SingleImage", {}, r"SingleImage\(name=\.\.\., scale="),
-        ("oasis.networks.rlfn:RLFN(width=len('a'))", {}, "literal"),
+        ("oasis.networks.published.rlfn:RLFN(width=len('a'))", {}, "literal"),
     ],
 )
 def test_what_cannot_be_established_is_an_error_with_its_remedy(model: Any, options: dict, remedy: str) -> None:
@@ -221,7 +221,7 @@ def test_a_poor_method_is_questioned_but_not_reinterpreted() -> None:
 
 
 def test_a_spec_loads_the_same_model_without_a_trial(monkeypatch: pytest.MonkeyPatch) -> None:
-    first = load("oasis.networks.rlfn:RLFN(width=4, inner=4)")
+    first = load("oasis.networks.published.rlfn:RLFN(width=4, inner=4)")
     assert not first.trained and first.spec is not None and first.spec.min_size == 15
     spec = ModelSpec.from_json(json.dumps(first.spec.to_json()))
     assert spec == first.spec == pickle.loads(pickle.dumps(spec)) == ModelSpec.from_text(spec.to_text())

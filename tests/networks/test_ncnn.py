@@ -7,7 +7,7 @@ import torch
 from spandrel.architectures.Compact import Compact
 from torch import Tensor, nn
 
-from oasis.networks import ncnn
+from oasis.networks.loading import ncnn
 
 
 def stored(state: dict[str, Tensor]) -> bytes:

@@ -22,9 +22,9 @@ from oasis.cli import main
 from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.networks import loader
-from oasis.networks.onnx_graph import OnnxGraph
-from oasis.networks.onnx_model import CONVENTION_KEY, OnnxModule
-from oasis.networks.onnx_reference import ReferenceSession
+from oasis.networks.loading.onnx_graph import OnnxGraph
+from oasis.networks.loading.onnx_model import CONVENTION_KEY, OnnxModule
+from oasis.networks.loading.onnx_reference import ReferenceSession
 from oasis.profiling.flops import count_flops
 
 

@@ -15,7 +15,7 @@ import oasis
 from oasis import files, runs
 from oasis.data import builtin
 from oasis.errors import UserError
-from oasis.networks.custom import CustomNetwork
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.inputs import samples

@@ -13,7 +13,7 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from torch import Tensor
 
 from oasis import cli, video
-from oasis.networks import dove
+from oasis.networks.published import dove
 from oasis.upscale.network import load_network
 
 pytestmark = pytest.mark.slow

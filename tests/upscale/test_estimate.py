@@ -67,7 +67,7 @@ def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monke
 def test_it_says_whether_memory_grows_with_the_clip(
     name: str, growth: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("oasis.networks.basicvsr.BLOCKS", 1)
+    monkeypatch.setattr("oasis.networks.published.basicvsr.BLOCKS", 1)
     loaded = LoadedWeights(networks.build(name).eval(), "")
     monkeypatch.setattr("oasis.upscale.network.load_network", lambda *_: loaded)
     video.write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)

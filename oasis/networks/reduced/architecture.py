@@ -18,8 +18,8 @@ from oasis.errors import UserError
 from oasis.model.configs import LEGACY_MODELS, MODELS
 from oasis.networks.inference import root_of
 from oasis.networks.loaded import LoadedModel
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.reduced.stored_code import load_code, save_code
-from oasis.networks.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.spec import ModelSpec
 from oasis.runs.user_code import split_reference
 

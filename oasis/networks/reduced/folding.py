@@ -28,8 +28,8 @@ from torch.nn.utils.spectral_norm import SpectralNorm, SpectralNormLoadStateDict
 from torch.nn.utils.weight_norm import WeightNorm
 
 from oasis.errors import UserError
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip, root_of
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules

@@ -8,8 +8,8 @@ import torch
 from torch import Tensor, nn
 
 from oasis.networks.base import PublishedNetwork, Recurrent
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import root_of
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced import dynamic_int8, layers
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.wrappers import Autocast, Wrapped

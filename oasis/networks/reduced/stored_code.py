@@ -22,11 +22,11 @@ from torch import nn
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.networks.building import UserCode
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.restrictions import NotAnArchitectureError
+from oasis.networks.loading.building import UserCode
+from oasis.networks.loading.restrictions import NotAnArchitectureError
+from oasis.networks.loading.user_models import load_user_code
 from oasis.networks.spec import ModelSpec
-from oasis.networks.user_models import load_user_code
 from oasis.runs import user_code
 
 CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"

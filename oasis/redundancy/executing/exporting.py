@@ -20,8 +20,8 @@ from oasis.deploy.parts import Part, export_parts, find_parts
 from oasis.errors import UserError, one_line
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import SingleImage
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip, root_of
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external

@@ -19,8 +19,8 @@ from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.networks.base import SingleImage
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.state import seeded
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting

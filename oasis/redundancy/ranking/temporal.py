@@ -18,8 +18,8 @@ from tqdm import tqdm
 
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip, is_frame_wise
+from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.state import seeded
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, untimed_deployment

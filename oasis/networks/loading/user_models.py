@@ -14,14 +14,14 @@ from oasis import files, networks, runs
 from oasis.errors import UserError
 from oasis.model import tensors
 from oasis.model.oasis import Oasis
-from oasis.networks import detection, gradient_checkpointing
 from oasis.networks.base import PublishedNetwork
-from oasis.networks.building import UserCode, module_of
-from oasis.networks.checkpoints import load_weights
-from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.onnx_weights import load_onnx_weights
-from oasis.networks.sources import with_absolute_paths
+from oasis.networks.loading import detection, gradient_checkpointing
+from oasis.networks.loading.building import UserCode, module_of
+from oasis.networks.loading.checkpoints import load_weights
+from oasis.networks.loading.custom import CustomNetwork, FunctionModule
+from oasis.networks.loading.onnx_weights import load_onnx_weights
+from oasis.networks.loading.sources import with_absolute_paths
 from oasis.networks.spec import Convention, ModelSpec, describe
 from oasis.networks.state import copy_module, seeded
 from oasis.runs import user_code

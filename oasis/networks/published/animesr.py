@@ -11,7 +11,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.networks.base import SCALE, Recurrent, conv3x3
-from oasis.networks.basicvsr import SLOPE, WIDTH, Features, Frame, ResidualBlock
+from oasis.networks.published.basicvsr import SLOPE, WIDTH, Features, Frame, ResidualBlock
 
 FOLDED_CHANNELS = 3 * SCALE**2
 """Channels of an output frame after pixel unshuffling to the input resolution."""

@@ -15,8 +15,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.networks import border, cells, cuda_calls, custom
-from oasis.networks.custom import CustomNetwork, FunctionModule
+from oasis.networks.loading import border, cells, cuda_calls, custom
+from oasis.networks.loading.custom import CustomNetwork, FunctionModule
 from oasis.networks.spec import LAYOUTS, RANGES, Convention, format_layout
 from oasis.networks.state import seeded
 from oasis.runs.user_code import describe_error, is_library_file

@@ -18,13 +18,13 @@ from oasis import files, runs
 from oasis.deploy import runtime
 from oasis.deploy.deployment import OPENVINO
 from oasis.errors import UserError, one_line
-from oasis.networks import detection
 from oasis.networks.base import OVERLAP
-from oasis.networks.custom import CustomNetwork
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.onnx_graph import GraphCost, OnnxGraph
-from oasis.networks.onnx_reference import ReferenceSession, checked
-from oasis.networks.sources import with_absolute_paths
+from oasis.networks.loading import detection
+from oasis.networks.loading.custom import CustomNetwork
+from oasis.networks.loading.onnx_graph import GraphCost, OnnxGraph
+from oasis.networks.loading.onnx_reference import ReferenceSession, checked
+from oasis.networks.loading.sources import with_absolute_paths
 from oasis.networks.spec import RANGES, Convention, ModelSpec, describe
 from oasis.networks.state import seeded
 

@@ -18,7 +18,7 @@ from onnx import NodeProto, TensorProto, helper, numpy_helper
 from onnx.reference import ReferenceEvaluator
 
 from oasis.deploy import runtime
-from oasis.networks.onnx_operators import attributes_of, standardized
+from oasis.networks.loading.onnx_operators import attributes_of, standardized
 
 Shape = tuple[int, ...]
 _MAX_EVALUATED = 1024

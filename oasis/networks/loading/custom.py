@@ -15,8 +15,8 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks import align_corners, border, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.base import PublishedNetwork
+from oasis.networks.loading import align_corners, border, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
 from oasis.runs.user_code import ImportScope

@@ -17,8 +17,8 @@ from torch import Tensor
 
 from oasis.deploy.runtime import GraphError, Session
 from oasis.errors import one_line
-from oasis.networks.onnx_graph import evaluator_of, model_of
-from oasis.networks.onnx_operators import attributes_of, upgraded
+from oasis.networks.loading.onnx_graph import evaluator_of, model_of
+from oasis.networks.loading.onnx_operators import attributes_of, upgraded
 
 Arrays = dict[str, Any]
 _ROUNDING = 1e-3

@@ -14,7 +14,7 @@ import torch
 from torch import nn
 
 from oasis.errors import UserError
-from oasis.networks import cuda_calls, restrictions
+from oasis.networks.loading import cuda_calls, restrictions
 from oasis.networks.state import seeded
 from oasis.runs import user_code
 
