@@ -32,9 +32,10 @@ Otherwise a GAN model that merely got blurrier, which raises its PSNR, would cou
 """
 MAX_LPIPS_FRAMES = 4
 """Frames of a clip that LPIPS scores without key frames; on a CPU it can take longer than the model."""
-MIN_SHARPNESS, MAX_TILE_LOSS = 0.95, 6.0
-"""What guards key frames against blur and ghosts, instead of `MIN_MARGIN`: the sharpness of transferred frames as a
-share of the original's, and the loss of the worst tile in dB."""
+MIN_SHARPNESS = 0.95
+"""What guards key frames against blur, instead of `MIN_MARGIN`: a share of the sharpness of the original's frames."""
+MAX_TILE_LOSS = 12.0
+"""What the worst tile may lose beyond `max_drop`, in dB. Harmless key frames reach 10.4 on ten training clips."""
 _MIN_LPIPS_SIDE = 64
 _MIN_CONTRAST, _MAX_PSNR_TO_GT = 1.0, 60.0
 
@@ -181,11 +182,12 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
         required = min(means["psnr_original"] + margin, MAX_PSNR)
         losses["psnr"] = -means["psnr_change"], tolerance.max_drop
         losses["lpips"] = means["lpips_change"], tolerance.max_lpips
+        losses["tile"] = means.get("worst_tile", math.nan), MAX_TILE_LOSS + tolerance.max_drop
     shares = {name: max(0.0, loss) / max(limit, 1e-9) for name, (loss, limit) in losses.items() if not math.isnan(loss)}
     if "lpips" in shares and not math.isnan(means.get("sharpness", math.nan)):
         # Key frames differ from the original partly because they are better.
         blur = max(0.0, 1 - means["sharpness"]) / (1 - MIN_SHARPNESS)
-        return shares | {"sharpness": blur, "tile": means["worst_tile"] / MAX_TILE_LOSS}
+        return shares | {"sharpness": blur}
     return shares | {"distance": 10 ** (min(required - means["psnr_to_original"], 300) / 10)}
 
 

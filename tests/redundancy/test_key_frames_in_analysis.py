@@ -121,7 +121,7 @@ def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(h
 
 @pytest.mark.parametrize(
     ("change", "is_within"),
-    [({}, True), ({"sharpness": 0.94}, False), ({"worst_tile": 6.5}, False), ({"lpips_change": float("nan")}, False)],
+    [({}, True), ({"sharpness": 0.94}, False), ({"worst_tile": 13}, False), ({"lpips_change": float("nan")}, False)],
 )
 def test_key_frames_are_guarded_by_sharpness_and_tiles_and_without_lpips_by_the_margin(change, is_within):
     means = {"psnr_original": 28, "psnr_to_original": 35, "psnr_change": 0.2, "lpips_change": 0.005}

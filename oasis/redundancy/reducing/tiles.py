@@ -14,20 +14,20 @@ from oasis.video.luma import BT601_LIMITED
 
 TILE, CROP = 32, 96
 """Sides in output pixels: of the tiles that are scored, and of the crops that show them."""
+FLOOR = 4.0
+"""A squared error of two levels. It is added to both errors of a tile, so that an invisible change is a small loss."""
 
 
 def compare_tiles(output: Frames, original: Frames, clip: Sample) -> dict[str, Any]:
     """Return `worst_tile`, the largest loss of a tile in dB, and `crops` of that tile and of a typical one.
 
-    The frame's mean squared error is added to both errors of a tile, so that a nearly exact tile cannot lose much.
     Without ground truth, tiles are ranked by their distance to the original, and `worst_tile` is NaN.
     """
     reference = original if clip.gt is None else clip.gt
     side = min(TILE, *output.shape[2:])
     errors = _tile_errors(output, reference, side)
     before = _tile_errors(original, reference, side)
-    floor = before.mean((1, 2), keepdim=True) + 1
-    losses = 10 * ((errors + floor) / (before + floor)).log10()
+    losses = 10 * ((errors + FLOOR) / (before + FLOOR)).log10()
     # A typical tile has the median loss among the quarter of the tiles with the most contrast.
     contrast = _tile_errors(reference, reference.roll(2, 3), side).flatten()
     detailed = contrast.topk(math.ceil(len(contrast) / 4)).indices
