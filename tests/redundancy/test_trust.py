@@ -170,3 +170,27 @@ def test_a_noisy_machine_gets_a_warning(monkeypatch):
         report = oasis.analyze(planted.Net(dead_block=True), LQ, **SMALL, runtime="torch")
     assert report.findings["warning"].count("noisy") == 1 and "64 rounds" in report.findings["warning"]
     assert "noise" in report.summary["Speed"] and "warning" not in report.summary["Speed"]
+
+
+class MattersOnTheRight(planted.Block):
+    """A block that is idle on the analysed crops, of which it sees 8 columns."""
+
+    def forward(self, x):
+        weights = 1e-4 + 2.0 * (torch.arange(x.shape[-1]) >= 9)
+        return x + weights * self.conv2(self.conv1(x).relu())
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("counted_time")
+def test_a_stricter_export_leaves_the_model_of_the_report_intact(tmp_path):
+    torch.manual_seed(0)
+    model = planted.Window()
+    model.body = torch.nn.Sequential(MattersOnTheRight())
+    gt = [model(clip[:, None]).detach().clamp(0, 1).squeeze(1) for clip in LQ]
+    gt = [(clip + 0.05 * torch.randn_like(clip)).clamp(0, 1) for clip in gt]
+    report = oasis.analyze(model, LQ, gt=gt, **SMALL, window=1, size_multiple=2, runtime="torch", max_drop=10)
+    loose = report.export(tmp_path / "loose.onnx").read_bytes()
+    assert len(report.export(tmp_path / "strict.onnx", 0.01).read_bytes()) > len(loose)  # it has the block
+    assert report.export(tmp_path / "again.onnx").read_bytes() == loose
+    report.save(tmp_path / "out")
+    assert (tmp_path / "out" / "reduced" / "model.onnx").read_bytes() == loose
