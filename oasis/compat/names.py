@@ -1,19 +1,23 @@
 """Legacy import paths and names, which an import hook resolves to the current objects.
 
 A renamed module gets a line in `MODULES` and a renamed function or class a line in `NAMES`; both names then work. A
-renamed parameter gets a line in `KEYWORDS`.
+renamed parameter gets a line in `KEYWORDS`, and a renamed method one in `MEMBERS`.
 """
 
 import functools
+import re
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
+from operator import attrgetter
 from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
+
+from oasis.compat._exports import EXPORTS, PATCHES, Removed, shim
 
 _NETWORKS = {
     "published": "animesr basicvsr dove imdn realesrgan rlfn span",
@@ -50,6 +54,7 @@ MODULES = {
     "compare": "extras.compare",
     "compare.film": "video.random_access",
     "configs": "model.configs",
+    "convert": "train.convert",
     "cost": "model.cost",
     "costs": "model.cost.files",
     "data.copies": "data.dataset_discovery",
@@ -98,6 +103,7 @@ MODULES = {
     "peers.dove": "networks.published.dove",
     "pixels": "video.pixels",
     "profiling.library": "profiling.api",
+    "publish": "train.publish",
     "records": "files.records",
     "redundancy.aggregation": "redundancy.executing.aggregation",
     "redundancy.axes": "redundancy.ranking.axes",
@@ -172,6 +178,7 @@ MODULES = {
     "score.sharing": "score.hub_export",
     "score.verification": "verification",
     "sections": "runs.sections",
+    "stability": "studies.stability",
     "studies.bench": "benchmark",
     "studies.bench.entrants": "benchmark.method_types",
     "studies.bench.material": "benchmark.inputs",
@@ -403,7 +410,6 @@ NAMES = {
         "count": "count_frames",
         "describe": "describe_source",
         "info": "clip_info",
-        "read": "read_clip",
         "stream": "frame_tensors",
         "write": "write_clip",
     },
@@ -444,12 +450,28 @@ NAMES = {
 }
 """Current name by legacy name, for each current module. "module:name" stands for a name that has moved."""
 KEYWORDS = {
-    "heads.adapters": {"common_grid": {"subject": "adapter"}},
+    "cli.values": {"suggest_word": {"known": "choices", "words": "choices"}},
+    "files": {"check_overwrite": {"ours": "may_replace"}},
+    "heads.adapters": {"common_grid": {"subject": "adapter"}, "load": {"asked": "options"}},
     "redundancy.ranking.axes": {"apply_steps": {"calibrated": "network"}},
+    "report.sections": {"write_report": {"chapters": "sections"}},
     "runs.store": {"log_cached": {"place": "folder", "kept": "cached"}},
+    "runs.timing.rounds": {"StoppingRule": {"least": "min_rounds"}, "Measurement": {"p25": "", "p75": ""}},
+    "score.metrics.meter": {"Setting": {"fps": ""}},
     "score.registry": {"agreement_sentence": {"measure_by_label": "metric_by_label"}},
+    "video.tensors": {"Clip": {"path": ""}},
 }
-"""Current keyword by legacy keyword, for functions of modules that are in `NAMES`."""
+"""Current keyword by legacy keyword. "" stands for a former field of a class, which is kept as an attribute."""
+MEMBERS = {
+    "heads.description": {
+        "VideoAdapter": "about=description at=at_timestep frame_of=first_frame_of_token pictures=background_images"
+    },
+    "model.network": {"Network": "decode_in_tiles=set_decoder_tiles"},
+    "model.tiling": {"Tiling": "smaller=halved"},
+    "runs.timing.rounds": {"StoppingRule": "least=min_rounds"},
+    "score.registry": {"Metric": "needs_truth=needs_gt"},
+}
+"""The renamed methods and attributes of classes, as "old=new"."""
 
 
 class _Finder(Loader):
@@ -463,7 +485,8 @@ class _Finder(Loader):
             if new_name := MODULES.get(".".join(parts[:end])):
                 current = ".".join([package, new_name, *parts[end:]])
                 return ModuleSpec(name, self, loader_state=current) if find_spec(current) else None
-        if not (names := _legacy_names(".".join(parts))):
+        names = _legacy_names(module := ".".join(parts))
+        if not (names or module in KEYWORDS | MEMBERS | PATCHES):
             return None
         # Other finders may do more than find it: that of jaxtyping checks shapes, that of pytest explains assertions.
         others = (other for other in sys.meta_path if other is not self)
@@ -478,9 +501,11 @@ class _Finder(Loader):
 
 
 def _legacy_names(module: str) -> dict[str, str]:
-    """Return the legacy attributes of a module: its entry in `NAMES`, and its submodules that have moved."""
+    """Return the legacy attributes of a module: its entries in `NAMES` and `EXPORTS`, and moved submodules."""
     moved = {old.rpartition(".")[2]: f"{new}:" for old, new in MODULES.items() if old.rpartition(".")[0] == module}
-    return moved | NAMES.get(module, {})
+    words = EXPORTS.get(module, "").split()
+    exported = {re.sub(r"=.*|^[\w.]*[:@]", "", word): word.rpartition("=")[2] for word in words}
+    return moved | NAMES.get(module, {}) | exported
 
 
 def _adding_names(run: Callable[[ModuleType], None], name: str, names: Mapping[str, str]) -> Callable[..., None]:
@@ -490,28 +515,47 @@ def _adding_names(run: Callable[[ModuleType], None], name: str, names: Mapping[s
         run(module)
         if module.__name__ == name:  # pytest has one loader for all modules
             vars(module)["__getattr__"] = functools.partial(_find_name, module, names, vars(module).get("__getattr__"))
-            for function, keywords in KEYWORDS.get(name.removeprefix("oasis."), {}).items():
-                vars(module)[function] = _accepting(keywords, vars(module)[function])
+            _patch(module, name.removeprefix("oasis."))
 
     return run_and_add
+
+
+def _patch(module: ModuleType, name: str) -> None:
+    """Apply the entries of `KEYWORDS`, `MEMBERS` and `PATCHES` to a module."""
+    for attribute, keywords in KEYWORDS.get(name, {}).items():
+        value = getattr(module, attribute)
+        owner, function = (value, "__init__") if isinstance(value, type) else (module, attribute)
+        setattr(owner, function, _accepting(keywords, getattr(owner, function)))
+    for attribute, members in MEMBERS.get(name, {}).items():
+        for old, new in (word.split("=") for word in members.split()):
+            setattr(getattr(module, attribute), old, property(attrgetter(new)))
+    for path, patch in PATCHES.get(name, {}).items():
+        *classes, attribute = path.split(".")
+        owner = functools.reduce(getattr, classes, module)
+        setattr(owner, attribute, patch(getattr(owner, attribute, None)))
 
 
 def _accepting(keywords: Mapping[str, str], function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
-        renamed = {keywords[name]: kwargs.pop(name) for name in keywords if name in kwargs}
+        renamed = {keywords[name] or name: kwargs.pop(name) for name in keywords if name in kwargs}
+        if "" in keywords.values():
+            vars(args[0]).update(renamed)
+            return function(*args, **kwargs)
         return function(*args, **kwargs, **renamed)
 
     return call
 
 
 def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[[str], Any] | None, name: str) -> Any:
-    if name in names:
-        return resolve_name(f"oasis.{names[name]}") if ":" in names[name] else getattr(module, names[name])
+    if target := names.get(name):
+        if target[0] in "@!":
+            return shim(target[1:]) if target[0] == "@" else Removed(f"{module.__name__}.{name}", target[1:])
+        return resolve_name(f"oasis.{target}") if ":" in target else getattr(module, target)
     if fallback:
         return fallback(name)
     raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
 
 sys.meta_path.insert(0, _Finder())
-_adding_names(lambda _: None, "oasis.files", NAMES["files"])(import_module("oasis.files"))  # imported before the hook
+_adding_names(lambda _: None, "oasis.files", _legacy_names("files"))(import_module("oasis.files"))  # imported first

@@ -1,0 +1,204 @@
+"""Every name that a package of an earlier version offered resolves, and takes the arguments of that version."""
+
+import importlib
+import pkgutil
+import sys
+from fractions import Fraction
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+import oasis
+from oasis.errors import UserError
+
+REMOVED = {
+    "oasis.adapters.Heads": "oasis.heads.watch",
+    "oasis.adapters.watching": "oasis.heads.watch",
+    "oasis.cli.SOUGHT": "oasis.cli.GROUPS",
+    "oasis.convert.Part": "oasis.train.convert.find_networks",
+    "oasis.convert.find": "oasis.train.convert.find_networks",
+    "oasis.convert.frames_encoder": "oasis.train.encoder.WanEncoder.encode_frames",
+    "oasis.fetch.Committed": "oasis.score.fetch.TESTSETS",
+    "oasis.peers.Clipwise": "oasis.load_model",
+    "oasis.upscale.peers.Clipwise": "oasis.load_model",
+}
+
+
+def package(name: str):
+    return importlib.import_module(f"oasis.{name}")
+
+
+def test_every_name_resolves_and_only_the_listed_ones_refuse() -> None:
+    """The list has what each `__init__.py` of nine versions defined, or imported from OASIS, except inner modules."""
+    lines = Path(__file__).with_name("legacy_names.txt").read_text(encoding="utf-8").splitlines()
+    values = {
+        f"{module}.{name}": getattr(importlib.import_module(module), name)
+        for module, *names in map(str.split, lines)
+        for name in names
+    }
+    assert len(values) > 550
+    assert {name for name, value in values.items() if type(value).__name__ == "Removed"} == REMOVED.keys()
+    for name, successor in REMOVED.items():
+        assert pkgutil.resolve_name(successor)
+        for use in (lambda old: old(1), lambda old: old.layers, lambda old: old["Use"], list):
+            with pytest.raises(UserError, match=successor):
+                use(values[name])
+
+
+def test_7fc0f93_counts_attention() -> None:
+    from oasis import cost
+    from oasis.attention import groups
+    from oasis.grid import Grid
+    from oasis.routing import Pattern, RoutingTable
+
+    frame, dense, grid = Pattern.from_json({"kind": "frame"}), Pattern(kind="global"), Grid(t=3, h=8, w=16)
+    table = RoutingTable(model="m", weights_sha256="", patterns={"F": frame, "G": dense}, layers=("FG", "FF"))
+    one = 4 * 8 * 384 * 128
+    assert cost.attention_flops(pattern=frame, grid=grid, d=8) == one
+    assert cost.layer_flops(patterns=[frame, dense], grid=grid, d=8) == 4 * one
+    assert cost.routing_flops(table=table, grid=grid, d=8) == 6 * one
+    assert (cost.keys_mean(frame, grid), cost.flex_blocks(frame, grid), cost.BLOCK) == (128, 3, 128)
+    assert dict(cost.folded_calls(frame, grid)) == {(128, 128): 3}
+    assert cost.axes(frame, grid) == (cost.Axis(3), cost.Axis(8, size=8), cost.Axis(16, size=16))
+    assert groups([frame, frame, dense]) == [(frame, slice(0, 2)), (dense, slice(2, 3))]
+
+
+@pytest.mark.slow
+def test_7fc0f93_counts_a_tiled_clip() -> None:
+    from oasis import cost
+    from oasis.model import PRESETS
+    from oasis.upscale import Tiling
+
+    tiling = Tiling(frames=5, height=32, width=32, overlap_frames=0, overlap=0)
+    one, two = (cost.clip_operations(PRESETS["tiny"], (5, 32, w), tiling, backend="folded") for w in (32, 64))
+    work = [cost.levels(operations)[cost.Level("total")] for operations in (one, two)]
+    assert isinstance(work[0], cost.Work) and work[1].dense == 2 * work[0].dense > 0
+    assert cost.costs(one, subject="tiny", case="a", itemsize=4)[0].flops == work[0].dense
+    assert "total" in cost.table(one, itemsize=4)
+    assert tiling.smaller().width == 16
+
+
+def test_7fc0f93_reads_and_writes_segments(tmp_path: Path) -> None:
+    from oasis import video
+
+    frames = torch.randint(0, 256, (4, 3, 16, 16), dtype=torch.uint8)
+    video.write(tmp_path / "in.mkv", frames, Fraction(25))
+    clip = video.read(tmp_path / "in.mkv", start=1, frames=2)
+    assert torch.equal(clip.frames, frames[1:3]) and (clip.path, clip.fps) == (tmp_path / "in.mkv", 25)
+    with pytest.raises(ValueError, match="9"):
+        video.read(tmp_path / "in.mkv", start=9)
+    source, pixels = video.describe(tmp_path / "in.mkv"), list(frames.permute(0, 2, 3, 1).numpy())
+    form = {"bits": 8, "crf": None, "lossless": True, "tags": video.Tags(), "height": 16, "width": 16}
+    for suffix, codec, layout in ((".mkv", "ffv1", "bgr0"), ("", "png", "rgb24")):
+        target = video.Target(
+            suffix=suffix, codec=codec, pixels=layout, fps=source.fps, pixel_aspect=Fraction(1), **form
+        )
+        parts = [tmp_path / f"{name}{suffix}" for name in "ab"]
+        assert [video.write_segment(*pair, target) for pair in zip(parts, (pixels[:3], pixels[3:]), strict=True)] == [
+            3,
+            1,
+        ]
+        assert video.segment_frames(parts[0]) == 3
+        video.join(
+            tmp_path / f"out{suffix}", parts, target, source, [(40 * t, 40) for t in range(4)], streams=bool(suffix)
+        )
+        assert torch.equal(video.read(tmp_path / f"out{suffix}").frames, frames)
+    assert video.read(tmp_path / "out", fps=Fraction(50)).fps == 50
+    assert isinstance(source, video.Source) and video.Frame(pixels=np.zeros(1), pts=2, duration=1).pts == 2
+
+
+def test_7fc0f93_times_functions() -> None:
+    from oasis import timing
+
+    functions, options = {"a": lambda: 2.0, "b": lambda: 1.0}, {"clock": lambda function: {"total": function()}}
+    timed = timing.measure(functions, timing.Until(least=7), cold=True, **options)
+    assert (timed["b"].p50, timed["b"].ratio, timed["b"].rounds, timing.Until(least=7).least) == (1, 0.5, 7, 7)
+    assert timing.measure_phases(functions, 2, **options)["a"]["total"].p50 == 2
+    assert timing.quantile(values=[4.0, 0.0], share=0.25) == 1
+
+
+def test_7fc0f93_upscales_and_degrades() -> None:
+    from oasis import degrade, upscale
+    from oasis.model import load_model
+
+    ticks, frames = [], torch.zeros(2, 3, 16, 16, dtype=torch.uint8)
+    output = upscale.upscale(load_model("random-tiny").model, frames, upscale.Tiling(), tick=lambda: ticks.append(1))
+    assert [frame.shape for frame in output] == [(3, 64, 64)] * 2 and len(ticks) == 2
+    recipe = degrade.Recipe(blur_sigma=1.5, jpeg_quality=40)
+    assert degrade.Recipe.from_json(recipe.to_json()) == recipe
+
+
+def test_7fc0f93_scores_frames() -> None:
+    from oasis import metrics
+
+    setting = metrics.Setting(clip="a", frames=1, height=8, width=8, fps=Fraction(25))
+    (group,), refused = metrics.meters(["psnr@rgb"], setting)
+    group.meter.add(*(metrics.Frame(np.full((8, 8, 3), level, np.uint8)) for level in (0, 51)))
+    assert group.meter.result()["psnr@rgb"].value == pytest.approx(20 * np.log10(5)) and not refused
+    assert setting.fps == 25 and "psnr" in metrics.MODULES["pixel"]
+    assert package("measures").DOVER[0].name == "dover@fused"
+
+
+def test_0af9d51_names_metrics() -> None:
+    from oasis import measures
+
+    assert measures.chosen("psnr,ssim@y") == ("psnr@y", "ssim@y") and measures.USUAL["lpips"] == "lpips@alex"
+    assert [measures.crop_of(name) for name in ("psnr@y-crop4", "psnr@y")] == [("psnr@y", 4), ("psnr@y", 0)]
+    assert measures.frames_of("psnr@y") == ("psnr@y", None)
+    assert measures.frames_of("psnr@y-every3") == ("psnr@y", range(0, sys.maxsize, 3))
+    assert measures.frames_of("psnr@y-3f") == ("psnr@y", measures.THREE_FRAMES)
+    names = ("boundary@chunk-8", "boundary@tile-4x6")
+    assert [*map(measures.chunk_of, names), *map(measures.tile_of, names)] == [8, None, None, (4, 6)]
+    assert "psnr" in measures.ONE_BY_ONE and "tof" not in measures.ONE_BY_ONE
+    assert measures.MEASURES["psnr@y"].needs_truth is True
+    assert all(isinstance(column, measures.Irreproducible) and column.reason for column in measures.IRREPRODUCIBLE)
+
+
+def test_0af9d51_loads_a_network_in_a_dtype_and_lists_downloads(monkeypatch, tmp_path: Path) -> None:
+    from oasis import fetch, peers
+
+    monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
+    model = peers.load("bicubic", torch.float64).model
+    assert isinstance(model, peers.Peer) and model.dtype == torch.float64 and peers.known("bicubic")
+    assert fetch.needed(["vid4"]) == ([], ["vid4"]) and list(fetch.ready(["alexnet"])) == []
+
+
+def square(job) -> dict[str, int]:
+    return {"value": job.clip**2}
+
+
+def test_ac4e9fa_keeps_records(tmp_path: Path) -> None:
+    from oasis import files, runs
+
+    runs.agree(tmp_path, {"seed": 1}, before={"old": 1}, note="a")
+    with pytest.raises(ValueError, match="seed"):
+        runs.agree(tmp_path, {"seed": 2})
+    jobs = [runs.ClipPart(request=None, clip=3, part=0)]
+    assert runs.finished(square, jobs, tmp_path, workers=1) == {"003-000": {"value": 9}}
+    assert runs.key(a=1) == files.sha256_of_text('{"a": 1}')
+    files.spare([tmp_path / runs.SETTINGS], ours=lambda path: True)
+    with pytest.raises(ValueError, match=runs.SETTINGS):
+        files.spare([tmp_path / runs.SETTINGS])
+    verdict = package("report.chapters").verdict
+    assert [verdict(1, 2), verdict(1, 2, bound=1.5), verdict(1, 2, 3)] == ["shown", "not shown", "against"]
+
+
+def test_76dd31f_keeps_records(tmp_path: Path) -> None:
+    from oasis import runs
+
+    runs.record_or_check_settings(tmp_path, {"seed": 1}, earlier_settings={})
+    runs.RecordStore(tmp_path).put("002-000", {"value": -1})
+    jobs = [runs.ClipPart(request=None, clip=clip, part=0) for clip in (2, 3)]
+    assert [record["value"] for record in runs.load_or_run_jobs(square, jobs, folder=tmp_path).values()] == [-1, 9]
+
+
+def test_names_that_were_used_in_two_ways_serve_both() -> None:
+    from oasis.compat._exports import shim
+
+    assert shim("sources")("oasis.errors") == shim("sources").hash_sources("oasis.errors") != {}
+    adapter = package("subjects").load("random-tiny", asked=None)
+    assert adapter.about == adapter.description and adapter.frame_of(1, 9) == adapter.first_frame_of_token(1, 9)
+    with pytest.raises(FileNotFoundError, match="nowhere"):
+        oasis.adapters.load("diffusers:nowhere", oasis.adapters.Asked(timestep=1))
