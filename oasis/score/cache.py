@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "0eac9343a279 491a742ef497 7b47436318d6 85440620c9d5 978fda9a91fe a26b2cc0ae0f c3a04a69e640"
+ACCEPTED_CODE = "16a46a1da05d 21c6a9589454 41d2862c44c4 4ea4972cbd80 6a1b686aee80 809d203c7e9f d70d87db48d4"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

@@ -31,7 +31,7 @@ def hash_of_code(metric: str) -> str:
     sources = {
         path: digest
         for path, digest in sources_of(clip.__name__).items()
-        if path.startswith(_COMPUTING) and path != "oasis/data/weights.yaml"  # weights have their own hashes
+        if path.startswith(_COMPUTING) and "/weights." not in path  # weights have their own hashes
         if path in metric_sources or not path.startswith("oasis/score/metrics/")
     }
     return runs.hash_of_values(**sources)
