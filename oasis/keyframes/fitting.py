@@ -9,6 +9,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.keyframes.device import plain_float32
 from oasis.keyframes.matching import Matcher
 from oasis.keyframes.selection import MIN_CONTEXT, Transferred
 from oasis.keyframes.settings import KeyFrameSettings
@@ -35,9 +36,11 @@ def fit_settings(network_for: Callable[[Clip], Network], clips: Sequence[Clip], 
         clips: Calibration clips of three frames, RGB in [-1, 1].
         scale: The upscaling factor.
     """
-    noise = torch.randn(clips[0].shape, generator=torch.Generator().manual_seed(0)).to(clips[0])
+    generator = torch.Generator("cpu").manual_seed(0)
+    noise = torch.randn(clips[0].shape, generator=generator, dtype=torch.float32, device="cpu").to(clips[0])
     trials = [(clip, functools.cache(network_for(clip))) for clip in (*clips, (clips[0] + NOISE * noise).clamp(-1, 1))]
-    steps = [Transferred(1, (0, 2), Matcher(clip.float()).match([1], (0, 2), 0)[0], ()) for clip, _ in trials]
+    with plain_float32(clips[0].device):
+        steps = [Transferred(1, (0, 2), Matcher(clip.float()).match([(1, 0, 2)], 0)[0], ()) for clip, _ in trials]
     expected = [network(1, None).float().clamp(-1, 1).permute(1, 2, 0) for _, network in trials]
 
     def transferred(settings: KeyFrameSettings) -> list[tuple[Tensor, Tensor]]:

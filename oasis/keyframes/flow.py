@@ -9,6 +9,8 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes.device import pick
+
 MIN_SIDE = 8
 """The coarsest level has at least this many rows and columns."""
 ITERATIONS = (1, 1, 2)
@@ -68,11 +70,10 @@ def pyramid(grey: Float[Tensor, "n 1 h w"]) -> list[Level]:
 
 def estimate_flow(levels: Sequence[Level], frames: Sequence[int], keys: Sequence[int]) -> Float[Tensor, "n 2 h w"]:
     """Return for each pixel of some frames where it lies in a key frame, as an offset (x, y) in pixels."""
-    sources, targets = (torch.tensor(numbers, device=levels[0].image.device) for numbers in (frames, keys))
     coarse = levels[0].image.new_zeros(len(frames), 2, *levels[-1].inverse.shape[3:])
     for depth, level in reversed(list(enumerate(levels))):
-        image, gradient, inverse = (values.index_select(0, sources) for values in level)
-        key = level.image.index_select(0, targets)
+        image, gradient, inverse = (pick(values, frames) for values in level)
+        key = pick(level.image, keys)
         coarse = 2 * enlarge(coarse, inverse.shape[3:])
         for _ in range(ITERATIONS[min(depth, len(ITERATIONS) - 1)]):
             # Each window solves for its whole flow, not for an update, which keeps the field smooth.
@@ -104,6 +105,6 @@ def warp(
 @torch.inference_mode(False)
 def _grid(height: int, width: int, device: torch.device) -> tuple[Float[Tensor, "2 h w"], Float[Tensor, "2 1 1"]]:
     """Return the centres of all pixels and the size of one, in the coordinates of `grid_sample`."""
-    pixel = torch.tensor([2 / width, 2 / height])[:, None, None]
-    indices = torch.stack(torch.meshgrid(torch.arange(width), torch.arange(height), indexing="xy"))
-    return ((indices + 0.5) * pixel - 1).to(device), pixel.to(device)
+    pixel = torch.tensor([2 / width, 2 / height], dtype=torch.float32, device=device)[:, None, None]
+    sides = (torch.arange(side, dtype=torch.float32, device=device) for side in (width, height))
+    return (torch.stack(torch.meshgrid(*sides, indexing="xy")) + 0.5) * pixel - 1, pixel

@@ -10,6 +10,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes import flow as optical_flow
+from oasis.keyframes.device import Scalar, pick
 from oasis.keyframes.flow import enlarge, window_means
 from oasis.video.regions import Box
 
@@ -52,7 +53,7 @@ def grey_levels(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
 def active_area(grey: Float[Tensor, "t 1 h w"]) -> Box:
     """Return the part of some frames that lies between black bars; `grey` is from `grey_levels`."""
     height, width = grey.shape[2:]
-    rows = grey[[0, -1], 0].numpy(force=True) + 127.5
+    rows = pick(grey[:, 0], (0, -1)).numpy(force=True) + 127.5
     top, bottom, left, right = (
         _bar_width(lines[:, ::step]) for lines in (rows, rows.swapaxes(1, 2)) for step in (1, -1)
     )
@@ -74,18 +75,19 @@ class Matcher:
     The flow is estimated in the `area` between black bars, whose strong, still edges would hold back what moves.
     """
 
-    def __init__(self, frames: Float[Tensor, "t 3 h w"]) -> None:
+    def __init__(self, frames: Float[Tensor, "t 3 h w"], area: Box | None = None) -> None:
         self.grey = grey_levels(frames)
-        self.area = active_area(self.grey)
+        self.area = area or active_area(self.grey)
         self._levels = optical_flow.pyramid(self.grey[..., *self.area.slices()])
         self._warped: dict[tuple[int, int], _Warped] = {}
 
-    def match(self, numbers: Sequence[int], keys: tuple[int, int], noise: float) -> list[Match]:
-        """Match frames to two key frames. Differences up to `noise` squared levels favour neither of them."""
-        if pairs := [(number, key) for number in numbers for key in keys if (number, key) not in self._warped]:
+    def match(self, wanted: Sequence[tuple[int, int, int]], noise: Scalar) -> list[Match]:
+        """Match frames, each followed by its key frames. Differences up to `noise` squared levels favour neither."""
+        pairs = list(dict.fromkeys((number, key) for number, *keys in wanted for key in keys))
+        if pairs := [pair for pair in pairs if pair not in self._warped]:
             self._warped |= zip(pairs, self._warp(*zip(*pairs, strict=True)), strict=True)
         matches = []
-        for number in numbers:
+        for number, *keys in wanted:
             first, second = (self._warped[number, key] for key in keys)
             share = (second.energy + (FLOOR + noise)) / (first.energy + second.energy + 2 * (FLOOR + noise))
             share = enlarge(share[None], self.grey.shape[2:])
@@ -105,7 +107,7 @@ class Matcher:
         return flow
 
     def _warp(self, numbers: Sequence[int], keys: Sequence[int]) -> list[_Warped]:
-        frames, references = self.grey[list(numbers)], self.grey[list(keys)]
+        frames, references = pick(self.grey, numbers), pick(self.grey, keys)
         flow = self._extended(optical_flow.estimate_flow(self._levels, numbers, keys))
         moved, still = frames - optical_flow.warp(references, flow, "bicubic"), frames - references
         moved_energy, still_energy = window_means(moved.square()), window_means(still.square())

@@ -10,10 +10,13 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes.device import Scalar
+
 PHASES = 2
 """Positions per pixel, in each direction, at which a key frame is sampled."""
 _OUTER_TAP = -3 / 32
 """The weight of each outer tap of the cubic filter (a = -0.75) that interpolates halfway between pixels."""
+_eye = functools.partial(torch.eye, dtype=torch.float32, device="cpu")
 
 
 def downscale(frame: Float[Tensor, "y x 3"], scale: int) -> Float[Tensor, "1 3 h w"]:
@@ -23,17 +26,29 @@ def downscale(frame: Float[Tensor, "y x 3"], scale: int) -> Float[Tensor, "1 3 h
     return _resize_rows(columns, width).view(width, 3, height).permute(1, 2, 0).contiguous()[None]
 
 
-def add_upscaled(frame: Float[Tensor, "y x 3"], gain: float, small: Float[Tensor, "1 3 h w"]) -> None:
+def add_upscaled(frame: Float[Tensor, "y x 3"], gain: Scalar, small: Float[Tensor, "1 3 h w"]) -> None:
     """Multiply a frame by a gain and add a bicubically upscaled one, in place and in one pass."""
     height, scale = small.shape[2], len(frame) // small.shape[2]
     taps, filters = _upscaling_taps(scale, small.device)
     padded = F.pad(small, (2, 2, 2, 2), mode="replicate").contiguous(memory_format=torch.channels_last)
     rows = F.conv2d(padded, filters).permute(0, 2, 3, 1).reshape(height + 4, -1)
+    if isinstance(gain, Tensor):
+        frame, gain = frame.mul_(gain), 1
     frame.view(height, scale, -1).baddbmm_(taps.expand(height, -1, -1), rows.unfold(0, 5, 1).mT, beta=gain)
+
+
+def mix(frame: Float[Tensor, "y x 3"], other: Float[Tensor, "y x 3"], share: Float[Tensor, "... h w"]) -> None:
+    """Mix a share of another frame into a frame. Whole rows of weights let torch vectorise that."""
+    height, width = share.shape[-2:]
+    weights = share.view(height, 1, width, 1).expand(-1, -1, -1, frame[0].numel() // width).flatten(2)
+    frame.view(height, -1, weights.shape[2]).lerp_(other.view(height, -1, weights.shape[2]), weights)
 
 
 def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"]) -> None:
     """Mix a share of a bicubically upscaled frame into a frame, in place. Only blocks with a share cost time."""
+    if not frame.is_cpu:  # finding those blocks would stall the device
+        add_upscaled(upscaled := torch.empty_like(frame), 0, small)
+        return mix(frame, upscaled, share)
     width, scale = share.shape[1], len(frame) // len(share)
     taps, _ = _upscaling_taps(scale, small.device)
     pixels = share.flatten().nonzero()
@@ -41,7 +56,7 @@ def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"],
     # As in `Sampler.warp`, runs of pixels are rows of a view.
     starts = pixels + 4 * rows + (width + 4) * torch.arange(5, device=small.device)
     patches = padded.view(-1).unfold(0, 15, 3).index_select(0, starts.flatten()).view(-1, 75)
-    weights = torch.kron(taps, torch.kron(taps, torch.eye(3, device=small.device)))
+    weights = torch.kron(taps, torch.kron(taps, _eye(3)))
     runs = (pixels + (scale - 1) * width * rows + width * torch.arange(scale, device=small.device)).flatten()
     blocks = frame.view(-1, 3 * scale).index_select(0, runs).view(-1, len(weights))
     blocks.lerp_(patches @ weights.T, share.flatten()[pixels])
@@ -52,9 +67,9 @@ def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"],
 @torch.inference_mode(False)
 def _upscaling_taps(scale: int, device: torch.device) -> tuple[Float[Tensor, "scale 5"], Tensor]:
     """Return the weights of five LQ pixels for each phase (a = -0.5), and the same as filters of a convolution."""
-    impulses = F.interpolate(torch.eye(5)[None, None], (5, 5 * scale), mode="bicubic", antialias=True)[0, 0]
+    impulses = F.interpolate(_eye(5)[None, None], (5, 5 * scale), mode="bicubic", antialias=True)[0, 0]
     taps = impulses[:, 2 * scale : 3 * scale].T.contiguous()
-    filters = torch.einsum("pt,oi->poit", taps, torch.eye(3)).reshape(3 * scale, 3, 1, 5)
+    filters = torch.einsum("pt,oi->poit", taps, _eye(3)).reshape(3 * scale, 3, 1, 5)
     return taps.to(device), filters.contiguous(memory_format=torch.channels_last).to(device)
 
 
@@ -67,9 +82,9 @@ def _resize_rows(rows: Float[Tensor, "length n"], length: int) -> Float[Tensor, 
 @torch.inference_mode(False)
 def _filters(length: int, new_length: int, device: torch.device) -> tuple[Tensor, Tensor, Tensor]:
     """Return the rows that each new row is a weighted sum of, in the form that `F.embedding_bag` takes."""
-    matrix = F.interpolate(torch.eye(length)[None, None], (length, new_length), mode="bicubic", antialias=True)[0, 0].T
+    matrix = F.interpolate(_eye(length)[None, None], (length, new_length), mode="bicubic", antialias=True)[0, 0].T
     new_rows, rows = matrix.nonzero(as_tuple=True)
-    offsets = torch.searchsorted(new_rows.contiguous(), torch.arange(new_length))
+    offsets = torch.searchsorted(new_rows.contiguous(), torch.arange(new_length, device="cpu"))
     return rows.contiguous().to(device), offsets.to(device), matrix[new_rows, rows].to(device)
 
 
@@ -85,13 +100,13 @@ class Sampler:
     def __init__(self, size: tuple[int, int], scale: int, device: torch.device) -> None:
         self.scale, self.margin = scale, scale + 2
         height, width = (scale * side + 2 * self.margin for side in size)
-        self._planes = torch.zeros(PHASES, PHASES, height, width, 3, device=device)
+        self._planes = torch.zeros(PHASES, PHASES, height, width, 3, dtype=torch.float32, device=device)
         rows, columns = (self.margin + scale * torch.arange(side, device=device) for side in size)
         self._origins = PHASES * torch.stack(torch.meshgrid(columns, rows, indexing="xy")).int()
-        self._last = PHASES * torch.tensor([width, height], dtype=torch.int32, device=device)[:, None, None]
-        self._last -= PHASES * self.margin
-        self._taps = torch.tensor([_OUTER_TAP, 0.5 - _OUTER_TAP, 0.5 - _OUTER_TAP, _OUTER_TAP], device=device)
-        self._warped = torch.empty(scale * size[0], scale * size[1], 3, device=device)
+        self._last = self._origins[:, -1:, -1:] + PHASES * scale
+        self._taps = self._planes.new_full((4,), _OUTER_TAP)
+        self._taps[1:3].fill_(0.5 - _OUTER_TAP)
+        self._warped = self._planes.new_empty(scale * size[0], scale * size[1], 3)
         self._rows = width * torch.arange(scale, dtype=torch.int32, device=device)[:, None]
 
     def load(self, frame: Float[Tensor, "y x 3"]) -> None:

@@ -15,8 +15,9 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes.device import Scalar, pick, plain_float32
 from oasis.keyframes.flow import blur, halve
-from oasis.keyframes.matching import Match, Matcher
+from oasis.keyframes.matching import Match, Matcher, active_area, grey_levels
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.video.regions import CELL, Box, boxes_to_compute
 
@@ -59,7 +60,7 @@ def select(
     frames: Float[Tensor, "t 3 h w"],
     numbers: Sequence[int],
     settings: KeyFrameSettings,
-    noise_of: Callable[[int], float] = lambda _: 0.0,
+    noise_of: Callable[[int], Scalar] = lambda _: 0.0,
 ) -> Iterator[Step]:
     """Yield a step for each of some frames of one scene, in order.
 
@@ -72,62 +73,90 @@ def select(
     yield numbers[0]
     count = math.ceil((len(numbers) - 1) / MAX_INTERVAL)
     bounds = np.linspace(0, len(numbers) - 1, count + 1).round().astype(int).tolist()
+    ends = sorted({*bounds, *(min(first + 2, bounds[-1]) for first in bounds)})
+    with plain_float32(frames.device):  # one read shows the black bars of all groups
+        grey = grey_levels(pick(frames, (numbers[index] for index in ends)).float()).cpu()
+
+    def decide(first: int, last: int, noise: Scalar) -> list[Step]:
+        with plain_float32(frames.device):
+            area = active_area(grey[ends.index(first) : ends.index(last) + 1])
+            return _Group(frames, numbers[first : last + 1], area, settings, noise, is_hopeless).steps(0, last - first)
+
     is_hopeless = False
     for first, last in itertools.pairwise(bounds):
-        group = numbers[first : last + 1]
-        steps: list[Step] = list(group[1:])
-        if len(group) > 2 and min(frames.shape[2:]) >= MIN_SIDE:
-            noise = noise_of(group[0])
+        steps: list[Step] = list(numbers[first + 1 : last + 1])
+        if len(steps) > 1 and min(frames.shape[2:]) >= MIN_SIDE:
+            noise = noise_of(numbers[first])
             # Where nothing could be skipped, one frame is tried before all are.
-            if not is_hopeless or isinstance(_Group(frames, group[:3], settings, noise).steps(0, 2)[0], Transferred):
-                steps = _Group(frames, group, settings, noise).steps(0, len(group) - 1)
+            if not is_hopeless or isinstance(decide(first, first + 2, noise)[0], Transferred):
+                steps = decide(first, last, noise)
         is_hopeless = all(isinstance(step, int) for step in steps)
         yield from steps
 
 
 class _Group:
-    """Frames between two key frames, which get further key frames by bisection."""
+    """Frames between two key frames, which get further key frames by bisection.
 
-    def __init__(self, frames: Tensor, numbers: Sequence[int], settings: KeyFrameSettings, noise: float) -> None:
-        self.numbers, self.settings, self.noise = numbers, settings, settings.denoising * noise
-        self.matcher = Matcher(frames[list(numbers)].float())
-        self.size = frames.shape[2], frames.shape[3]
+    A CPU measures a frame when a decision needs it. Other devices are read at most twice: for the whole group, and
+    then for all of its parts; or once for both, with `is_hard`.
+    """
+
+    def __init__(
+        self,
+        frames: Tensor,
+        numbers: Sequence[int],
+        area: Box,
+        settings: KeyFrameSettings,
+        noise: Scalar,
+        is_hard: bool,
+    ) -> None:
+        self.numbers, self.settings, self.noise, self.is_hard = numbers, settings, settings.denoising * noise, is_hard
+        self.matcher, self.size = Matcher(pick(frames, numbers).float(), area), (frames.shape[2], frames.shape[3])
         self.finest, self.floor = self.matcher.grey - blur(self.matcher.grey), NOISE_WEIGHT * noise + MIN_DETAIL
         # The edge of a black bar is neither detail that hides a mismatch, nor a drawn outline.
-        detail, area = torch.zeros_like(self.finest), self.matcher.area.slices()
-        detail[..., *area] = self.finest[..., *area].square()
+        detail = torch.zeros_like(self.finest)
+        detail[..., *area.slices()] = self.finest[..., *area.slices()].square()
         self.detail = _cell_means(detail) + self.floor
-        self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area]) / max(settings.tolerance, 1e-9)
+        self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area.slices()]) / max(settings.tolerance, 1e-9)
+        self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
 
     def steps(self, first: int, last: int) -> list[Step]:
         """Return the steps after one key frame, up to and including another; both are indices into the group."""
-        middle, inner = (first + last) // 2, range(first + 1, last)
+        middle, inner = (first + last) // 2, [(index, first, last) for index in range(first + 1, last)]
         regions: list[list[Box]] = []
+        if not self.finest.is_cpu:
+            self._measure(_all_parts(0, len(self.numbers) - 1) if self.measured or self.is_hard else inner)
         # The middle frame is the hardest, and often shows that the others need not be matched.
-        for indices, share in (([middle], 2 / (len(inner) + 1)), (inner, 1.0)) if inner else ():
-            matches = self.matcher.match(indices, (first, last), self.noise)
-            if (found := self._regions(indices, matches, share * MAX_REGION_COST)) is None:
+        for wanted, share in (([(middle, first, last)], 2 / (len(inner) + 1)), (inner, 1.0)) if inner else ():
+            self._measure(wanted)
+            if (found := self._regions([self.measured[one][1] for one in wanted], share * MAX_REGION_COST)) is None:
                 return self.steps(first, middle) + self.steps(middle, last)
             regions = found
-        keys = self.numbers[first], self.numbers[last]
-        steps = [
-            Transferred(self.numbers[index], keys, matches[offset], regions[offset])
-            for offset, index in enumerate(inner)
+        keys, pairs = (self.numbers[first], self.numbers[last]), zip(inner, regions, strict=True)
+        return [
+            *(Transferred(self.numbers[one[0]], keys, self.measured[one][0], boxes) for one, boxes in pairs),
+            keys[1],
         ]
-        return [*steps, keys[1]]
 
-    def _regions(self, indices: Sequence[int], matches: Sequence[Match], max_cost: float) -> list[list[Box]] | None:
-        """Return the regions of each frame that need the network; None if they cost more than a share of a frame."""
+    def _measure(self, wanted: Sequence[tuple[int, int, int]]) -> None:
+        """Match frames, each followed by its key frames, and read the energies in their cells."""
+        if not (wanted := [one for one in wanted if one not in self.measured]):
+            return
+        matches, indices = self.matcher.match(wanted, self.noise), [index for index, _, _ in wanted]
         errors = torch.cat([match.error for match in matches])
         smooth = blur(errors)
-        missed, details = errors.sub_(smooth), self.detail[list(indices)]
-        shared = np.minimum(details, _cell_means((self.finest[list(indices)] - missed).square_()) + self.floor)
-        limits = self.settings.tolerance * (MAX_UNSHARED * shared + details.mean((1, 2), keepdims=True))
-        thin_objects = _cell_means(missed.square_()) > limits
+        missed = errors.sub_(smooth)
+        shared = _cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
         # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
-        mismatches = self.weight * _cell_means((smooth - blur(smooth)).square_())
+        mismatch = self.weight * _cell_means((smooth - blur(smooth)).square_())
+        cells = torch.cat([pick(self.detail, indices), shared, _cell_means(missed.square_()), mismatch], 1)
+        self.measured |= zip(wanted, zip(matches, cells.numpy(force=True), strict=True), strict=True)
+
+    def _regions(self, measured: Sequence[np.ndarray], max_cost: float) -> list[list[Box]] | None:
+        """Return the regions of each frame that need the network; None if they cost more than a share of a frame."""
         pixels, regions = max_cost * math.prod(self.size) * self.settings.regions, []
-        for mismatch, detail, is_thin in zip(mismatches, details, thin_objects, strict=True):
+        for detail, shared, missed, mismatch in measured:
+            is_thin = missed > self.settings.tolerance * (MAX_UNSHARED * np.minimum(detail, shared) + detail.mean())
             cells = _failing_cells(mismatch, detail) | is_thin
             if cells.any() and REGION_OVERHEAD + REGION_SLOWDOWN * CELL**2 * cells.sum() > pixels:
                 return None
@@ -138,6 +167,12 @@ class _Group:
                 return None
             regions.append(boxes)
         return regions
+
+
+def _all_parts(first: int, last: int) -> list[tuple[int, int, int]]:
+    """Return every frame with every pair of key frames that bisection can give it."""
+    middle, inner = (first + last) // 2, [(index, first, last) for index in range(first + 1, last)]
+    return inner and inner + _all_parts(first, middle) + _all_parts(middle, last)
 
 
 def with_context(region: Box, height: int, width: int) -> Box:
@@ -159,12 +194,12 @@ def _failing_cells(mismatch: Float[np.ndarray, "rows columns"], detail: np.ndarr
     return is_ghost | (mismatch >= ordered[passing]) if passing < len(ordered) else is_ghost
 
 
-def _cell_means(values: Float[Tensor, "n 1 h w"]) -> Float[np.ndarray, "n rows columns"]:
-    return F.avg_pool2d(values, CELL, ceil_mode=True)[:, 0].numpy(force=True)
+def _cell_means(values: Float[Tensor, "n 1 h w"]) -> Float[Tensor, "n 1 rows columns"]:
+    return F.avg_pool2d(values, CELL, ceil_mode=True)
 
 
-def _drawn_weight(detail: Float[Tensor, "1 1 h w"]) -> float:
+def _drawn_weight(detail: Float[Tensor, "1 1 h w"]) -> Float[Tensor, ""]:
     energy = halve(detail)
     weakest = -F.max_pool2d(F.max_pool2d(-energy, (5, 1), 1, (2, 0)), (1, 5), 1, (0, 2))
-    share = float((energy * (weakest < FLAT * energy)).sum() / energy.sum().clamp(min=1e-9))
-    return float(DRAWN_WEIGHT ** np.interp(share, DRAWN_SHARES, (0, 1)))
+    share = (energy * (weakest < FLAT * energy)).sum() / energy.sum().clamp(min=1e-9)
+    return DRAWN_WEIGHT ** ((share - DRAWN_SHARES[0]) / (DRAWN_SHARES[1] - DRAWN_SHARES[0])).clamp(0, 1)

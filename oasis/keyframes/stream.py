@@ -8,9 +8,10 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes.device import Scalar, plain_float32
 from oasis.keyframes.flow import halve
 from oasis.keyframes.resampling import Sampler
-from oasis.keyframes.selection import CONTEXT, Step, Transferred, select, with_context
+from oasis.keyframes.selection import CONTEXT, MAX_INTERVAL, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.transfer import KeyFrame, transfer
 from oasis.video.regions import Box
@@ -26,6 +27,14 @@ class Output:
 
     frame: Float[Tensor, "y x 3"]
     computed: float
+
+
+def peak_bytes(height: int, width: int, scale: int, frames: int) -> int:
+    """Return the most memory that a stream takes for LQ frames of a size, without them, `out` and the network."""
+    # Counted bytes per LQ pixel, while a group is matched or a frame is transferred. An output frame has 12 * scale**2.
+    group = min(frames, MAX_INTERVAL + 1)
+    most = max(130 * group + 160 * scale**2, 60 * group + 190 * scale**2)
+    return (most + 6 * frames) * (height + 4) * (width + 4)
 
 
 class KeyFrameStream:
@@ -58,9 +67,11 @@ class KeyFrameStream:
 
         Without `with_noise`, the network is not asked what it removes, so all steps are known before it runs.
         """
-        distinct = [0] + [t for t in range(1, len(self.frames)) if not torch.equal(self.frames[t], self.frames[t - 1])]
+        pairs = self.frames[1:], self.frames[:-1]
+        repeats = map(torch.equal, *pairs) if self.frames.is_cpu else torch.eq(*pairs).flatten(1).all(1).tolist()
+        distinct = [0] + [t for t, is_repeat in enumerate(repeats, 1) if not is_repeat]
         for first, stop in itertools.pairwise([0, *self._cuts(distinct), len(distinct)]):
-            noise_of = (lambda number: self._key(number).noise) if with_noise else (lambda _: 0.0)
+            noise_of = self._noise if with_noise else (lambda _: 0.0)
             yield from select(self.frames, distinct[first:stop], self.settings, noise_of)
 
     def outputs(self, steps: Iterable[Step] | None = None) -> Iterator[Output]:
@@ -85,19 +96,26 @@ class KeyFrameStream:
         levels = small.add_(1).mul_(127.5).clamp_(0, 255).byte().permute(0, 2, 3, 1).numpy(force=True)
         return find_scene_cuts(levels.repeat(3, axis=3))
 
+    def _noise(self, number: int) -> Scalar:
+        key = self._key(number)
+        with plain_float32(self.frames.device):
+            return key.noise
+
     def _key(self, number: int) -> KeyFrame:
         """Return a key frame, and keep it and the one that was used before it."""
         if number in self._keys:
             self._keys[number] = self._keys.pop(number)
         else:
             self._keys = dict(list(self._keys.items())[-1:])
-            frame = self._memory(number).copy_(self.network(number, None).permute(1, 2, 0))
-            self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
+            output = self.network(number, None)
+            with plain_float32(self.frames.device, self.out):
+                frame = self._memory(number).copy_(output.permute(1, 2, 0))
+                self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
         return self._keys[number]
 
     def _memory(self, number: int) -> Float[Tensor, "y x 3"]:
         shape = self.scale * self.size[0], self.scale * self.size[1], 3
-        return torch.empty(shape, device=self.frames.device) if self.out is None else self.out[number]
+        return self.frames.new_empty(shape, dtype=torch.float32) if self.out is None else self.out[number]
 
     def _sampler(self, number: int, keys: tuple[int, int]) -> Sampler:
         if number not in self._samplers:
@@ -113,22 +131,22 @@ class KeyFrameStream:
         """Return a frame that is no key frame."""
         before, after = step.keys
         keys = self._key(before), self._key(after)
-        samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
-        lq = self.frames[step.number, None].float()
-        frame, pixels = self._memory(step.number), 0
-        transfer(lq, keys, samplers, step.match, self.settings, frame)
+        with plain_float32(self.frames.device, self.out):
+            samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
+            frame, pixels = self._memory(step.number), 0
+            transfer(self.frames[step.number, None].float(), keys, samplers, step.match, self.settings, frame)
         for region in step.regions:
             context = with_context(region, *self.size)
-            part = self.network(step.number, context).float().permute(1, 2, 0)
-            rows, columns = (
-                self._fade(*sides, frame.device) for sides in ((region[:2], context[:2]), (region[2:], context[2:]))
-            )
-            frame[context.slices(self.scale)].lerp_(part, (rows[:, None] * columns)[..., None])
+            part = self.network(step.number, context)
+            with plain_float32(frame.device, self.out):
+                weights = self._fade(region[:2], context[:2])[:, None] * self._fade(region[2:], context[2:])
+                frame[context.slices(self.scale)].lerp_(part.float().permute(1, 2, 0), weights[..., None])
             pixels += context.area
         return Output(frame, pixels / (self.size[0] * self.size[1]))
 
-    def _fade(self, region: tuple[int, ...], context: tuple[int, ...], device: torch.device) -> Float[Tensor, "n"]:
+    def _fade(self, region: tuple[int, ...], context: tuple[int, ...]) -> Float[Tensor, "n"]:
         """Return the weight of a computed region along one axis. It fades out over half of the context."""
-        positions = (torch.arange(self.scale * context[0], self.scale * context[1], device=device) + 0.5) / self.scale
+        pixels = torch.arange(self.scale * context[0], self.scale * context[1], device=self.frames.device)
+        positions = (pixels.float() + 0.5) / self.scale
         outside = torch.maximum(region[0] - positions, positions - region[1])
         return (1 - outside / (CONTEXT / 2)).clamp_(0, 1)

@@ -4,10 +4,11 @@ from dataclasses import dataclass
 from functools import cached_property
 
 import torch
-from jaxtyping import Float
+from jaxtyping import Bool, Float
 from torch import Tensor
 
 from oasis.keyframes import resampling
+from oasis.keyframes.device import Scalar, scalar
 from oasis.keyframes.flow import blur, enlarge, warp, window_means
 from oasis.keyframes.matching import Match, grey_levels
 from oasis.keyframes.resampling import PHASES, Sampler
@@ -37,14 +38,14 @@ class KeyFrame:
         return self.lq - resampling.downscale(self.output, len(self.output) // self.lq.shape[2])
 
     @cached_property
-    def is_consistent(self) -> bool:
+    def is_consistent(self) -> Bool[Tensor, ""]:
         """Whether the network removed nothing but rounding errors."""
-        return float(self.removed.square().mean()) * 127.5**2 < _ROUNDING
+        return self.removed.square().mean() < _ROUNDING / 127.5**2
 
     @cached_property
-    def noise(self) -> float:
+    def noise(self) -> Scalar:
         """The energy of the detail of `removed`, in squared grey levels."""
-        return float(_detail(self.removed).square_().mean())
+        return scalar(_detail(self.removed).square_().mean())
 
     @cached_property
     def sharpness_per_detail(self) -> Float[Tensor, ""]:
@@ -73,26 +74,31 @@ def transfer(
     scale, size, noise = samplers[0].scale, lq.shape[2:], keys[0].noise
     steps = _whole_steps(match.flows * (PHASES * scale), match.share[0])
     blend = samplers[1].warp(steps[1], out)
-    _mix(blend, samplers[0].warp(steps[0]), match.share)
+    resampling.mix(blend, samplers[0].warp(steps[0]), match.share)
 
     small = resampling.downscale(blend, scale)
     residual = lq - small
-    if not all(key.is_consistent for key in keys):
+    # A CPU skips steps that are not needed. Other devices give them no weight, and so need not be asked.
+    has_removed = ~(keys[0].is_consistent & keys[1].is_consistent)
+    if not lq.is_cpu or has_removed:
         removed = warp(torch.cat([key.removed for key in keys]), match.flows)
-        residual -= removed[1:].lerp(removed[:1], match.share)
+        residual.addcmul_(removed[1:].lerp(removed[:1], match.share), has_removed.float(), value=-1)
     details = _detail(torch.cat([lq, residual]))
     wanted = (details[0].abs().mean() + _MIN_DETAIL) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
-    lacking = float(wanted / sharpness(blend).clamp(min=1e-9)) - 1
-    gain = min(1 + max(0.0, settings.sharpening * lacking), MAX_GAIN)
+    lacking = scalar(wanted / sharpness(blend).clamp(min=1e-9)) - 1
+    gain = 1 + settings.sharpening * lacking
+    gain = gain.clamp(1, MAX_GAIN) if isinstance(gain, Tensor) else min(max(1.0, gain), MAX_GAIN)
     detail, missed = window_means(details.square_()).split(1)
-    if settings.denoising * noise > _MIN_DETAIL:  # add only what exceeds the noise
+    floor = settings.denoising * noise
+    if not lq.is_cpu or floor > _MIN_DETAIL:  # add only what exceeds the noise
         energy = window_means(grey_levels(residual).square_())
-        residual *= enlarge(energy / (energy + settings.denoising * noise), size)
-    residual.add_(small, alpha=1 - gain)  # the gain is only for what the LQ frame does not show
+        residual *= enlarge((energy / (energy + floor * (floor > _MIN_DETAIL))).nan_to_num_(1), size)
+    # The gain is only for what the LQ frame does not show.
+    residual = residual.addcmul_(small, 1 - gain) if isinstance(gain, Tensor) else residual.add_(small, alpha=1 - gain)
     resampling.add_upscaled(blend, gain, _sharpened(residual, scale))
 
     missed /= detail + (0.1 * detail.mean() + 4 * noise + 1)
-    if missed.max() > FALLBACK[0]:
+    if not lq.is_cpu or missed.max() > FALLBACK[0]:
         share = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
         resampling.mix_upscaled(blend, _sharpened(lq, scale), enlarge(share, size)[0, 0])
 
@@ -112,13 +118,6 @@ def _detail(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
 
 def _sharpened(frame: Float[Tensor, "1 3 h w"], scale: int) -> Float[Tensor, "1 3 h w"]:
     return frame.lerp(blur(frame), -RESIDUAL_DETAIL) if scale > 1 else frame
-
-
-def _mix(frame: Float[Tensor, "y x 3"], other: Float[Tensor, "y x 3"], share: Float[Tensor, "1 1 h w"]) -> None:
-    """Mix a share of another frame into a frame. Whole rows of weights let torch vectorise that."""
-    height, width = share.shape[2:]
-    weights = share.view(height, 1, width, 1).expand(-1, -1, -1, frame[0].numel() // width).flatten(2)
-    frame.view(height, -1, weights.shape[2]).lerp_(other.view(height, -1, weights.shape[2]), weights)
 
 
 def _whole_steps(offsets: Float[Tensor, "2 2 h w"], share: Float[Tensor, "1 h w"]) -> list[Float[Tensor, "2 h w"]]:
