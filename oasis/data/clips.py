@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import numpy as np
 from einops import rearrange
-from jaxtyping import UInt8
+from jaxtyping import UInt, UInt8
 from numpy import ndarray
 from PIL import ExifTags, Image
 from torch import Tensor
@@ -386,19 +386,23 @@ class HashingFrames:
     r"""Iterates over frames "h w 3" and hashes them on the way.
 
     The hash covers all pixels, in the order "t h w c", one byte each, followed by the line "t h w\n" in ASCII. So a
-    lossless copy has the hash of its original.
+    lossless copy has the hash of its original. A frame that 8 bits cannot hold takes two bytes per value, and sets
+    `high_bit_depth`.
     """
 
-    def __init__(self, frames: Iterable[UInt8[ndarray, "h w 3"]]) -> None:
+    def __init__(self, frames: Iterable[UInt[ndarray, "h w 3"]]) -> None:
         self._frames = frames
         self._digest = hashlib.sha256()
         self._count = 0
         self._size = (0, 0)
+        self.high_bit_depth = False
 
-    def __iter__(self) -> Iterator[UInt8[ndarray, "h w 3"]]:
+    def __iter__(self) -> Iterator[UInt[ndarray, "h w 3"]]:
         """Yield the frames, which have one size."""
         for frame in self._frames:
-            self._digest.update(np.ascontiguousarray(frame).data)
+            is_deep = frame.dtype == np.uint16 and bool((frame % 257).any())
+            self.high_bit_depth |= is_deep
+            self._digest.update(np.ascontiguousarray(frame, "<u2" if is_deep else "u1").data)  # 257 n is n modulo 256
             self._count += 1
             self._size = (frame.shape[0], frame.shape[1])
             yield frame

@@ -168,7 +168,7 @@ class _PreparedFolder:
         return sha256 is None or (path.is_file() and files.sha256(path) == sha256)
 
     def add(self, name: str, clean: _CleanClip, lq: Iterable[Pixels], sampled: Mapping[str, Any] | None) -> None:
-        parts = {"gt": _cropped_frames(clean.source)} if clean.is_new else {}
+        parts = {"gt": _cropped_frames(clean.source, keep_depth=True)} if clean.is_new else {}
         parts["lq"] = iter(lq)
         for part in parts:
             target = (self.out / part / name).resolve()
@@ -204,8 +204,8 @@ class _PreparedFolder:
         files.write_text(self.out / RECORD_FILE, json.dumps(self.record | {"clips": clips}, indent=1) + "\n")
 
 
-def _cropped_frames(source: Source) -> Iterator[Pixels]:
-    frames: Iterable[Pixels] = video.frame_arrays(source) if isinstance(source, Path) else source
+def _cropped_frames(source: Source, keep_depth: bool = False) -> Iterator[Pixels]:
+    frames: Iterable[Pixels] = video.frame_arrays(source, keep_depth=keep_depth) if isinstance(source, Path) else source
     for frame in frames:
         height, width, _ = frame.shape
         yield frame[: height - height % recipes.SCALE, : width - width % recipes.SCALE]

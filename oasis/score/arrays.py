@@ -1,5 +1,6 @@
 """Write in-memory clips as folders of lossless frames, so that they are scored like files."""
 
+import contextlib
 import functools
 import itertools
 import os
@@ -10,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from jaxtyping import Shaped, UInt8
+from jaxtyping import Shaped, UInt, UInt8
 from numpy import ndarray
 from PIL import Image
 
-from oasis import files
+from oasis import files, video
 from oasis.errors import UserError
 from oasis.score.metric_conventions import RANGES, parse_range
 from oasis.video.luma import BT601_LIMITED
@@ -43,18 +44,20 @@ class ArrayFormat:
             parse_range(self.value_range)
 
 
-def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None) -> Path:
+def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None, gt: Any = None) -> Path:
     """Return the path of clips, after writing those in memory into `folder`.
 
     A clip is an array or a tensor, (t, 3, h, w), (t, h, w, 3) or (3, t, h, w), one image, or a list of images. Several
-    clips are a dictionary by name, a list, or a batch; the latter two are named 000, 001, ...
+    clips are a dictionary by name, a list, or a batch; the latter two are named 000, 001, ... Floats are rounded
+    to 8 bits, or to 16 if the ground truth `gt`, in any of these forms, has more than 8.
 
     Raises:
         UserError: For anything else, and for values outside the expected range.
     """
     if isinstance(clips, str | os.PathLike):
         return files.existing_path(Path(clips).expanduser())
-    by_name = _clips_by_name(clips)
+    by_name, declared = _clips_by_name(clips), declared or ArrayFormat()
+    has_deep_gt = _is_deep(gt, declared)
     folder.mkdir(parents=True)
     for name, clip in by_name.items():
         if not name or name.startswith(".") or "/" in name:
@@ -63,8 +66,34 @@ def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None) -> Pa
             path = files.existing_path(Path(clip).expanduser()).resolve()
             (folder / (name if path.is_dir() else name + path.suffix)).symlink_to(path)
         else:
-            _write_clip(clip, folder / name, declared or ArrayFormat())
+            _write_clip(clip, folder / name, declared, has_deep_gt or _is_deep(clip, None))
     return folder
+
+
+def _is_deep(clips: Any, declared: ArrayFormat | None) -> bool:
+    """Return whether clips have more than 8 bits: files, uint16 or, if `declared`, floats on a finer grid of levels."""
+    if isinstance(clips, Mapping | list | tuple):
+        return any(_is_deep(part, declared) for part in (clips.values() if isinstance(clips, Mapping) else clips))
+    if isinstance(clips, str | os.PathLike):
+        return _has_deep_file(Path(clips).expanduser())
+    array = np.empty(0, np.uint8) if clips is None else _to_numpy(clips)
+    if array.dtype.kind != "f" or declared is None:
+        return array.dtype == np.uint16
+    levels = _in_unit_range(array.flat[:: array.size // 10007 + 1].astype(np.float64), declared)
+    fits = [np.allclose(levels * top, np.rint(levels * top), rtol=0, atol=0.02) for top in (255, 1023, 4095, 65535)]
+    return any(fits) and not fits[0]
+
+
+def _has_deep_file(path: Path) -> bool:
+    """Try a file, or the last file in each of a folder's first few subfolders."""
+    from oasis.video.source import has_high_bit_depth  # the light package lacks PyAV
+
+    below = (Path(folder, max(names)) for folder, _, names in os.walk(path, followlinks=True) if names)
+    for file in itertools.islice(below, 8) if path.is_dir() else [path]:
+        with contextlib.suppress(OSError, ValueError):  # not a clip
+            if has_high_bit_depth(file):
+                return True
+    return False
 
 
 def _clips_by_name(clips: Any) -> dict[str, Any]:
@@ -85,10 +114,13 @@ def _count_axes(clips: Any) -> int:
     return 3 if isinstance(clips, Image.Image) else getattr(clips, "ndim", 0)
 
 
-def _write_clip(clip: Any, folder: Path, declared: ArrayFormat) -> None:
+def _write_clip(clip: Any, folder: Path, declared: ArrayFormat, is_deep: bool) -> None:
     folder.mkdir()
+    if is_deep:  # Pillow cannot write 16-bit RGB
+        video.write_clip(folder, map(video.frames_to_tensor, _frames(clip, declared, np.uint16)), video.FPS)
+        return
     sizes = set()
-    for number, frame in enumerate(_frames(clip, declared)):
+    for number, frame in enumerate(_frames(clip, declared, np.uint8)):
         Image.fromarray(frame).save(folder / f"{number:08d}.png", compress_level=0)
         sizes.add(f"{frame.shape[1]}x{frame.shape[0]}")
     if len(sizes) != 1:
@@ -97,21 +129,29 @@ def _write_clip(clip: Any, folder: Path, declared: ArrayFormat) -> None:
         raise UserError(f"{folder.parent.name}: {folder.name} has {problem}; {rule}")
 
 
-def _frames(clip: Any, declared: ArrayFormat) -> Iterator[UInt8[ndarray, "h w 3"]]:
+def _frames(clip: Any, declared: ArrayFormat, dtype: type[Any]) -> Iterator[UInt[ndarray, "h w 3"]]:
     parts = clip if isinstance(clip, list | tuple) else [clip]
     for part in parts:
-        pixels = _channels_last(_to_numpy(part), declared.layout)
-        if pixels.dtype.kind == "f" and declared.value_range is not None:
-            low, high = RANGES[parse_range(declared.value_range)]
-            pixels = (pixels.astype(np.promote_types(pixels.dtype, np.float32)) - low) / (high - low)
+        pixels = _in_unit_range(_channels_last(_to_numpy(part), declared.layout), declared)
         _check_range(pixels, declared)
         _check_channels(pixels.shape[-1], declared.channels)
-        for frame in map(_to_8_bits, pixels):
-            if declared.channels == "y":
-                yield _rgb_of_luma()[frame[..., 0]]
-            else:
-                ordered = frame[..., ::-1] if declared.channels == "bgr" else frame
-                yield np.ascontiguousarray(np.broadcast_to(ordered, (*frame.shape[:2], 3)))
+        for frame in pixels:
+            yield _to_rgb(_to_levels(frame, dtype), declared.channels)
+
+
+def _in_unit_range(pixels: ndarray, declared: ArrayFormat) -> ndarray:
+    if pixels.dtype.kind != "f" or declared.value_range is None:
+        return pixels
+    low, high = RANGES[parse_range(declared.value_range)]
+    return (pixels.astype(np.promote_types(pixels.dtype, np.float32)) - low) / (high - low)
+
+
+def _to_rgb(frame: UInt[ndarray, "h w c"], channels: str | None) -> UInt[ndarray, "h w 3"]:
+    if channels == "y" and frame.dtype == np.uint8:
+        return _rgb_of_luma()[frame[..., 0]]
+    if channels == "y":
+        frame = _to_levels((frame / 257 - 16) / 219, np.uint16)
+    return np.array(np.broadcast_to(frame[..., ::-1] if channels == "bgr" else frame, (*frame.shape[:2], 3)), order="C")
 
 
 def _check_channels(count: int, channels: str | None) -> None:
@@ -180,6 +220,8 @@ def _warn_of_ambiguous_axes(array: Shaped[ndarray, "..."]) -> None:
 
 
 def _check_range(pixels: Shaped[ndarray, "t h w c"], declared: ArrayFormat) -> None:
+    if pixels.dtype == np.uint16 and 0 < pixels.max() < 4096:
+        warnings.warn("a uint16 clip is nearly black in 0..65535; if it has 10 bits, divide it by 1023", stacklevel=1)
     if pixels.dtype in (np.uint8, np.uint16):
         return
     if pixels.dtype.kind != "f":
@@ -200,8 +242,8 @@ def _check_range(pixels: Shaped[ndarray, "t h w c"], declared: ArrayFormat) -> N
         )
 
 
-def _to_8_bits(frame: Shaped[ndarray, "h w c"]) -> UInt8[ndarray, "h w c"]:
-    if frame.dtype == np.uint8:
-        return frame
-    levels = frame / 257 if frame.dtype == np.uint16 else frame.astype(np.promote_types(frame.dtype, np.float32)) * 255
-    return np.rint(levels).clip(0, 255).astype(np.uint8)
+def _to_levels(frame: Shaped[ndarray, "h w c"], dtype: type[Any]) -> UInt[ndarray, "h w c"]:
+    top = np.iinfo(dtype).max
+    if frame.dtype.kind == "u":
+        return frame if frame.dtype == dtype else frame.astype(dtype) * (top // 255)
+    return np.rint(frame.astype(np.promote_types(frame.dtype, np.float32)) * top).clip(0, top).astype(dtype)

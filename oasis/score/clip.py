@@ -23,7 +23,7 @@ from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
 from oasis.runs import dist
 from oasis.runs.user_code import describe_bug
-from oasis.score import custom_meter, pairing, registry
+from oasis.score import bit_depth, custom_meter, pairing, registry
 from oasis.score.align import check, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
@@ -32,6 +32,7 @@ from oasis.score.decoded import DecodedClip, Rgb
 from oasis.score.devices import torch_threads
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
+from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS
 from oasis.score.pairing import PairedFrames
 from oasis.score.registry import Metric
 from oasis.score.request import ClipJob, Region
@@ -42,7 +43,8 @@ from oasis.video import cuts, pixels
 class ClipFacts:
     """Metadata of a scored clip: size ("WxH"), hashes of the decoded pixels, and the result of the alignment check.
 
-    `compared` describes the part of the reference that was scored.
+    `compared` describes the part of the reference that was scored. `high_bit_depth` lists those of "output",
+    "reference" and "lq" that were scored with more than 8 bits.
     """
 
     frames: int = 0
@@ -54,6 +56,7 @@ class ClipFacts:
     lq_sha256: str = ""
     alignment: str = ""
     compared: str = ""
+    high_bit_depth: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -131,7 +134,7 @@ def _find_region(job: ClipJob) -> Region | None:
 def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
     """Open a clip restricted to the frames in `mask`, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
-    read_all = functools.partial(video.frame_arrays, path, untagged=untagged)
+    read_all = functools.partial(video.frame_arrays, path, untagged=untagged, keep_depth=True)
     if by_opencv:
         read_all = functools.partial(opencv.read_frames, path)
     return DecodedClip(read_all if mask is None else lambda: itertools.compress(read_all(), mask), path)
@@ -202,6 +205,8 @@ class _AlignedClips:
     def scores(self) -> ClipScores:
         """Return the results of all metrics."""
         values, hashed = self._measure_all()
+        deep = [name for name, frames in hashed.items() if frames.high_bit_depth]
+        values = {name: self._note_rounding(registry.find(name), result, deep) for name, result in values.items()}
         size = self.sizes[0]
         info = self.clips["output"].info
         assert info  # it is a file
@@ -212,9 +217,19 @@ class _AlignedClips:
             rate=_describe_frame_rate(info),
             alignment="; ".join(filter(None, (self.paired and str(self.paired), self.alignment))),
             compared=str(self.fit),
+            high_bit_depth=" ".join(deep),
             **{f"{name}_sha256": frames.content().sha256 for name, frames in hashed.items()},
         )
         return ClipScores(facts=facts, values=values)
+
+    def _note_rounding(self, metric: Metric, result: Result, deep: Sequence[str]) -> Result:
+        """Say in a result if the metric saw fewer bits than its clips have."""
+        seen = {"output", "reference" if metric.needs_gt else "lq" if metric.needs == "input" else ""}
+        if result.status != "ok" or result.reason:
+            return result
+        if any(clip.lost_depth for name, clip in self.clips.items() if name in seen):
+            return replace(result, reason=bit_depth.BY_DECODER)
+        return replace(result, reason=bit_depth.BY_METRIC) if metric.rounds and seen.intersection(deep) else result
 
     def _sketching(self, frames: Mapping[str, Iterable[Rgb]]) -> dict[str, SketchingFrames]:
         """Wrap the frames of the output and its reference so that iterating them builds their sketches."""
@@ -285,7 +300,7 @@ class _AlignedClips:
         if self.rendered:
             starts: Sequence[int] = self.rendered.cut
         elif "boundary@cut" in self.job.measures and "reference" in self.clips:
-            starts = cuts.find_scene_cuts(self.clips["reference"]())
+            starts = cuts.find_scene_cuts(map(pixels.round_to_8_bits, self.clips["reference"]()))
         else:
             return ()
         frames = self.fit.reference_frames
@@ -363,9 +378,10 @@ class _AlignedClips:
             self._settle(sketching, self.clips[self.other])
             if self.fit != fit:
                 return self._measure_all()
+        has_deep_gt = "reference" in hashed and hashed["reference"].high_bit_depth
         for names, meter in _without_failed(groups, values):
             with _errors_as_results(names, values):
-                values |= _limit_frame_values(meter.result())
+                values |= _limit_frame_values(meter.result(), has_deep_gt)
         return values, hashed
 
     def _feed_meters(
@@ -377,12 +393,13 @@ class _AlignedClips:
     ) -> None:
         """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
         lq_groups = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
+        rounding_groups = {names for names, _ in groups if registry.find(names[0]).rounds}
         progress = tqdm(total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None)
         with progress:
             for output, gt, lq in self._frames_to_measure(clips, with_input=bool(lq_groups)):
                 for names, meter in _without_failed(groups, failed):
                     with _errors_as_results(names, failed):
-                        meter.add(output, lq if names in lq_groups else gt)
+                        meter.add(*_as_defined(output, lq if names in lq_groups else gt, names in rounding_groups))
                 progress.update()
 
     def _frames_to_measure(
@@ -400,6 +417,10 @@ class _AlignedClips:
                 for frame in _part(clips["lq"], fit.reference_frames)
             )
         return zip(outputs, gts, inputs, strict=False)  # a header's frame count may be wrong; checked later
+
+
+def _as_defined(output: Frame, other: Frame | None, rounds: bool) -> tuple[Frame, Frame | None]:
+    return (output.rounded, other and other.rounded) if rounds else (output, other)
 
 
 def _without_failed(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
@@ -454,11 +475,12 @@ def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Itera
         values |= dict.fromkeys(names, replace(result, lasting=result.lasting and len(names) == 1))
 
 
-def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
+def _limit_frame_values(results: dict[str, Result], has_deep_gt: bool = False) -> dict[str, Result]:
     """Cap per-frame values at the metric's `most`, because the PSNR of an identical frame is infinite."""
     values = {}
     for name, result in results.items():
-        cap = registry.find(name).most
+        metric = registry.find(name)
+        cap = MAX_PSNR_OF_16_BITS if metric.most == MAX_PSNR and has_deep_gt and not metric.rounds else metric.most
         if any(value > cap for value in result.series):
             series = tuple(min(value, cap) for value in result.series)
             result = replace(result, value=statistics.fmean(series), series=series)

@@ -5,13 +5,12 @@ import itertools
 from collections.abc import Iterator
 from pathlib import Path
 
-from jaxtyping import UInt8
-from numpy import ndarray
-
 from oasis import video
 from oasis.score.align.inspection import FrameReader
+from oasis.video.source import has_high_bit_depth
+from oasis.video.upright import Pixels
 
-Rgb = UInt8[ndarray, "h w 3"]
+Rgb = Pixels
 CACHED_BYTES = 300_000_000
 """Bytes of a clip that stay in memory: enough for REDS4's 100 frames of 1280x720."""
 
@@ -46,6 +45,11 @@ class DecodedClip:
     def info(self) -> video.Info | None:
         """The properties of the file; None for a clip that was made in memory."""
         return video.clip_info(self._path) if self._path else None
+
+    @functools.cached_property
+    def lost_depth(self) -> bool:
+        """Whether the decoder returns 8 bits although the file has more."""
+        return self._path is not None and self.beginning[0].itemsize == 1 and has_high_bit_depth(self._path)
 
     @property
     def frames(self) -> int:

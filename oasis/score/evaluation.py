@@ -12,7 +12,7 @@ import pandas as pd
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.score import arrays, registry
+from oasis.score import arrays, bit_depth, registry
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device
 from oasis.score.request import Mean, Plan, ScoreRequest
@@ -60,7 +60,8 @@ def evaluate(
     Args:
         outputs: A path, as `oasis score` takes it; or a clip in memory: an array or a tensor, (t, 3, h, w),
             (t, h, w, 3) or (3, t, h, w), or a list of images; or several clips, as a batch, a list or a dictionary by
-            name. By default RGB, as uint8 or as floats in 0..1, which are rounded to 8 bits as in a file.
+            name. By default RGB, as uint8, uint16 or floats in 0..1. Floats are rounded as in a file: to 8 bits, or
+            to 16 if the ground truth has more than 8.
         truth: Another name for `gt`, and the second positional argument.
         metrics: Names from `oasis metrics`, "FILE.py:FUNCTION", or functions and modules of (output, gt), also as a
             dictionary by name. Defaults to the profile "basic", or "blind" (no-reference) without ground truth.
@@ -97,7 +98,7 @@ def evaluate(
     """
     truth, rivals = _either(gt=gt, truth=truth), _either(baselines=baselines, rivals=rivals)
     declared = arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
-    as_path = partial(arrays.as_path, declared=declared)
+    as_path = partial(arrays.as_path, declared=declared, gt=truth)
     _check_choices(per=per, mean=mean, limit=limit, workers=workers)
     text, functions = parse_metrics(metrics, workers)
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
@@ -164,6 +165,8 @@ def _report_missing_values(scored: Sequence[ScoredMethod], strict: bool) -> None
         raise UserError(f"{failed.method}, {failed.clip}: {reason} (strict=False returns what can be scored)")
     for metric, row in {row.measure: row for row in reversed(rows)}.items():
         warnings.warn(f"{metric} has no value for {row.method}, {row.clip}: {row.reason}", stacklevel=3)
+    for line in bit_depth.describe([row for result in scored for row in result.outcome.scores], {}):
+        warnings.warn(line, stacklevel=3)
 
 
 def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:

@@ -1,5 +1,7 @@
 """Execute a scoring plan: reuse cached results, compute the rest in workers, and cache each clip as it finishes."""
 
+import contextlib
+import functools
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -13,13 +15,14 @@ from oasis import files, runs
 from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import clip, listing, pairing, provenance, registry, summary
+from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary
 from oasis.score.cache import ScoreCache
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, Region
 from oasis.video import containers, folders
+from oasis.video.source import has_high_bit_depth
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -171,9 +174,11 @@ class _RunState:
         except (OSError, ValueError):  # unreadable; scoring reports the reason
             return job.measures
         values: dict[str, Result] = {}
+        is_deep = functools.cache(lambda: _has_deep_clip(job))
         for name in job.measures:
             record = self.cache.get(job, name, self.hashes[job.clip])
-            if record is not None:
+            # Earlier versions rounded every clip to 8 bits, and their records lack this fact.
+            if record is not None and ("high_bit_depth" in record["facts"] or not is_deep()):
                 values[name] = Result(**record["result"])
                 self.results[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
         return tuple(name for name in job.measures if name not in values)
@@ -232,12 +237,14 @@ class _RunState:
     def fingerprint(self) -> dict[str, Any]:
         """Return what determines the values: data, code, packages, metrics and weights."""
         facts = self._facts_by_clip()
+        deep = ", ".join(sorted({role for fact in facts.values() for role in fact.high_bit_depth.split()}))
         return {
             "method": self.plan.method,
             "dataset": self.plan.card.name,
             "card_sha256": files.sha256_of_text(repr(self.plan.card)),
             "clips": self.plan.clips,
             **({"read_by": "opencv"} if self.plan.jobs and self.plan.jobs[0].opencv else {}),
+            **({"high_bit_depth": deep} if deep else {}),
             "lq_sha256": {name: fact.lq_sha256 for name, fact in facts.items() if fact.lq_sha256},
             "compared": {name: fact.compared for name, fact in facts.items() if fact.compared},
             "environment": {"oasis": oasis.__version__, "source_sha256": provenance.hash_of_all_code(), **self.machine},
@@ -249,6 +256,7 @@ class _RunState:
         """Return the outcome for the user."""
         scores = list(self.scores())
         parts = [(name, facts.alignment.partition("; ")[0]) for name, facts in self._facts_by_clip().items()]
+        noted = [score for score in scores if score.status == "ok" and score.reason not in ("", *bit_depth.NOTES)]
         means = self._metric_means(scores)
         if self.plan.mean == "clips":
             means = summary.with_intervals(means, scores)
@@ -259,7 +267,8 @@ class _RunState:
             lines=(
                 *summary.format_means(means),
                 *(f"{name}: {compared}" for name, compared in parts if compared.endswith(pairing.BY_NAME)),
-                *(f"{score.clip}: {score.reason}" for score in scores if score.status == "ok" and score.reason),
+                *(f"{score.clip}: {score.reason}" for score in noted),
+                *bit_depth.describe(scores, self.fingerprint()),
                 *_describe_gt_copies(scores),
                 *self.plan.caveats,
             ),
@@ -292,6 +301,12 @@ def _describe_gt_copies(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"
+
+
+def _has_deep_clip(job: ClipJob) -> bool:
+    with contextlib.suppress(OSError, ValueError):
+        return any(has_high_bit_depth(path) for path in (job.output, job.reference, job.lq) if path)
+    return False
 
 
 def _paths_of_job(job: ClipJob) -> dict[str, Path | None]:

@@ -6,7 +6,7 @@ import av
 import numpy as np
 import torch
 from einops import rearrange
-from jaxtyping import Float, Float32, UInt8, UInt16
+from jaxtyping import Float, Float32, UInt, UInt8, UInt16
 from numpy import ndarray
 from numpy.typing import NDArray
 from torch.nn import functional
@@ -17,6 +17,11 @@ _BLOCK = 32  # output values per matrix product; filtering by products takes hal
 def to_8_bits(frame: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
     """Return a frame of 8 or 16 bits in 8."""
     return frame if frame.dtype == np.uint8 else (frame >> 8).astype(np.uint8)
+
+
+def round_to_8_bits(frame: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
+    """Return the nearest 8-bit levels, as decoding to 8 bits gives them. `to_8_bits` is faster, but truncates."""
+    return frame if frame.dtype == np.uint8 else ((frame + np.uint32(128)) // 257).astype(np.uint8)
 
 
 def rgb_to_grey(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w"]:
@@ -47,16 +52,17 @@ def _area_weights(old: int, new: int) -> Float[ndarray, "new old"]:
     return np.clip(np.minimum(edges[1:], pixels + 1) - np.maximum(edges[:-1], pixels), 0, 1) * (new / old)
 
 
-def resize_like_opencv(frame: UInt8[ndarray, "y x *c"], height: int, width: int) -> UInt8[ndarray, "height width *c"]:
+def resize_like_opencv(frame: UInt[ndarray, "y x *c"], height: int, width: int) -> UInt[ndarray, "height width *c"]:
     """Resize by area means if no side grows, else bicubic with a = -0.75, as OpenCV's INTER_AREA and INTER_CUBIC.
 
     Some values are rounded to the neighbouring level.
     """
     if height <= frame.shape[0] and width <= frame.shape[1]:
-        return (shrink_by_area(frame, height, width) + 0.5).astype(np.uint8)
-    planes = rearrange(torch.from_numpy(np.ascontiguousarray(np.atleast_3d(frame))), "y x c -> 1 c y x").float()
-    larger = functional.interpolate(planes, size=(height, width), mode="bicubic").clamp_(0, 255).round_()
-    return rearrange(larger.byte(), "1 c y x -> y x c").contiguous().numpy().reshape(height, width, *frame.shape[2:])
+        return (shrink_by_area(frame, height, width) + 0.5).astype(frame.dtype)
+    planes = rearrange(torch.from_numpy(np.ascontiguousarray(np.atleast_3d(frame), np.float32)), "y x c -> 1 c y x")
+    larger = functional.interpolate(planes, (height, width), mode="bicubic").clamp_(0, np.iinfo(frame.dtype).max)
+    levels = rearrange(larger.round_(), "1 c y x -> y x c").numpy().astype(frame.dtype, order="C")
+    return levels.reshape(height, width, *frame.shape[2:])
 
 
 def gaussian_weights(sigma: float, reach: int) -> NDArray[np.float64]:

@@ -1,8 +1,7 @@
 """Read the properties and frames of a clip: a video file, an image or a folder of images.
 
-`clip_info` and `frame_arrays` are strict, for scoring: they reject damaged clips and return 8 bits. `describe_source`
-and `upright_frames` behave like players, for upscaling: they conceal damage if possible, and return up to 16 bits. Both
-apply the display rotation of videos.
+`clip_info` and `frame_arrays` are strict, for scoring: they reject damaged clips. `describe_source` and
+`upright_frames` behave like players, for upscaling: they conceal damage if possible. Both apply the display rotation.
 """
 
 import contextlib
@@ -16,8 +15,6 @@ from typing import Any, NamedTuple
 
 import av
 from av.video.frame import VideoFrame
-from jaxtyping import UInt8
-from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.video import containers, decoding, folders, stills, timestamps
@@ -127,11 +124,11 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
     return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=is_constant)
 
 
-def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[UInt8[ndarray, "h w 3"]]:
+def frame_arrays(path: Path | str, *, untagged: int | None = None, keep_depth: bool = False) -> Iterator[Pixels]:
     """Yield the frames of a clip, RGB 0..255, in bounded memory.
 
     `untagged` is the colour matrix, a code of H.273, for frames that do not name one; by default it depends on their
-    height.
+    height. With `keep_depth`, frames of more than 8 bits are not rounded, but scaled to 0..65535.
 
     Videos are rotated as players do. Raises FileNotFoundError if `path` is missing, and UserError if it is not a video,
     is truncated or damaged, has no frames or transparent ones, or is an image with a rotation flag (programs disagree
@@ -148,7 +145,15 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
                 )
             if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
                 frame.colorspace = untagged
-            yield upright_pixels(path, number, frame, 255)
+            yield upright_pixels(path, number, frame, None if keep_depth else 255)
+
+
+def has_high_bit_depth(path: Path) -> bool:
+    """Return whether the first frame of a clip is stored with more than 8 bits; errors as in `frame_arrays`."""
+    notes: list[str] = []
+    with _open_clip(path) as (images, opened):
+        first = next(_decode_clip(path, images, opened, notes.append if images else None))
+    return sample_bits(first) > 8 or stills.TILED_TIFF_NOTE in notes
 
 
 def count_frames(path: Path | str) -> int:

@@ -32,6 +32,7 @@ _TIFF = (b"II*\0", b"II+\0", b"MM\0*", b"MM\0+")  # byte order, then 42, or 43 f
 _MODES = ("1", "L", "LA", "P", "PA", "RGB", "RGBA", "RGBX", "CMYK", "YCbCr")  # Pillow's modes of 8 bits or less
 _MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # segment markers, not those inside compressed data
 _XMP = "XML:com.adobe.xmp"
+TILED_TIFF_NOTE = "this tiled 16-bit TIFF is read with 8 bits per sample; save it as PNG to keep all 16"
 # Raised by Pillow for non-images, damaged or oversized images and missing pages, and by `heif` for missing boxes.
 _PILLOW_ERRORS = (OSError, SyntaxError, TypeError, ValueError, EOFError, Image.DecompressionBombError)
 _IMAGE_ERRORS = (*_PILLOW_ERRORS, LookupError, struct.error)
@@ -120,7 +121,7 @@ def _read_tiff(path: Path, content: bytes, log: Callable[[str], Any]) -> VideoFr
     if pages > 1:
         log(f"only the first of its {pages} pages is used")
     if deep and pixels.ndim == 3:
-        log("this tiled 16-bit TIFF is read with 8 bits per sample; save it as PNG to keep all 16")
+        log(TILED_TIFF_NOTE)
     if pixels.ndim == 2:
         return VideoFrame.from_ndarray(pixels, format="gray16le")
     return VideoFrame.from_ndarray(pixels, format="rgb24" if pixels.shape[2] == 3 else "rgba")

@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 from av.video.format import VideoFormat
 from einops import rearrange
-from jaxtyping import UInt8
+from jaxtyping import UInt
 from numpy import ndarray
 from torch import Tensor
 
@@ -195,12 +195,12 @@ def viewing_elements(source: Source, suffix: str) -> bytes:
 
 
 def write_clip(
-    path: Path | str, frames: Iterable[UInt8[Tensor, "3 h w"]], fps: Fraction | int, *, crf: int = _CRF
+    path: Path | str, frames: Iterable[UInt[Tensor, "3 h w"]], fps: Fraction | int, *, crf: int = _CRF
 ) -> None:
     """Write frames, RGB 0..255, one by one: `.mp4` (H.264), `.mkv` (FFV1, lossless) or a folder of PNG (no suffix).
 
     MP4 has tagged BT.709 in limited range, 4:2:0, or 4:4:4 if a side is odd. `crf` is 0 to 51, lower is better. A file
-    is written atomically; in a folder the numbered frames are replaced.
+    is written atomically; in a folder the numbered frames are replaced. The lossless formats keep uint16 frames.
     """
     path = Path(path)
     codecs = {".mp4": _LOSSY["h264"], ".mkv": _LOSSLESS["ffv1"], "": _LOSSLESS["png"]}
@@ -215,11 +215,12 @@ def write_clip(
     height, width = first.shape[-2:]
     codec, formats = codecs[path.suffix]
     lossy = path.suffix == ".mp4"
+    bits = 8 if lossy else 8 * first.element_size()
     target = Target(
         suffix=path.suffix,
         codec=codec,
-        pixels=_pixel_format_for_size(formats[8], height, width),
-        bits=8,
+        pixels=_pixel_format_for_size(formats[bits], height, width),
+        bits=bits,
         crf=crf if lossy else None,
         lossless=not lossy,
         tags=Tags(1, 1, 1, 1) if lossy else Tags(),

@@ -78,10 +78,11 @@ class SketchingFrames:
         for frame in self._frames:
             number = len(self._thumbnails)
             self._sides = frame.shape[0], frame.shape[1]
+            rounded = pixels.round_to_8_bits(frame)
             # Green carries most of the luma, and needs no copy if frames are stored in planes.
-            self._thumbnails.append(_thumbnail(frame[..., 1]))
+            self._thumbnails.append(_thumbnail(rounded[..., 1]))
             if number % self._stride == 0:
-                self._samples[number] = _sampled_frame(frame, *self._grid())
+                self._samples[number] = _sampled_frame(rounded, *self._grid())
                 if len(self._samples) > 2 * _SAMPLED_FRAMES:
                     self._stride *= 2
                     self._samples = {
@@ -112,7 +113,7 @@ def sample_frames(
     frames: Iterable[UInt8[ndarray, "h w 3"]], numbers: Collection[int], size: ClipSize
 ) -> dict[int, SampledFrame]:
     """Return the frames with these numbers as `sketch` keeps them, on a grid of `size`."""
-    numbered = enumerate(itertools.islice(frames, max(numbers, default=-1) + 1))
+    numbered = enumerate(map(pixels.round_to_8_bits, itertools.islice(frames, max(numbers, default=-1) + 1)))
     return {number: _sampled_frame(frame, size.width, size.height) for number, frame in numbered if number in numbers}
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
-from jaxtyping import Bool, Float, Int16
+from jaxtyping import Bool, Float, Shaped
 from numpy import ndarray
 
 from oasis.score.metrics.meter import Frame, Result, Setting, Unavailable, known
@@ -34,12 +34,12 @@ class BoundaryMeter:
         }
         self._axes = {axis for masks in self._masks.values() for axis in masks}
         self._errors = [np.zeros(length - 1) for length in (setting.frames, setting.height, setting.width)]
-        self._before: Int16[ndarray, "h w 3"] | None = None
+        self._before: Shaped[ndarray, "h w 3"] | None = None
         self._index = 0
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame. Raises ValueError if there is no reference."""
-        error = np.subtract(output.rgb, known(reference).rgb, dtype=np.int16)
+        error = output.signed - known(reference).signed
         if 0 in self._axes and self._before is not None:
             self._errors[0][self._index - 1] = np.abs(error - self._before).mean()
         for axis in self._axes - {0}:

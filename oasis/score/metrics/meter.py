@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 import numpy as np
 import torch
 from einops import rearrange
-from jaxtyping import Float32, UInt8
+from jaxtyping import Float32, Shaped, UInt8
 from numpy import ndarray
 from numpy.typing import NDArray
 from torch import Tensor
@@ -41,10 +41,27 @@ class NoScore(UserError):
 
 
 class Frame:
-    """One decoded frame, and conversions that several metrics share, each computed once."""
+    """One decoded frame, and conversions that several metrics share, each computed once.
 
-    def __init__(self, rgb: UInt8[ndarray, "h w 3"]) -> None:
-        self.rgb = rgb
+    `rgb` is in 0..255: uint8, or float32 for a frame of more than 8 bits.
+    """
+
+    def __init__(self, rgb: Shaped[ndarray, "h w 3"]) -> None:
+        self.rgb = rgb / np.float32(257) if rgb.dtype == np.uint16 else rgb
+
+    @property
+    def rounded(self) -> "Frame":
+        """The frame in 8 bits."""
+        return self if self.rgb.dtype == np.uint8 else self._rounded  # caching `self` would be a reference cycle
+
+    @cached_property
+    def _rounded(self) -> "Frame":
+        return Frame(np.rint(self.rgb).astype(np.uint8))
+
+    @property
+    def signed(self) -> Shaped[ndarray, "h w 3"]:
+        """RGB in a type that can hold differences."""
+        return self.rgb.astype(np.promote_types(self.rgb.dtype, np.int16))
 
     @cached_property
     def y(self) -> Float32[ndarray, "h w"]:
@@ -59,12 +76,12 @@ class Frame:
     @cached_property
     def grey(self) -> UInt8[ndarray, "h w"]:
         """Grey as OpenCV's RGB2GRAY, rounded: the input of flow algorithms."""
-        return pixels.rgb_to_grey(self.rgb)
+        return pixels.rgb_to_grey(self.rounded.rgb)
 
     @cached_property
     def stored(self) -> "Frame":
         """The frame after a round trip through 8-bit YUV 4:4:4."""
-        return Frame(pixels.through_yuv444(self.rgb))
+        return Frame(pixels.through_yuv444(self.rounded.rgb))
 
     @cached_property
     def tensor(self) -> Float32[Tensor, "1 3 h w"]:

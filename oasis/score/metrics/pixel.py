@@ -15,7 +15,7 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.score.metrics.meter import Frame, Framewise, NoScore, Result, Setting, known, scored_region
-from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
+from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS, pool_psnr, psnr_from_mse
 from oasis.score.registry import split_name
 from oasis.video import pixels
 from oasis.video.luma import BT601, BT601_LIMITED
@@ -26,12 +26,19 @@ GAUSSIAN_WINDOW = pixels.gaussian_weights(1.5, reach=5)
 FLAT_WINDOW = np.full(7, 1 / 7)
 SCALE_WEIGHTS = (0.0448, 0.2856, 0.3001, 0.2363, 0.1333)
 """Weights of MS-SSIM's scales, finest first (Wang et al. 2003)."""
-_MAX_POOLED_PSNR = 60.0
 _STRIPE_ROWS = 64  # a stripe fits into the cache, and the 10 rows that neighbouring stripes share matter little
 
 
 class Pixels(Framewise):
     """PSNR and SSIM, framewise."""
+
+    _max_psnr = MAX_PSNR
+
+    def add(self, output: Frame, reference: Frame | None) -> None:
+        """Score the next frame."""
+        if reference and reference.rgb.dtype != np.uint8 and (reference.rgb % 1).any():
+            self._max_psnr = MAX_PSNR_OF_16_BITS
+        super().add(output, reference)
 
     def _mean(self, values: list[float]) -> float:
         return float(np.mean(values))
@@ -41,7 +48,7 @@ class Pixels(Framewise):
         results = super().result()
         for name, result in results.items():
             if split_name(name).pooled:
-                results[name] = replace(result, value=pool_psnr(result.series, max_psnr=_MAX_POOLED_PSNR))
+                results[name] = replace(result, value=pool_psnr(result.series, max_psnr=self._max_psnr))
         return results
 
 
@@ -178,13 +185,14 @@ def _y_rounded(frame: Frame) -> UInt8[ndarray, "h w"]:
 
     In integers, because it is a multiple of 1/255000 and often ends in .5.
     """
-    parts = frame.rgb @ np.rint(255000 * BT601_LIMITED).astype(np.int32)
+    parts = frame.rounded.rgb @ np.rint(255000 * BT601_LIMITED).astype(np.int32)
     return ((parts + (16 * 255000 + 127500)) // 255000).astype(np.uint8)
 
 
 def _y_pyiqa(frame: Frame) -> UInt8[ndarray, "h w"]:
     """Return full-range luma, rounded, with the float32 operations of pyiqa, which decide how halves are rounded."""
-    r, g, b = (frame.rgb[..., channel].astype(np.float32) / 255 * np.float32(BT601[channel]) for channel in range(3))
+    rgb = frame.rounded.rgb
+    r, g, b = (rgb[..., channel].astype(np.float32) / 255 * np.float32(BT601[channel]) for channel in range(3))
     return np.rint((r + g + b) * 255).astype(np.uint8)
 
 
@@ -198,7 +206,7 @@ def _ssim_tecogan(output: Float[ndarray, "h w"], reference: Float[ndarray, "h w"
 
 def _y_dove(frame: Frame) -> UInt8[ndarray, "h w"]:
     """Return DOVE's luma as pyiqa's SSIM takes it, rounded to whole grey levels."""
-    return np.rint(frame.rgb @ DOVE_LUMA + 0.0625 * 255).astype(np.uint8)
+    return np.rint(frame.rounded.rgb @ DOVE_LUMA + 0.0625 * 255).astype(np.uint8)
 
 
 class Protocol(NamedTuple):

@@ -6,6 +6,9 @@ from typing import Any, overload
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+MAX_PSNR, MAX_PSNR_OF_16_BITS = 60.0, 108.0
+"""The caps of libvmaf, 6 dB per bit plus 12. The ground truth decides which applies, so all methods share it."""
+
 
 @overload
 def psnr_from_mse(mse: float, *, data_range: float, max_psnr: float = ...) -> float: ...

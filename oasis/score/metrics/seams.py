@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
-from jaxtyping import Float, Int16
+from jaxtyping import Float, Shaped
 from numpy import ndarray
 from scipy import ndimage, signal
 
@@ -47,12 +47,12 @@ class SeamMeter:
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
         self._index = 0
-        self._before: tuple[Int16[ndarray, "h w 3"], ...] | None = None
+        self._before: tuple[Shaped[ndarray, "h w 3"], ...] | None = None
         self._changes = [np.zeros((2, side - 1)) for side in (setting.frames, setting.height, setting.width)]
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame, and that of the input, enlarged."""
-        pixels, lq = (frame.rgb.astype(np.int16) for frame in (output, known(reference)))
+        pixels, lq = output.signed, known(reference).signed
         now = pixels - lq, lq
         if "seams@chunk" in self._names and self._before:
             pairs = zip(now, self._before, strict=True)
@@ -81,7 +81,7 @@ class SeamMeter:
 make = SeamMeter
 
 
-def _steps(image: Int16[ndarray, "h w 3"], axis: int) -> Float[ndarray, " n"]:
+def _steps(image: Shaped[ndarray, "h w 3"], axis: int) -> Float[ndarray, " n"]:
     """Return the mean absolute step between adjacent rows (axis 1) or columns (axis 2), after block averaging."""
     steps = np.moveaxis(np.diff(image, axis=axis - 1), axis - 1, 0)
     starts = np.arange(0, max(steps.shape[1] - BLOCK, 0) + 1, BLOCK)

@@ -86,6 +86,7 @@ class Metric:
         smallest: The minimum frame height and width, in pixels.
         module: Its module in `oasis.score.metrics`, if that is not named after the family.
         single_frames: Whether frames are scored independently, so that some may be skipped.
+        rounds: Whether it is defined on 8-bit levels, so that frames of more bits are rounded.
     """
 
     name: str
@@ -108,6 +109,7 @@ class Metric:
     smallest: int = 1
     module: str = ""
     single_frames: bool = False
+    rounds: bool = False
     usual: bool = False
     """Whether this is the family's default protocol, as used in most VSR papers."""
     people: Agreement | None = None

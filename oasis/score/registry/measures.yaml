@@ -5,6 +5,7 @@
 # `module`: the module with its `make`, if that is not named after the family. `smallest`: the shortest side of frames, in pixels, that it can score.
 # `usual`: the family's default protocol. Papers report PSNR and SSIM on luma for Vid4, UDM10, SPMCS and Vimeo-90K, and on RGB for REDS4 and diffusion models.
 # `single_frames`: each frame is scored by itself, so that some may be left out.
+# `rounds`: it is defined on 8-bit levels, so frames of more bits are rounded first.
 # `bounds`: lowest and highest value by definition. `most`: the limit for a single frame in a clip's mean.
 # `margin`: the difference of two means that still counts as the same; at most a fifth of that between upscalers with equal ratings by people (medians of
 # benchmarks/agree_with_people.py: PSNR 1.8 dB, SSIM .011, MS-SSIM .014, LPIPS .035, DISTS .030, MUSIQ 5.5); of colours a fifth of what can just be noticed.
@@ -32,6 +33,7 @@ psnr:
       what: BT.601 luma in limited range, 16..235, not rounded, against a peak of 255
       source: XPixelGroup/BasicSR@8d56e3a metrics/psnr_ssim.py, open-mmlab/mmagic@0a560bb
     y-rounded:
+      rounds: true
       what: BT.601 luma in limited range, rounded to integers, against a peak of 255
       source: psychopa4/PFNL@b575497 (MATLAB's rgb2ycbcr on uint8)
     y-full:
@@ -53,9 +55,11 @@ psnr:
       what: psnr@y with red and blue swapped, as when a script mistakes OpenCV's BGR for RGB
       source: a common mistake; mmagic@0a560bb with its default channel order on RGB
     grey:
+      rounds: true
       what: OpenCV's grey, which is luma of BT.601 in full range, rounded
       source: cv2.cvtColor to grey, then any PSNR with a peak of 255
     vsreval:
+      rounds: true
       what: psnr@pyiqa after a round trip through lossless 8-bit yuv444p, to which vsreval converts every other format
       source: vsreval 0.1.0 on images and RGB video
       most: .inf
@@ -84,6 +88,7 @@ ssim:
       what: BT.601 luma in limited range, not rounded; window as in ssim@rgb
       source: XPixelGroup/BasicSR@8d56e3a metrics/psnr_ssim.py, open-mmlab/mmagic@0a560bb
     pyiqa:
+      rounds: true
       what: BT.601 luma in full range, rounded; window as in ssim@rgb, contrast clamped at 0
       source: chaofengc/IQA-PyTorch@01ae427 (pyiqa 0.1.16) `ssim`
     pyiqa-rgb:
@@ -93,15 +98,18 @@ ssim:
       what: ssim@y with red and blue swapped, as when a script mistakes OpenCV's BGR for RGB
       source: a common mistake; mmagic@0a560bb with its default channel order on RGB
     dove-y:
+      rounds: true
       what: pyiqa's SSIM of DOVE's Y, rounded
       source: zhengchen1999/DOVE@ad649cc --test_y_channel
     vsreval:
+      rounds: true
       what: ssim@pyiqa after a round trip through lossless 8-bit yuv444p, to which vsreval converts every other format
       source: vsreval 0.1.0 on images and RGB video
     skimage:
       what: "mean over R, G and B; scikit-image's defaults: flat window 7, sample variances, whole windows only"
       source: skimage.metrics.structural_similarity(one, two, channel_axis=2)
     skimage-grey:
+      rounds: true
       what: OpenCV's grey; window as in ssim@skimage
       source: skimage.metrics.structural_similarity of cv2.cvtColor to grey
     torchmetrics:
@@ -116,6 +124,7 @@ ssim:
       source: thunil/TecoGAN@bc747a4 metrics.py
 
 ms_ssim:
+  rounds: true
   module: pixel
   smallest: 161
   single_frames: true
@@ -132,6 +141,7 @@ ms_ssim:
       version: 2
 
 gmsd:
+  rounds: true
   module: perceptual
   smallest: 4
   single_frames: true
@@ -162,6 +172,7 @@ fsim:
       source: pyiqa 0.1.16 with its default options; Zhang et al. 2011
 
 vif:
+  rounds: true
   module: perceptual
   smallest: 65
   single_frames: true
@@ -255,6 +266,7 @@ clipiqa:
   bounds: [0.0, 1.0]
   protocols:
     dove:
+      rounds: true
       what: >-
         clipiqa@pyiqa after a round trip through lossless 8-bit yuv444p video, which is what DOVE and VSREval score. Use it to compare with their tables
       source: zhengchen1999/DOVE@ad649cc inference_script.py and eval_metrics.py; vsreval 0.1.0
@@ -308,6 +320,7 @@ maniqa:
       weights: [maniqa_koniq]
 
 niqe:
+  rounds: true
   module: perceptual
   smallest: 96
   single_frames: true
@@ -335,6 +348,7 @@ niqe:
       weights: [niqe_basicsr]
 
 brisque:
+  rounds: true
   module: perceptual
   smallest: 16
   single_frames: true
@@ -355,6 +369,7 @@ brisque:
       weights: [brisque_imquality]
 
 nrqm:
+  rounds: true
   module: perceptual
   smallest: 45
   single_frames: true
@@ -370,6 +385,7 @@ nrqm:
       weights: [nrqm]
 
 pi:
+  rounds: true
   module: perceptual
   smallest: 104
   single_frames: true
@@ -385,6 +401,7 @@ pi:
       weights: [nrqm, niqe]
 
 vmaf:
+  rounds: true
   smallest: 33
   better: higher
   needs: reference
@@ -398,6 +415,7 @@ vmaf:
       source: Netflix/vmaf, model vmaf_v0.6.1
 
 dover:
+  rounds: true
   smallest: 32
   better: higher
   needs: nothing
@@ -444,6 +462,7 @@ dover:
         source: VQAssessment/DOVER, demo/17734.mp4
 
 fastervqa:
+  rounds: true
   module: dover
   smallest: 32
   better: higher
@@ -564,6 +583,7 @@ tof:
   bounds: [0.0, .inf]
   protocols:
     tecogan:
+      rounds: true
       smallest: 48
       unit: px
       what: >-
@@ -571,6 +591,7 @@ tof:
         TecoGAN's centre; t from 3 to the last but two; not times 10
       source: thunil/TecoGAN@bc747a4 (metrics.py)
     farneback:
+      rounds: true
       smallest: 32
       unit: px
       what: as tof@tecogan, over all pairs and whole frames
@@ -622,6 +643,7 @@ flicker:
       source: Vchitect/VBench@45e79ec (temporal_flickering)
 
 sharpness:
+  rounds: true
   module: temporal
   single_frames: true
   better: higher
