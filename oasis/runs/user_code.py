@@ -87,6 +87,8 @@ class ImportScope:
         if self._is_entered or not self.folders:
             yield
             return
+        from oasis.runs import removed_apis  # imports torch
+
         if ImportScope._latest not in (None, self):
             ImportScope._latest.withdraw()
         ImportScope._latest, self._is_entered = self, True
@@ -96,7 +98,7 @@ class ImportScope:
         sys.path[:0], sys.argv = self.folders, [self.program]
         sys.dont_write_bytecode = True  # cached bytecode misses an edit within the same second
         try:
-            with self.deferred.installed():
+            with self.deferred.installed(), removed_apis.provided():
                 yield
         finally:
             self.folders = list(
@@ -195,13 +197,15 @@ def _import_deferring(
     known: Collection[str] = (),
 ) -> tuple[ModuleType, ImportScope]:
     """Import code, and try again without the ``__init__.py`` of its packages and of each package that fails."""
+    from oasis.runs import removed_apis
+
     deferred = set(known)
     causes: dict[str, str] = {}
     conflicts = RegistryConflicts()
     while True:
         scope = ImportScope(folders, program, deferred)
         try:
-            with scope.entered():
+            with scope.entered(), removed_apis.without_script_modules():
                 module = run()
             scope.entry = module.__name__
             return module, scope
