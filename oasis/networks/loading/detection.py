@@ -19,7 +19,7 @@ from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.loading.trial import BROKEN_DB, Fit, Trial
 from oasis.networks.loading.trial import NoConventionError as NoConventionError
 from oasis.networks.loading.trial import trial_clip as trial_clip
-from oasis.networks.spec import RANGES, Convention
+from oasis.networks.spec import RANGES, Convention, format_layout
 from oasis.networks.state import eager_mode, seeded
 from oasis.runs.precision import exact_float32
 
@@ -58,10 +58,19 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         fit, problems = trial.with_ranges(fit) if trained else (fit, [])
         fit = trial.with_sizes(trial.as_single_frames(fit))  # in a wrong range, other frames may seem to have no effect
         bordered = trial.mistaken_border(fit)
+        rival = None if bordered else trial.rival_layout(fit)
         trial.find_cuda_calls(fit)
     if bordered:
         model.convention = replace(trial.declared, scale=bordered.scale, lost_pixels=bordered.lost_pixels)
         return detect(model, trained=trained)
+    if rival and _is_clearly_better(rival, fit):
+        model.convention = replace(trial.declared, layout=rival.convention.layout)
+        return detect(model, trained=trained)
+    if rival and not _is_clearly_better(fit, rival):
+        problems.append(
+            f"the layout of {model.name} is assumed: it also takes {format_layout(str(rival.convention.layout))}, with "
+            f"another result; pass --layout {fit.convention.layout} or --layout {rival.convention.layout}"
+        )
     detected = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
     model.convention = replace(
         detected, value_range=detected.value_range or "0..1", channels=detected.channels or "rgb"
@@ -137,6 +146,8 @@ class _Detection(Trial):
                 f"{self.model.name} returns one frame for any number of input frames; set the window length with "
                 "--window N"
             )
+        if self.declared.window is None and self.rerun(fit, longer[1:], window=length + 1):
+            self.problems.append(f"the window of {self.model.name} is assumed: it takes several lengths; pass --window")
         if self.declared.window_target is not None:
             return fit
         scores = [max(fit.fidelity(window_target=i, output_range=name) for name in RANGES) for i in range(length)]
@@ -174,6 +185,16 @@ class _Detection(Trial):
         if self.declared.size_multiple or fit.convention.size_multiple != fit.inputs.shape[2]:
             return None
         return self.with_border(fit.convention, fit.inputs)
+
+    def rival_layout(self, fit: Fit) -> Fit | None:
+        """Return the most faithful layout that gives another result: three frames can pass for the three colours."""
+        if self.declared.layout or len(fit.inputs) == 1 or fit.fidelity() >= _EXACT_DB:
+            return None
+        layouts = [layout for layout in ("tchw", "btchw", "bcthw", "cthw", "bchw") if layout != fit.convention.layout]
+        convention = replace(fit.convention, output_layout=self.declared.output_layout)
+        runs = [run for layout in layouts for run in self.run(replace(convention, layout=layout), fit.inputs)]
+        rivals = [run for run in runs if run.output.shape == fit.output.shape and not _agree(run, fit)]
+        return max(rivals, key=Fit.best_fidelity, default=None)
 
     def find_cuda_calls(self, fit: Fit) -> None:
         """Notice code that names CUDA while it runs there, since a copy of the model must also run on a CPU."""
@@ -242,6 +263,10 @@ def _with_fixed_length(convention: Convention, length: int) -> Convention:
     if length == 1 and convention.layout == "tchw":
         return replace(convention, layout="bchw")
     return replace(convention, min_frames=length, max_frames=length)
+
+
+def _is_clearly_better(fit: Fit, other: Fit) -> bool:
+    return fit.best_fidelity() > max(BROKEN_DB, other.best_fidelity() + 3)
 
 
 def _agree(first: Fit | None, second: Fit | None) -> bool:
