@@ -12,6 +12,7 @@ from oasis.heads.routed import route, routing_of, unroute
 from oasis.profiling.flops import count_flops
 from oasis.routing import RoutingTable
 from oasis.runs import timing
+from oasis.runs.arguments import check_arguments
 
 __all__ = ["Savings", "compare_forwards", "measure_savings", "route", "routing_of", "unroute"]
 
@@ -113,8 +114,7 @@ def compare_forwards(
     Raises:
         UserError: If `rounds` is less than 1, or a function returns no tensor.
     """
-    if rounds < 1:
-        raise UserError(f"rounds is {rounds}; it must be at least 1")
+    check_arguments({"rounds": rounds})
     flops, outputs = [], []
     for function in (dense, routed):
         before_call()

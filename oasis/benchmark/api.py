@@ -7,9 +7,13 @@ from pathlib import Path
 
 from tqdm import tqdm
 
+from oasis import files
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
+from oasis.errors import UserError
+from oasis.runs.arguments import check_arguments
+from oasis.score.api_arguments import parse_metrics
 from oasis.score.devices import choose_device
 
 
@@ -71,26 +75,37 @@ def bench(
         UserError: If a method, the data or an option is invalid.
         FileNotFoundError: If a path does not exist.
     """
+    check_arguments(locals())
+    if out is None:
+        raise UserError("out is None; the benchmark needs a folder")
+    folder = Path(out).expanduser()
+    files.check_file_or_folder(folder, folder=True)
+    names, functions = parse_metrics(metrics or None, workers=1)
+    if functions:
+        raise UserError("metrics has a function, but the benchmark takes only names; score with it in oasis.evaluate")
     versions = version if isinstance(version, Mapping) else {} if version is None else {"": version}
     request = BenchRequest(
-        data=None if data is None else Path(data).expanduser(),
+        data=_existing(data),
         methods=None if methods is None else (),
         named=_with_names(methods),
-        sets=tuple(sets.split(",") if isinstance(sets, str) else sets) if sets else None,
+        sets=tuple(map(str.strip, sets.split(",") if isinstance(sets, str) else sets)) if sets else None,
         clips=clips,
         frames=limit,
-        metrics=metrics if metrics is None or isinstance(metrics, str) else ",".join(metrics),
+        metrics=names,
         align=align,
         device=device if device and device != "cuda" else choose_device(device or None),
         may_download=fetch,
         cache=cache,
         timed=timing,
         versions=tuple((str(name), str(key)) for name, key in versions.items()),
-        reported=None if reported is None else Path(reported).expanduser(),
-        figure=(figure,) if isinstance(figure, str) else tuple(figure),
+        reported=_existing(reported),
+        figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),
     )
-    folder = Path(out).expanduser()
     return Bench(request, folder, folder / "work", workers, partial(tqdm.write, file=sys.stderr)).run()
+
+
+def _existing(path: Path | str | None) -> Path | None:
+    return None if path is None else files.existing_path(Path(path).expanduser())
 
 
 def _with_names(

@@ -16,9 +16,10 @@ from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
 from oasis.redundancy.inputs.samples import Clips
-from oasis.redundancy.options import AXES, Options, Tolerance, Workload, check_finetune
+from oasis.redundancy.options import AXES, Options, Tolerance, Workload
 from oasis.redundancy.outcome import reduce_within
 from oasis.redundancy.result import RedundancyReport, check_folder
+from oasis.runs.arguments import check_arguments
 from oasis.runs.dist import Engine
 from oasis.score.devices import choose_device
 
@@ -104,7 +105,7 @@ def analyze(
         >>> report.export("fast.onnx")  # doctest: +SKIP
         >>> fast = report.reduce(max_psnr_drop=0.1)  # doctest: +SKIP
     """
-    check_finetune(finetune)
+    check_arguments(locals() | {"clips": None})  # here they are the clips, not their number
     tolerance = Tolerance(max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker)
     workload = Workload(size=size and (size[0], size[1]), budget=budget)
     options = Options(

@@ -1,7 +1,7 @@
 """Argument handling and process safeguards shared by `oasis.evaluate` and `oasis.verify`."""
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from oasis.errors import UserError
@@ -30,7 +30,9 @@ def _listed(metrics: Metrics) -> list[str | custom_metrics.CustomMetric]:
     """Return each metric as a name or, if it is a function, as a custom metric."""
     if isinstance(metrics, Mapping):
         return [custom_metrics.of_function(function, name) for name, function in metrics.items()]
-    several = [metrics] if isinstance(metrics, str) or callable(metrics) else metrics
+    several = (
+        [metrics] if isinstance(metrics, str) or callable(metrics) or not isinstance(metrics, Iterable) else metrics
+    )
     return [custom_metrics.of_function(item) if callable(item) else str(item) for item in several]
 
 

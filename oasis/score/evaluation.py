@@ -12,6 +12,7 @@ import pandas as pd
 
 from oasis import files
 from oasis.errors import UserError
+from oasis.runs.arguments import check_arguments
 from oasis.score import arrays, bit_depth, registry
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device
@@ -96,10 +97,10 @@ def evaluate(
         UserError: For invalid input. If a clip fails the alignment check, the message suggests a value for `align`.
         FileNotFoundError: If a path does not exist.
     """
+    check_arguments(locals())
     truth, rivals = _either(gt=gt, truth=truth), _either(baselines=baselines, rivals=rivals)
     declared = arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
     as_path = partial(arrays.as_path, declared=declared, gt=truth)
-    _check_choices(per=per, mean=mean, limit=limit, workers=workers)
     text, functions = parse_metrics(metrics, workers)
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
@@ -140,16 +141,6 @@ def _either(**aliases: Any) -> Any:
     if len(values) > 1:
         raise UserError(f"{' and '.join(aliases)} are two names of one argument; pass only one")
     return values[0] if values else None
-
-
-def _check_choices(*, per: str, mean: str, limit: int | None, workers: int) -> None:
-    if per not in ("method", "clip", "frame"):
-        raise UserError(f"per is {per!r}; choose one of method, clip, frame")
-    if mean not in ("clips", "frames"):
-        raise UserError(f"mean is {mean!r}; choose one of clips, frames")
-    for name, number in (("limit", limit), ("workers", workers)):
-        if number is not None and number < 1:
-            raise UserError(f"{name} is {number}; it must be an integer of at least 1")
 
 
 def _warn_of_left_out_clips(plans: Sequence[Plan]) -> None:

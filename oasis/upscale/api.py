@@ -10,6 +10,7 @@ from oasis.data import outputs
 from oasis.errors import UserError
 from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loader import Model
+from oasis.runs.arguments import check_arguments
 from oasis.score.devices import choose_device
 from oasis.upscale import defaults
 from oasis.upscale.job import RECORD
@@ -58,8 +59,7 @@ def upscale_video(
     Raises:
         UserError: If an input or option is invalid, or an existing file would be overwritten.
     """
-    if frames is not None and frames < 1:
-        raise UserError(f"frames is {frames}; it must be a positive integer")
+    check_arguments(locals())
     path = files.existing_path(source)
     paths = [path] if out is None else [path, Path(out)]
     log = functools.partial(print, file=sys.stderr)
