@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from oasis.files.tables import Score
-from oasis.score.comparability import shorten_list
 
 BY_METRIC = "frames were rounded to 8 bits, on which the metric is defined"
 BY_DECODER = "the decoder reduced frames to 8 bits; to keep their depth, use neither --opencv nor tiled TIFF"
@@ -18,4 +17,4 @@ def describe(rows: Sequence[Score], fingerprint: Mapping[str, Any]) -> Iterator[
         yield f"Frames of more than 8 bits ({roles}) were scored as 16-bit RGB"
     for note in NOTES:
         if metrics := {row.measure for row in rows if row.reason == note}:
-            yield f"{shorten_list(metrics)}: {note}"
+            yield f"{', '.join(sorted(metrics))}: {note}"

@@ -238,7 +238,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
         text = "only one result was decoded with OpenCV (--opencv), which gives different colours"
         return Reason(kind="different", text=text)
     if name == "high_bit_depth":
-        return Reason(kind="caution", text=f"more than 8 bits were scored of: {left or 'none'}; {right or 'none'}")
+        return Reason(kind="caution", text=f"clips of more than 8 bits: {left or 'none'} versus {right or 'none'}")
     if name == "card_sha256":  # the rows already cover clips, lengths and ground truth
         return Reason(kind="caution", text="the dataset card differs, or was read by another version of OASIS")
     if group == "environment":
