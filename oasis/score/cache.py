@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "16a46a1da05d 21c6a9589454 41d2862c44c4 4ea4972cbd80 6a1b686aee80 809d203c7e9f d70d87db48d4"
+ACCEPTED_CODE = "5eb562b32300 7a298137fb19 8b43b230ef95 9b4e86d62a1f c263e7cd6501 e2021a246216 f4e8a5a99f76"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
