@@ -1,4 +1,4 @@
-"""Variable-length backend: pack the cells of all local heads of a layer into a single kernel launch.
+"""Variable-length backend: pack the cells of all local heads of a layer into one kernel launch per 65,535 cells.
 
 Global heads remain dense calls without a copy. The tokens of the other heads are gathered cell by cell, longest first,
 so that no head waits for another's kernel. The kernel is torch's `varlen_attn`, which needs CUDA and 16-bit floats.
@@ -16,6 +16,7 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.model.attention.folded import attend_by_pattern, runs_of_equal_patterns
+from oasis.model.attention.limits import MAX_BATCH
 from oasis.model.attention.masked import Heads
 from oasis.model.attention.ordered import cells_of_pattern, is_partition
 from oasis.model.cache import cached
@@ -29,12 +30,16 @@ MULTIPLE = 8
 
 
 class Packing(NamedTuple):
-    """The rows of "(b n heads)" to pack, the permutation back to "(b n packed_heads)", and the sequence bounds."""
+    """The rows of "(b n heads)" to pack, the permutation back to "(b n packed_heads)", and the sequence bounds.
+
+    `launches` has the rows, bounds and longest length of each group of sequences that one launch can take.
+    """
 
     rows: Int[Tensor, "rows"]
     inverse: Int[Tensor, "rows"]
     bounds: Int[Tensor, "sequences+1"]
     longest: int
+    launches: Sequence[tuple[slice, Tensor, int]] = ()
 
 
 def varlen(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
@@ -61,7 +66,8 @@ def attend_packed(
     if local_heads := sum(pattern != GLOBAL for pattern in patterns):
         packing = pack_cells(tuple(patterns), grid, q.shape[0], q.device)
         query, key, value = (rearrange(x, "b heads n d -> (b n heads) 1 d")[packing.rows] for x in (q, k, v))
-        out = attention(query, key, value, packing.bounds, packing.longest)[packing.inverse]
+        parts = [attention(query[rows], key[rows], value[rows], ends, n) for rows, ends, n in packing.launches]
+        out = (parts[0] if len(parts) == 1 else torch.cat(parts))[packing.inverse]
         local_outputs = rearrange(out, "(b n heads) 1 d -> b heads n d", n=grid.tokens, heads=local_heads)
     lengths = [run.stop - run.start for pattern, run in runs_of_equal_patterns(patterns) if pattern != GLOBAL]
     local_runs = iter(local_outputs.split(lengths, dim=1))
@@ -89,7 +95,13 @@ def pack_cells(patterns: tuple[Pattern, ...], grid: Grid, batch: int, device: to
     lengths = [len(rows) for rows, _ in sequences]
     bounds = np.cumsum([0, *lengths])
     rows, inverse = (torch.from_numpy(numbers).to(device) for numbers in (sources, np.argsort(targets)))
-    return Packing(rows, inverse, torch.from_numpy(bounds).to(device, torch.int32), max(lengths))
+    ends, launches = torch.from_numpy(bounds).to(device, torch.int32), []
+    for start in range(0, len(lengths), MAX_BATCH):
+        stop = min(start + MAX_BATCH, len(lengths))
+        launches.append(
+            (slice(int(bounds[start]), int(bounds[stop])), ends[start : stop + 1] - ends[start], lengths[start])
+        )
+    return Packing(rows, inverse, ends, max(lengths), launches)
 
 
 def _varlen_attention(q: Tensor, k: Tensor, v: Tensor, bounds: Tensor, longest: int) -> Tensor:

@@ -112,3 +112,17 @@ def test_on_cuda_a_width_that_no_kernel_takes_is_refused() -> None:
     q, k, v = (x.to("cuda", torch.bfloat16) for x in draw_qkv(4, 1, d=12))
     with pytest.raises(ValueError, match="a multiple of 8, got 12"):
         attend(q, k, v, [FRAME], Grid(1, 2, 2), backend="varlen")
+
+
+def test_no_launch_has_more_sequences_than_the_kernel_takes() -> None:
+    grid, counts = Grid(1, 257, 256), []
+
+    def in_pairs(q: Tensor, k: Tensor, v: Tensor, bounds: Tensor, longest: int) -> Tensor:
+        counts.append(len(bounds) - 1)
+        assert bounds.dtype == torch.int32 and torch.equal(bounds, 2 * torch.arange(len(q) // 2 + 1)) and longest == 2
+        return F.scaled_dot_product_attention(*(x.view(-1, 2, x.shape[-1]) for x in (q, k, v))).view(q.shape)
+
+    q, k, v = torch.randn(3, 1, 2, grid.tokens, 8)
+    expected = F.scaled_dot_product_attention(*(x.view(2, -1, 2, 8) for x in (q, k, v))).view(q.shape)
+    torch.testing.assert_close(attend_packed(in_pairs, q, k, v, [window(1, 2)] * 2, grid), expected)
+    assert counts == [65_535, 257]
