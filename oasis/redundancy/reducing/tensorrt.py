@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from torch import nn
+
 from oasis import files
 from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.errors import UserError, one_line
@@ -22,6 +24,8 @@ from oasis.redundancy.reducing.search import INT8, Change, key_of
 from oasis.redundancy.reducing.verification import Verification
 
 FILE = "model-tensorrt-int8.onnx"
+OPSET = 19
+"""The oldest whose quantisation takes float16, to which vs-mlrt converts the whole file under `fp16=True`."""
 MIN_SHARE = 0.5
 """The file is made if convolutions that int8 speeds up have at least this share of the FLOPs."""
 STEP_BACK = 3
@@ -73,6 +77,14 @@ def make_file(reducer: Reducer, best: Candidate | None, tolerance: Tolerance) ->
     return TensorRTFile(reason=reason)
 
 
+def export_file(model: nn.Module) -> bytes:
+    """Return the graph of a model with symmetric int8 layers."""
+    import onnx.version_converter
+
+    graph = onnx.load_from_string(exporting.export_frame(model))
+    return bytes(onnx.version_converter.convert_version(graph, OPSET).SerializeToString())
+
+
 def _verified(reducer: Reducer, best: Candidate, level: Change) -> TensorRTFile:
     pruned = replace(best.variant, steps=tuple(step for step in best.variant.steps if step.axis != "precision"))
     network, layers = reducer.network, sorted(level.steps[0].units)
@@ -80,7 +92,7 @@ def _verified(reducer: Reducer, best: Candidate, level: Change) -> TensorRTFile:
     def write(path: Path) -> None:
         model = reducer.build(pruned, best.finetune)
         static_int8.attach_int8(network, model, layers, symmetric=True)
-        content = exporting.export_frame(model.cpu())
+        content = export_file(model.cpu())
         simulated = forward_clip(model, probe_of(network).cpu())
         static_int8.detach_int8(model)
         check_graphs(network, Runnable(model, Deployment(OPENVINO, [frame_graph(model, content)]), simulated))
@@ -94,7 +106,7 @@ def _verified(reducer: Reducer, best: Candidate, level: Change) -> TensorRTFile:
     def verify() -> dict[str, Any]:
         return {**reducer.verifier.verify(upscale), "sha256": digest}
 
-    path = reducer.cache.file("tensorrt", write, model=key_of(pruned, best.finetune), layers=layers)
+    path = reducer.cache.file("tensorrt", write, model=key_of(pruned, best.finetune), layers=layers, opset=OPSET)
     digest = files.sha256(path)
     key = {"files": digest, "clips": reducer.verifier.key, "openvino": reducer.timer.openvino}
     return TensorRTFile(path, level.description, reducer.cache.record("verified", verify, **key))
