@@ -17,6 +17,7 @@ from oasis.heads import pipelines, upscalers
 from oasis.heads.calls import Observer
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes
 from oasis.heads.dit import OasisAdapter
+from oasis.model.attention import check_backend
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import find_config
 from oasis.networks import loader
@@ -112,7 +113,8 @@ def load(
     Raises:
         UserError: If an option does not apply to this kind of model, or if it has no attention that can be analysed.
     """
-    spec = model if isinstance(model, ModelSpec) else ModelSpec.from_text(model)
+    check_backend(backend)
+    spec = _spec_of(model)
     kind, name = loader.kind_of(spec.source), spec.source
     if kind != "oasis" and backend != "folded":
         raise UserError(f"--backend {backend} only applies to OASIS models; remove it for {name}")
@@ -135,9 +137,15 @@ def load(
     return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
 
 
+def _spec_of(model: str | ModelSpec) -> ModelSpec:
+    if not isinstance(model, str | Path | ModelSpec):
+        raise UserError(f"model is a {type(model).__name__}; pass a name or a path, or use heads.watch for a module")
+    return model if isinstance(model, ModelSpec) else ModelSpec.from_text(str(model))
+
+
 def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
     """Return the local patterns to try for the heads of a model, named as in `load`."""
-    source = (model if isinstance(model, ModelSpec) else ModelSpec.from_text(model)).source
+    source = _spec_of(model).source
     kind = loader.kind_of(source)
     if kind not in ("oasis", "diffusers"):
         return upscalers.PATTERNS

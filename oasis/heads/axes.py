@@ -246,7 +246,7 @@ class Axes:
         source, output = call.inputs[0], call.outputs[0]
         along = call.axis(2 if call.function.__name__ == "take_along_dim" else 1, source.ndim)
         axes = self._like_first(call)[0]
-        if output.ndim != source.ndim or not axes:
+        if output.ndim != source.ndim or not axes or _keeps_order(call.inputs[-1], source.shape[along], along):
             return [axes]
         return [_with_axis(axes, along, (Part(PICKED, output.shape[along]),))]
 
@@ -265,10 +265,16 @@ class Axes:
                 start, stop, stride = entry.indices(length)
                 axes.append(self._slice(axis, start, stop) if stride == 1 else None)
             elif isinstance(entry, Tensor):
-                axes.append((Part(PICKED, len(entry)),))
+                axes.append(axis if _keeps_order(entry, length, 0) else (Part(PICKED, len(entry)),))
             elif entry is None:
                 axes.append(axis)
         return [tuple(axes)]
+
+
+def _keeps_order(index: Tensor, length: int, along: int) -> bool:
+    """Return whether indices pick all entries in order, as FlashAttention's `unpad_input` does without padding."""
+    index = index.movedim(along, -1) if index.ndim > 1 else index.flatten()
+    return index.shape[-1] == length and not index.is_meta and bool((index == torch.arange(length).to(index)).all())
 
 
 def _with_axis(axes: Shape, position: int, axis: Axis) -> Shape:

@@ -3,6 +3,7 @@
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from numbers import Integral
 
 import torch
 import torch.nn.functional as F
@@ -17,7 +18,7 @@ from oasis.model import attention
 from oasis.model.attention.biased import MASKED, Bias, attend_in_biased_cells
 from oasis.model.attention.folded import dense_attention
 from oasis.model.attention.masked import Heads, mask_between
-from oasis.routing import GLOBAL, Pattern
+from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 
 
@@ -351,19 +352,23 @@ class CombinedObserver:
         return outputs[0] if outputs else None
 
 
-def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folded") -> Observer:
+def change(patterns: Mapping[tuple[int, int], Pattern | str], *, backend: str = "folded") -> Observer:
     """Return an observer that restricts some heads to a pattern; the output of the other heads is unchanged.
 
     Args:
-        patterns: The pattern of each head to change, by (layer, head).
+        patterns: The pattern of each head to change, or its name, by (layer, head).
         backend: The kernel for local patterns, one of `oasis.model.attention.BACKENDS`.
 
     Returns:
         An observer for `watch`. It is differentiable.
     """
     by_layer: dict[int | None, dict[int, Pattern]] = {}
-    for (layer, head), pattern in patterns.items():
-        by_layer.setdefault(layer, {})[head] = pattern
+    attention.check_backend(backend)
+    for key, pattern in patterns.items() if isinstance(patterns, Mapping) else [(patterns, GLOBAL)]:
+        is_head = isinstance(key, tuple) and len(key) == 2 and all(isinstance(x, Integral) for x in key) and key[0] >= 0
+        if not is_head or not isinstance(pattern, Pattern | str):
+            raise UserError(f"cannot change {key!r}; map (layer from 0, head) to a pattern, as in {{(1, 0): 'frame'}}")
+        by_layer.setdefault(key[0], {})[key[1]] = parse_pattern(pattern) if isinstance(pattern, str) else pattern
 
     def observe(call: AttentionCall) -> Tensor | None:
         heads, count = by_layer.get(call.layer, {}), call.query.shape[1]

@@ -1,6 +1,6 @@
 """Decide whether an attention call is self-attention over a token grid, and infer the layout of its sequence."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TypeAlias
 
 from oasis.errors import UserError
@@ -25,6 +25,8 @@ class GridFinder:
         self.model, self.tokens, self.order = model, tokens, order
         if order is not None and (tokens is None or isinstance(tokens, str)):
             raise UserError("order= requires the token grid; also pass tokens=, such as {'video': (13, 30, 45)}")
+        if order is not None and (isinstance(order, int) or not _is_size(order)):
+            raise UserError(f"invalid order={order!r:.80}; pass token indices, or a window such as (2, 8, 8)")
         self.declared: list[Tokens] | Tokens | str | None = None
         """The declared layout of the module that attends."""
         self.has_any_frames = False
@@ -47,13 +49,13 @@ class GridFinder:
 
     def _declare(self, contents: Contents | list[Contents] | None) -> None:
         self.has_any_frames = False
-        if contents is None or isinstance(contents, str):
+        if contents is None or (isinstance(contents, str) and contents[:1].isalpha()):
             self.declared = contents
         else:
             self.declared = [*map(self._parse, contents)] if isinstance(contents, list) else self._parse(contents)
 
     def _parse(self, contents: Contents) -> Tokens:
-        if not isinstance(contents, Mapping):
+        if not isinstance(contents, Mapping) or not all(map(_is_size, contents.values())):
             raise UserError(f"invalid tokens={contents!r}; pass a layout such as {{'video': (13, 30, 45)}}")
         sizes = {name: size for name, size in contents.items() if not isinstance(size, int) and ANY_FRAMES in size[:1]}
         self.has_any_frames |= bool(sizes)
@@ -148,6 +150,10 @@ class GridFinder:
             f"sequence {sequence} of {path or self.model} has {count} tokens, but tokens= lists {layout} for it; "
             "return one layout for each sequence"
         )
+
+
+def _is_size(size: object) -> bool:
+    return isinstance(size, int) or (isinstance(size, Collection) and all(hasattr(x, "__index__") for x in size))
 
 
 def _axes_of(grid: Grid) -> int:

@@ -7,6 +7,9 @@ checkpointing.
 import contextlib
 import functools
 import inspect
+import sys
+import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -25,6 +28,10 @@ HOOK_LIMITS = (
     "compiled as one graph. Call oasis.adapters.unroute first; route(..., method='processor') says whether it can "
     "be routed by attention processors instead"
 )
+_WAITING = ("threading", "selectors", "torch.autograd.graph")
+"""Modules in which a thread waits for other threads."""
+STALLED = 60.0
+"""Seconds after which a thread that stays at any other instruction is taken to wait, too."""
 Run = Callable[[str, nn.Module, Callable[..., Any], Sequence[Any], Mapping[str, Any]], Any]
 """Calls a module; it gets the module's name, the module, its own call, and the arguments by position and by name."""
 
@@ -46,6 +53,33 @@ class CallPatcher:
                 _replace(module, "_compiled_call_impl", None, undo)
         # Some call `model.forward` itself.
         _replace(self.model, "forward", PatchedCall(self, "", self.model, self.model.forward), undo)
+
+
+class TurnLock:
+    """Lets threads take turns, but never waits for a thread that may in turn be waiting for the caller."""
+
+    def __init__(self) -> None:
+        self._lock, self._thread = threading.Lock(), 0
+
+    def acquire(self, patience: float) -> bool:
+        """Return True with the lock, or False once its holder has waited for other threads for `patience` seconds."""
+        position, since = None, 0.0
+        while not self._lock.acquire(timeout=0.005):
+            if self._thread == threading.get_ident():
+                return False
+            if (frame := sys._current_frames().get(self._thread)) is None:
+                continue
+            if position != (position := (frame, frame.f_lasti)):
+                since = time.monotonic()
+            if time.monotonic() - since >= (patience if frame.f_globals.get("__name__") in _WAITING else STALLED):
+                return False
+        self._thread = threading.get_ident()
+        return True
+
+    def release(self) -> None:
+        """Pass the turn on."""
+        self._thread = 0
+        self._lock.release()
 
 
 class PatchedCall:
@@ -102,7 +136,9 @@ def owner_of(model: nn.Module) -> object | None:
 
 
 def unwrap(model: nn.Module) -> nn.Module:
-    """Return the model inside any compilation or data-parallel wrappers."""
+    """Return the model inside any compilation or data-parallel wrappers; UserError if it is not a module."""
+    if not isinstance(model, nn.Module):
+        raise UserError(f"a {type(model).__name__} cannot be watched or routed; pass a module, like pipe.transformer")
     while type(model).__module__.startswith(("torch.", "deepspeed.", "accelerate.")):
         inner = next((model._modules[name] for name in WRAPPERS if model._modules.get(name) is not None), None)
         if inner is None:

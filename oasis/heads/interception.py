@@ -7,6 +7,7 @@ package. A `TorchFunctionMode` intercepts all three.
 import functools
 import re
 import sys
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from types import FrameType, FunctionType
 from typing import Any, NamedTuple, Protocol
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 import torch
 from torch import Tensor
 from torch._ops import OpOverload, OpOverloadPacket
-from torch.overrides import TorchFunctionMode
+from torch.overrides import TorchFunctionMode, _get_current_function_mode_stack
 
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor, TorchCall
@@ -24,24 +25,11 @@ from oasis.heads.sequences import is_other_input
 from oasis.heads.tokens import Tokens
 from oasis.model.attention.biased import MASKED
 from oasis.networks.inference import tensors_in
-from oasis.runs.kernels.calls import KernelCall, Segment
+from oasis.runs.kernels.calls import KernelCall, Segment, fused_attention
+from oasis.runs.kernels.interception import operator_call, unread_kernel
+from oasis.runs.observing import observing
 
-OTHER_KERNELS = (
-    "flash_attn.flash_attn_interface",
-    "flash_attn.cute",
-    "flash_attn_interface",
-    "flash_attn_3",
-    "flashinfer",
-    "sageattention",
-    "sageattn",
-    "spas_sage_attn",
-    "xformers.ops.fmha",
-    "mslk.attention",
-    "block_sparse_attn",
-    "natten",
-)
-"""Modules with fused kernels. Torch functions that they call are seen only if the kernel itself was not recognised."""
-_ATTENTION_OPERATOR = re.compile(r"attn|attention")
+_ATTENTION_OPERATOR = re.compile(r"attn|attention", re.IGNORECASE)
 _VALUE_INPUTS = {"to": 1, "type_as": 1, **dict.fromkeys(("new_zeros", "new_ones", "new_full", "new_empty"), 0)}
 """How many leading inputs give their values to the result, for functions that take only dtype and device of others."""
 INPUTS = ("input", "x", "a", "x1")
@@ -92,6 +80,28 @@ class AttentionListener(Protocol):
         """Note that the running module attends in a way that cannot be shown."""
 
 
+class Refusal:
+    """A listener for module calls outside the watched forward pass, whose attention would run unchanged."""
+
+    def __init__(self, name: str) -> None:
+        self.name, self.axes = name, Axes(lambda _: None)
+        self.from_clip, self.from_layer = ByTensor[bool](), ByTensor[bool]()
+
+    def show(self, *_: Any, **__: Any) -> Any:
+        """Raise UserError."""
+        raise UserError(
+            f"this watched or routed {self.name} attends inside an observer, or in a second thread while its forward "
+            "pass waits; call it after the running forward pass has returned, or use a separate copy of the model"
+        )
+
+    declared_tokens = finish_layer = leave_out = show
+
+
+def active_listeners() -> list[AttentionListener]:
+    """Return those that see the torch functions of this thread now, outermost first."""
+    return [mode.watcher for mode in _get_current_function_mode_stack() if isinstance(mode, AttentionMode)]
+
+
 class AttentionMode(TorchFunctionMode):
     """Intercepts the torch functions of a forward pass to detect attention and to track tensor axes."""
 
@@ -107,6 +117,8 @@ class AttentionMode(TorchFunctionMode):
 
     def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Call a function, by its own handler if it has one."""
+        if (call := operator_call(function, args, kwargs)) is not None:
+            function, args, kwargs = fused_attention, (*call.operands, call), {}
         self._check_readable(function, sys._getframe(1))
         name = getattr(function, "__name__", "")
         handler, kwargs = HANDLERS.get(name), _in_signature_order(kwargs or {})
@@ -129,13 +141,15 @@ class AttentionMode(TorchFunctionMode):
 
     def _check_readable(self, function: Callable[..., Any], frame: FrameType) -> None:
         """Raise UserError inside a kernel that was not recognised, and note operators that hide their attention."""
-        caller = frame.f_globals.get("__name__", "")
-        if caller.startswith(OTHER_KERNELS) and not caller.endswith(".attn_bias"):
+        kernel, is_known = unread_kernel(function, frame)
+        if is_known and function is not fused_attention:
             raise UserError(
-                f"{self.watcher.name} computes attention with {frame.f_code.co_name} of {caller}, whose queries and "
-                "keys cannot be intercepted; switch the model to torch's scaled_dot_product_attention, or to a plain, "
-                "packed or variable-length kernel of FlashAttention, SageAttention or xformers"
+                f"{self.watcher.name} computes attention with {kernel}, whose queries and keys cannot be intercepted; "
+                "switch the model to torch's scaled_dot_product_attention, or to a plain, packed or variable-length "
+                "kernel of FlashAttention, SageAttention or xformers"
             )
+        if kernel and _ATTENTION_OPERATOR.search(kernel):
+            self.watcher.leave_out(f"{CUSTOM_OPERATOR}: {kernel}")
         if isinstance(function, OpOverload | OpOverloadPacket) and _ATTENTION_OPERATOR.search(str(function)):
             self.watcher.leave_out(f"{CUSTOM_OPERATOR}: {function}")
 
@@ -191,7 +205,16 @@ class AttentionMode(TorchFunctionMode):
             self.watcher.finish_layer()  # its functions may read state that the model changes next
         if not replaced:
             return compute()
-        result = call.new_output() if len(replaced) == len(segments) and call.returns_tensor else compute()
+        result = call.blank_result() if len(replaced) == len(segments) else compute()
+        if result is None:
+            with observing():  # only for the form of its result
+                result = compute()
+        if len(tensors_in([result])) > 1:
+            warnings.warn(
+                f"{call.name} also returns its log-sum-exp, which stays that of the unchanged attention. The kernel "
+                "still runs on all heads, so no time is saved.",
+                stacklevel=1,
+            )
         output = tensors_in([result])[0].clone()
         for segment, replacement in replaced:
             part = call.part_of(output, segment)

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
 from oasis.errors import UserError
 
@@ -58,6 +58,22 @@ def _are_equal(one: Time, other: Time) -> bool:
     if isinstance(one, Tensor) and isinstance(other, Tensor):
         return torch.equal(one, other)
     return type(one) is type(other) and bool(one == other)
+
+
+def layer_names(model: nn.Module, layers: Iterable[str | nn.Module] | None) -> list[str] | None:
+    """Return `layers=` as names of `named_modules()`; UserError unless it lists distinct modules of the model."""
+    if layers is None:
+        return None
+    known = {key: name for name, module in model.named_modules() for key in (name, id(module))}
+    listed = [*layers] if isinstance(layers, Iterable) and not isinstance(layers, str | set) else []
+    names = [known.get(layer if isinstance(layer, str) else id(layer)) for layer in listed]
+    if None in names:
+        layer = listed[names.index(None)]
+        what = f"a {type(layer).__name__}" if isinstance(layer, nn.Module) else repr(layer)
+        raise UserError(f"layers= names {what}, which {type(model).__name__} lacks; use names of named_modules()")
+    if not names or len(set(names)) < len(names):
+        raise UserError(f"invalid layers={names or layers!r:.80}; pass a list of distinct modules, or of their names")
+    return [str(name) for name in names]
 
 
 class LayerNumbers:

@@ -4,6 +4,7 @@
 by Dynamo, and everything that is stored must survive `copy.deepcopy` and pickling.
 """
 
+import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -21,6 +22,17 @@ from oasis.routing import GLOBAL
 
 class NoProcessorError(Exception):
     """A model cannot be routed by attention processors; the message says why."""
+
+
+class _ThreadState(threading.local):
+    """The layout of this thread's forward pass, and those of the passes around it. A copy starts empty."""
+
+    def __init__(self) -> None:
+        self.layout: Layout | None = None
+        self.outer: tuple[Layout | None, ...] = ()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _ThreadState, ()
 
 
 class RoutedLayer:
@@ -48,7 +60,7 @@ class RoutedLayer:
     def attend(self, query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, **options: Any) -> Tensor:
         """Return routed attention of (batch, heads, tokens, channels); `options` are those of `routed_attention`."""
         routing = self.routing
-        layout = routing.layout
+        layout = routing.current_layout()
         if not torch.compiler.is_compiling():
             layout = routing.record_eager_call(self, query.shape[2])
         if layout is None and not routing.is_text:
@@ -89,6 +101,8 @@ class ProcessorRouting:
         self.is_fixed = settings.tokens is not None
         """Whether `tokens=` gave the layout; otherwise every forward of the patch embedding does."""
         self.layout = _layout_of(Tokens.of(settings.tokens)) if isinstance(settings.tokens, Mapping) else None
+        """The layout of the last forward pass in any thread."""
+        self._thread = _ThreadState()
         self.layers: list[RoutedLayer] = []
         self.has_run = False
         self.forwards = 0
@@ -111,6 +125,22 @@ class ProcessorRouting:
         for layer in self.layers:
             layer.attach()
         vars(model)[PROCESSORS] = self
+        self._hooks += (
+            model.register_forward_pre_hook(self._enter),
+            model.register_forward_hook(self._leave, always_call=True),
+        )
+
+    def _enter(self, *_: Any) -> None:
+        self._thread.outer += (self._thread.layout if self._thread.outer else None,)
+
+    def _leave(self, *_: Any) -> None:
+        if len(self._thread.outer) > 1:  # the model was called within itself
+            self._thread.layout = self._thread.outer[-1]
+        self._thread.outer = self._thread.outer[:-1]
+
+    def current_layout(self) -> Layout | None:
+        """Return the layout of this thread's forward pass; a thread that only runs blocks gets the last one."""
+        return self._thread.layout or self.layout
 
     def read_grid_from(self, module: nn.Module, hook: Any) -> None:
         """Register a forward hook that calls `begin_forward`, until `remove` is called."""
@@ -137,27 +167,27 @@ class ProcessorRouting:
                     "fuse_qkv_projections(); call unroute, and route the model again"
                 )
         if not self.is_fixed:
-            self.layout = layout
+            self.layout = self._thread.layout = layout
         self.has_run = True
 
     def record_eager_call(self, layer: RoutedLayer, count: int) -> Layout | None:
         """Count a call, and return its layout: that of an earlier forward if gradient checkpointing repeats one."""
-        self.has_run = True
+        self.has_run, current = True, self.current_layout()
         if not is_backward_pass():
             self.forwards += layer.is_first
             if self._has_recomputed and layer.is_first:
                 self._awaiting_backward, self._has_recomputed = set(), False
-            if self.layout is not None and layer.module.training | torch.is_grad_enabled():
-                self._awaiting_backward.add(self.layout)
-            return self.layout
+            if current is not None and layer.module.training | torch.is_grad_enabled():
+                self._awaiting_backward.add(current)
+            return current
         self._has_recomputed = True
-        fitting = [layout for layout in self._awaiting_backward if _token_count(layout) == count]
+        fitting = [layout for layout in [*self._awaiting_backward] if _token_count(layout) == count]
         if len(fitting) > 1:
             raise UserError(
                 f"gradient checkpointing recomputes {layer.name}, but forward passes on {len(fitting)} different "
                 f"grids of {count} tokens await their backward pass; call backward() after each forward pass"
             )
-        return fitting[0] if fitting else self.layout
+        return fitting[0] if fitting else current
 
     def __str__(self) -> str:
         table = self.settings.table

@@ -13,12 +13,14 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads import routing_config
 from oasis.heads.calls import AttentionCall, Observer, attend_by_head
+from oasis.heads.grids import GridFinder
 from oasis.heads.hooks import PROCESSORS, unwrap
+from oasis.heads.numbering import layer_names
 from oasis.heads.routing_config import RoutingSettings
 from oasis.heads.tokens import Contents, check_text_tokens, profiled_grid, warn_if_far
 from oasis.heads.watching import Watcher, attention_modules, check_not_routed, watcher_of
 from oasis.heads.weight_hash import check_weights_match, is_transformers_model, weights_sha256
-from oasis.model.attention import BACKENDS
+from oasis.model.attention import check_backend
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable
 
@@ -34,7 +36,7 @@ def route(
     weights: Path | str | None = None,
     backend: str = "folded",
     tokens: Contents | None = None,
-    layers: Sequence[str] | None = None,
+    layers: Sequence[str | nn.Module] | None = None,
     order: Sequence[int] | None = None,
     method: Method = "auto",
     check_weights: bool = True,
@@ -50,7 +52,7 @@ def route(
         weights: The file or folder that the model was loaded from; by default the one that its config names.
         backend: The kernel for local patterns, one of `oasis.model.attention.BACKENDS`.
         tokens: The layout of the sequence, as for `oasis.heads.watch`.
-        layers: The names of the attention modules, as for `oasis.heads.watch`.
+        layers: The attention modules or their names, as for `oasis.heads.watch`.
         order: The order of the tokens, as for `oasis.heads.watch`.
         method: "processor" installs attention processors (Wan, CogVideoX, transformers), which can be compiled,
             exported and copied. "hook" intercepts the attention of any model, in eager mode. "auto" uses processors
@@ -61,20 +63,19 @@ def route(
         UserError: If the table is for other weights, the model is routed already, or `method` is "processor" and the
             model has none. A forward raises it if its heads or tokens do not fit the table.
     """
-    if not isinstance(transformer, nn.Module):
-        raise UserError(f"a {type(transformer).__name__} cannot be routed; pass a module, such as pipe.transformer")
     if table is not None and not isinstance(table, RoutingTable):
         raise UserError(f"table is a {type(table).__name__}; pass a RoutingTable, such as RoutingTable.load(path)")
     if method not in get_args(Method):
         raise UserError(f"unknown method {method!r}; choose from {', '.join(get_args(Method))}")
     model = unwrap(transformer)
     check_not_routed(model)
+    names = layer_names(model, layers)
+    GridFinder("", tokens, order)  # checks them
     if table is None:
-        settings = routing_config.read(model).overridden(backend, tokens, layers, order)
+        settings = routing_config.read(model).overridden(backend, tokens, names, order)
     else:
-        settings = RoutingSettings(table, backend, tokens, layers, order)
-    if settings.backend not in BACKENDS:
-        raise UserError(f"unknown attention backend {settings.backend!r}; choose from {', '.join(BACKENDS)}")
+        settings = RoutingSettings(table, backend, tokens, names, order)
+    check_backend(settings.backend)
     if table is not None and check_weights:
         check_weights_match(model, table.weights_sha256, weights)
     _install(model, settings, method)

@@ -3,9 +3,10 @@
 import html
 import warnings
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from importlib.util import find_spec
+from numbers import Integral
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -64,7 +65,10 @@ class HeadTable:
         weights: Path | str | None = None,
         queries: int | None = QUERIES,
     ) -> None:
-        names = patterns.split(",") if isinstance(patterns, str) else patterns
+        if queries is not None and not (isinstance(queries, Integral) and queries > 0):
+            raise UserError(f"queries is {queries!r}; pass a positive integer, or None for all")
+        listed = patterns if isinstance(patterns, Iterable) and not isinstance(patterns, str) else [patterns]
+        names = ",".join(str(getattr(pattern, "name", pattern)) for pattern in listed).split(",")
         self.patterns, self.queries = parse_local_patterns(names), queries
         self.model, self.weights = unwrap(model), weights
         self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}

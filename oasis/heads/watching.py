@@ -23,10 +23,10 @@ from oasis.heads import omissions
 from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, CombinedObserver, Observer
 from oasis.heads.grids import GridFinder, Layouts
-from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, CallPatcher, owner_of, unwrap
-from oasis.heads.interception import AttentionMode, Origin
+from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, CallPatcher, TurnLock, owner_of, unwrap
+from oasis.heads.interception import AttentionMode, Origin, Refusal, active_listeners
 from oasis.heads.layouts import SLICES, CallFields, by_head, heads_of, join_parts
-from oasis.heads.numbering import LayerNumbers, StepCounter
+from oasis.heads.numbering import LayerNumbers, StepCounter, layer_names
 from oasis.heads.streaming import FrameHistory
 from oasis.heads.tokens import Tokens
 from oasis.networks.inference import tensors_in
@@ -48,13 +48,14 @@ def watch(
     observe: Observer | Sequence[Observer],
     *,
     tokens: Layouts | None = None,
-    layers: Sequence[str] | None = None,
+    layers: Sequence[str | nn.Module] | None = None,
     order: Sequence[int] | None = None,
 ) -> Iterator["Watcher"]:
     """Hook into every attention call of a model for the duration of a `with` block.
 
     As long as the observer returns None, outputs are bit-identical (except for the last bit where
-    `nn.MultiheadAttention` leaves its fused path). Compiled models run in eager mode.
+    `nn.MultiheadAttention` leaves its fused path). Compiled models run in eager mode. The forward passes of
+    several threads take turns, and a call of the model within itself is a forward pass of its own.
 
     Args:
         model: Any module that calls `scaled_dot_product_attention`, a softmax between two matrix products,
@@ -64,8 +65,8 @@ def watch(
             "text" for text or audio of any length. -1 frames stands for any number. A function gets the name of each
             module that attends, and returns its layout, a list with one for each sequence that it packs, or None. By
             default the layout is inferred from the forward pass.
-        layers: The names of the modules that are, or contain, layers 0, 1, ...; each must attend once per forward. By
-            default all self-attentions over a grid, in the order of their calls.
+        layers: The modules that are, or contain, layers 0, 1, ..., or their names; each must attend once per forward.
+            By default all self-attentions over a grid, in the order of their calls.
         order: For a model that sorts its tokens: their indices in the order of the sequence, or the (frames, rows,
             columns) of the windows into which it sorts them.
 
@@ -114,23 +115,17 @@ class Watcher:
         model: nn.Module,
         observe: Observer,
         tokens: Layouts | None = None,
-        layers: Sequence[str] | None = None,
+        layers: Sequence[str | nn.Module] | None = None,
         order: Sequence[int] | None = None,
     ) -> None:
-        if not isinstance(model, nn.Module):
-            raise UserError(
-                f"a {type(model).__name__} cannot be watched; pass a torch module, such as pipe.transformer"
-            )
         self.model = unwrap(model)
         self.name = type(self.model).__name__
         if layers is None and self.name in FAMILIES:  # stored tables number layers by name, not as VACE runs them
-            layers = list(attention_modules(self.model))
-        if unknown := sorted(set(layers or ()) - {name for name, _ in self.model.named_modules()}):
-            raise UserError(f"layers= names {unknown[0]!r}, which {self.name} lacks; use names of named_modules()")
+            layers = list(attention_modules(self.model)) or None
         self.observe = observe
         self.min_layers: int = getattr(observe, "layers", 0)
         self.step_counter = StepCounter()
-        self.numbering = LayerNumbers(self.name, layers)
+        self.numbering = LayerNumbers(self.name, layer_names(self.model, layers))
         self.grids = GridFinder(self.name, tokens, order)
         self.axes = Axes(self.grids.sequences.note)
         self.from_clip = ByTensor[bool]()
@@ -150,6 +145,9 @@ class Watcher:
         self.arguments: dict[str, Any] | None = None
         """The arguments of the block that a pipeline calls, until it attends."""
         self.active = False
+        self._turn, self._refusal = TurnLock(), Refusal(self.name)
+        self._entered: list[Callable[..., Any]] = []
+        """Which of the model's own `_call_impl` and `forward` this forward pass has gone through."""
         self._undo = contextlib.ExitStack()
 
     @property
@@ -203,20 +201,18 @@ class Watcher:
 
     def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a module of the model."""
-        if not self.active:  # a copy of the call that offloading or a compiler has kept
+        listeners = active_listeners()
+        if self in listeners:
+            is_nested = not path and (call in self._entered or not self._entered)
+            return (self._run_nested if is_nested else self._run_inside)(path, module, call, args, kwargs)
+        if not self.active or self._refusal in listeners:  # offloading or a compiler may have kept the patched call
             return call(*args, **kwargs)
-        if self.running:
-            self.running[-1].called.append(path)
-            self.running.append(RunningModule(path, module, []))
-            self.numbering.ran[path] += 1
-            try:
-                output = call(*args, **kwargs)
-            finally:
-                self.running.pop()
-            self._track_cached_outputs(output, [*args, *kwargs.values()])
-            return output
-        self._enter_outermost(path, module, args, kwargs)
+        if not self._turn.acquire(patience=0.0 if path else 1.0):
+            with AttentionMode(self._refusal):
+                return call(*args, **kwargs)
         try:
+            self._enter_outermost(path, module, args, kwargs)
+            self._entered = [] if path else [call]
             with eager_mode(), intercepting_kernels(), AttentionMode(self):  # a submodule may be compiled, too
                 output = call(*args, **kwargs)
             self.finish_layer()
@@ -224,8 +220,36 @@ class Watcher:
                 self._check_forward(path)
             return output
         finally:
-            self.running = []
-            self.last = None
+            self.running, self.last = [], None
+            self._turn.release()
+
+    def _run_inside(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        self._entered += [] if path else [call]
+        self.running[-1].called.append(path)
+        self.running.append(RunningModule(path, module, []))
+        self.numbering.ran[path] += 1
+        try:
+            output = call(*args, **kwargs)
+        finally:
+            self.running.pop()
+        self._track_cached_outputs(output, [*args, *kwargs.values()])
+        return output
+
+    def _run_nested(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        """Run the model within itself as a forward pass of its own, after which the outer one continues."""
+        state = (self, "running _entered"), (self.numbering, "current_layers attended ran")
+        outer = [(owner, {name: getattr(owner, name) for name in names.split()}) for owner, names in state]
+        with torch._C.DisableTorchFunction():
+            self.finish_layer()
+            self._enter_outermost(path, module, args, kwargs)
+        self._entered = [call]
+        try:
+            return call(*args, **kwargs)
+        finally:
+            with torch._C.DisableTorchFunction():
+                self.finish_layer()
+            for owner, values in outer:
+                vars(owner).update(values)
 
     def _track_cached_outputs(self, output: Any, arguments: Sequence[Any]) -> None:
         """Treat the outputs that a module returned from a cache as if it had computed them from its arguments."""
@@ -249,11 +273,12 @@ class Watcher:
                 "attention would not be changed; pass the module itself to torch.utils.checkpoint, or disable "
                 "checkpointing"
             )
-        self.running = [RunningModule(path, module, [])]
+        is_nested, self.running = bool(self.running), [RunningModule(path, module, [])]
         self.numbering.ran[path] += 1
         forward = inspect.signature(type(module).forward)
         self.arguments = {**forward.bind_partial(module, *args, **kwargs).arguments, **kwargs}
-        self.from_clip.clear()
+        if not is_nested:
+            self.from_clip.clear()
         self.from_layer.clear()
         first = _first_tensors(self.arguments)
         for tensor in first:
@@ -262,7 +287,8 @@ class Watcher:
         if path == "" and not is_backward_pass():
             self._begin_forward(self.arguments)
             self.blocks = None
-            self.axes.clear()
+            if not is_nested:
+                self.axes.clear()
             self.grids.sequences.begin_forward()
         self.axes.begin(first)
         self.axes.begin(tensors_in(self.arguments.values()), "other input")
@@ -344,6 +370,7 @@ class Watcher:
         self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **fields: Any
     ) -> Tensor | None:
         """Pass a call to the observer, and return its replacement output, if any."""
+        self._check_undisturbed()
         self.calls += 1
         is_recomputed = is_backward_pass()  # gradient checkpointing is recomputing this layer
         if self.running[0].path and not is_recomputed and self.arguments is not None:
@@ -369,6 +396,11 @@ class Watcher:
         if output is not None:
             self.before_changes.update(running.called)
         return output
+
+    def _check_undisturbed(self) -> None:
+        if not self.active or active_listeners():
+            problem = "runs inside another watched or routed model" if self.active else "is still running after watch()"
+            raise UserError(f"this {self.name} {problem}; keep each forward pass within one watch() block or routing")
 
     def _layer_of(self, origin: Origin) -> tuple[Layer, bool]:
         """Return the layer of a call, and whether the call continues that layer, for example with another window."""
@@ -466,7 +498,9 @@ def watcher_of(model: nn.Module) -> Watcher | None:
 
 def check_not_routed(model: nn.Module) -> None:
     """Raise UserError if a model is routed or watched."""
-    if watcher_of(model) is not None or any(PROCESSORS in vars(module) for module in model.modules()):
+    marks = {PROCESSORS, "oasis_routed_layer"}
+    is_routed = any(marks & vars(x).keys() or hasattr(vars(x).get("processor"), "routing") for x in model.modules())
+    if is_routed or watcher_of(model) is not None:
         raise UserError(
             f"this {type(model).__name__} is already routed or watched; call oasis.adapters.unroute or leave the "
             "watch() block first"

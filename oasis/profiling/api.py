@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from numbers import Integral
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -178,8 +179,10 @@ def profile_model(
         >>> profile.parameters, profile.macs
         (1344, 74649600)
     """
-    if isinstance(size, str) or len(size) != 3 or not all(isinstance(side, int) and side > 0 for side in size):
+    if not isinstance(size, Sequence) or len(size) != 3 or not all(type(side) is int and side > 0 for side in size):
         raise UserError(f"size is {size!r}; expected three positive integers: frames, height, width")
+    if rounds is not None and not (time and isinstance(rounds, Integral) and rounds > 0):
+        raise UserError(f"rounds is {rounds!r}; it must be an integer of at least 1, and needs time=True")
     loaded = loader.load(model, device=device or choose_device(None), **options)
     return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds)
 

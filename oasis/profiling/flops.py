@@ -10,6 +10,8 @@ returns an object like `oasis.networks.loading.onnx_graph.GraphCost`.
 
 import contextlib
 import functools
+import sys
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -30,7 +32,7 @@ from oasis.networks.state import eager_mode, patched
 from oasis.profiling.attention import MaskedAttention
 from oasis.profiling.parameters import ParameterUse
 from oasis.runs.kernels.calls import KernelCall, fused_attention
-from oasis.runs.kernels.interception import intercepting_kernels
+from oasis.runs.kernels.interception import intercepting_kernels, operator_call, unread_kernel
 from oasis.runs.observing import IS_OBSERVING
 
 _DATA_MOVEMENT = frozenset(
@@ -57,7 +59,7 @@ class FlopCount:
         parameters: Number of parameters that the pass used.
         parameters_by_module: The same by module name, children included.
         stored_parameters: Number of all parameters, used or not.
-        notes: How attention with masks was counted.
+        notes: How attention with masks was counted, and whether modules ran in other threads.
     """
 
     total: int
@@ -102,7 +104,12 @@ def count_flops(model: nn.Module, *inputs: Any, **keywords: Any) -> FlopCount:
 
     Returns:
         FLOPs and parameters, in total and by module; `print` shows them as a table.
+
+    Raises:
+        UserError: If `model` is not a module.
     """
+    if not isinstance(model, nn.Module):
+        raise UserError(f"a {type(model).__name__} cannot be counted; pass a torch module, or use oasis.profile_model")
     return FlopCounter(model).run(*inputs, **keywords)
 
 
@@ -124,6 +131,7 @@ class FlopCounter(TorchDispatchMode):
         self._uncounted = Counter[str]()
         self._external_parameters: dict[int, tuple[str, int]] = {}
         self._masks = MaskedAttention()
+        self._notes: list[str] = []
         self._phase: Literal["model", "kernel", "mask"] = "model"
         """Whose operators run: those in a fused kernel are not counted, and those that read a mask are not seen."""
         self._register(model, "")
@@ -146,7 +154,7 @@ class FlopCounter(TorchDispatchMode):
             parameters=parameters[""],
             parameters_by_module=dict(parameters),
             stored_parameters=self._use.stored + sum(size for _, size in self._external_parameters.values()),
-            notes=self._masks.notes(),
+            notes=(*self._masks.notes(), *self._notes),
         )
 
     def run_kernel(self, call: KernelCall, run: Callable[[], Any]) -> Any:
@@ -158,8 +166,9 @@ class FlopCounter(TorchDispatchMode):
             self._uncounted[f"attention in {call.name}"] += 1
             flops = 0
         with patched(self, {"_phase": "kernel"}):
-            output = call.new_output() if call.operands[0].is_meta else run()
-        self._add(call.name, flops, ())
+            output = call.blank_result() if call.operands[0].is_meta else None
+            output = run() if output is None else output
+        self._add(call.name, 0 if IS_OBSERVING.get() else flops, ())
         return output
 
     def note_mask(self, *args: Any, **kwargs: Any) -> None:
@@ -201,12 +210,20 @@ class FlopCounter(TorchDispatchMode):
 
     @contextlib.contextmanager
     def _following_modules(self) -> Iterator[None]:
+        thread = threading.get_ident()
+
+        def follow(hook: Callable[..., None], module: nn.Module, *arguments: Any) -> None:
+            if threading.get_ident() == thread:  # these hooks are global, but operators are seen in one thread
+                hook(module, *arguments)
+            elif id(module) in self._paths:
+                self._notes = ["Modules of the model also ran in another thread, where nothing is counted."]
+
+        enter, leave = (functools.partial(follow, hook) for hook in (self.enter_module, self._leave_module))
         with contextlib.ExitStack() as undo:
-            undo.enter_context(module_hooks.register_module_forward_pre_hook(self.enter_module))
-            undo.enter_context(module_hooks.register_module_forward_hook(self._leave_module, always_call=True))
+            undo.enter_context(module_hooks.register_module_forward_pre_hook(enter))
+            undo.enter_context(module_hooks.register_module_forward_hook(leave, always_call=True))
             # The fused kernels of nn.MultiheadAttention and nn.TransformerEncoderLayer hide their products.
-            undo.callback(torch.backends.mha.set_fastpath_enabled, torch.backends.mha.get_fastpath_enabled())
-            torch.backends.mha.set_fastpath_enabled(False)
+            undo.enter_context(patched(torch.backends.mha, {"get_fastpath_enabled": lambda: False}))
             yield
 
     def __torch_dispatch__(
@@ -252,6 +269,10 @@ class _Attention(TorchFunctionMode):
     def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         if func is fused_attention:
             return self.counter.run_kernel(args[3], lambda: func(*args))
+        if (call := operator_call(func, args, kwargs)) is not None:
+            return self.counter.run_kernel(call, call.dispatch)
+        if kernel := unread_kernel(func, sys._getframe(1))[0]:
+            self.counter._uncounted[f"kernel in {kernel}"] = 1
         if func is F.scaled_dot_product_attention:
             self.counter.note_mask(*args, **(kwargs or {}))
         return func(*args, **(kwargs or {}))

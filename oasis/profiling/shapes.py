@@ -9,7 +9,7 @@ import copy
 import inspect
 import math
 import sys
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import torch
@@ -21,6 +21,7 @@ from torch.utils._pytree import tree_map_only
 from oasis.networks.inference import tensors_in
 from oasis.networks.loading.custom import FunctionModule
 from oasis.profiling.flops import FlopCount, FlopCounter
+from oasis.runs.kernels.calls import KernelCall
 
 Answers: TypeAlias = dict[tuple[str, int], bool | float | None]
 """The scalar that each line of code read from a tensor in a trial; None where one value cannot stand for all."""
@@ -104,6 +105,12 @@ class ShapeCounter(_StateRestoringCounter):
         finally:
             for namespace, before in self._namespaces.values():
                 _clear_caches(namespace, before)
+
+    def run_kernel(self, call: KernelCall, run: Callable[[], Any]) -> Any:
+        """Count a fused kernel; one whose result has an unknown form needs a trial."""
+        if call.operands[0].is_meta and call.blank_result() is None and "::" not in call.name:
+            raise NeedsValues(f"{call.name} needs values")
+        return super().run_kernel(call, run)
 
     def enter_module(self, module: nn.Module, args: Any) -> None:
         """Note the global variables of the module's code."""

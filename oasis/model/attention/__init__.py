@@ -29,13 +29,18 @@ BACKENDS: dict[str, Callable[[Tensor, Tensor, Tensor, Sequence[Pattern], Grid], 
 }
 
 
+def check_backend(backend: str) -> None:
+    """Raise UserError unless a backend exists."""
+    if not isinstance(backend, str) or backend not in BACKENDS:
+        raise UserError(f"unknown attention backend {backend!r}; choose from {', '.join(BACKENDS)}")
+
+
 def attend(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid, *, backend: str = "folded") -> Heads:
     """Compute attention with one pattern per head, scaled by 1/sqrt(d). There is no fallback to another backend.
 
     The sequence consists of the patterns' text tokens, followed by the grid's tokens.
     """
-    if backend not in BACKENDS:
-        raise UserError(f"unknown attention backend {backend!r}; choose from {', '.join(BACKENDS)}")
+    check_backend(backend)
     if q.shape[1] != len(patterns):
         raise UserError(f"attention has {q.shape[1]} heads but {len(patterns)} patterns; pass one pattern per head")
     texts = sorted({pattern.text for pattern in patterns})

@@ -2,7 +2,8 @@
 
 import functools
 import itertools
-from collections.abc import Callable, Mapping, Sequence
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -20,8 +21,20 @@ _SYNONYMS = {
     **{"p": "dropout_p", "p_dropout": "dropout_p", "attn_mask": "attn_bias", "max_seqlen": "max_seqlen_q"},
     **{"cu_seqlens": "cu_seqlens_q", "cu_seq_q": "cu_seqlens_q", "cu_seq_k": "cu_seqlens_k"},
 }
-_UNREADABLE = "block_table page_table qv learnable_sink mask_mod block_sparse_tensors gather_kv_indices".split()  # noqa: SIM905
-"""Arguments that change the attention in a way that is not modelled."""
+_KNOWN = frozenset(
+    """
+    q k v qkv kv num_heads_q scale causal dropout_p attn_bias tensor_layout window_size window_size_left
+    window_size_right attention_chunk softcap alibi_slopes q_descale k_descale v_descale cu_seqlens_q cu_seqlens_k
+    seqused_q seqused_k head_mask_type streaming_info base_blockmask output_dtype block_mask score_mod is_compiled
+    max_seqlen_q max_seqlen_k max_seqlen_q_ max_seqlen_k_ max_q max_k min_seqlen_k deterministic num_splits pack_gqa
+    sm_margin config scheduler_metadata zero_tensors op enable_gqa kernel_options exact_streaming kwargs smooth_k
+    smooth_v qk_quant_gran pv_accum_dtype quantization_backend per_block_mean
+    """.split()  # noqa: SIM905
+)
+"""Arguments that are modelled, or only tune the kernel. Any other may change the attention, unless at its default."""
+_RETURN_TENSOR = re.compile(r"(flash_attn|sageatt\w+|xformers|mslk|block_sparse_attn|torch)\.(?!cute)|.*stand-in")
+_forms: dict[Hashable, int | None] = {}
+"""How many `None`s follow the output that a kernel has returned; None if other tensors do."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -93,11 +106,32 @@ class KernelCall:
         name: The kernel's package and function.
         options: Its arguments that are not None, with synonyms unified.
         run: Takes this object, calls the kernel, and returns what it returns.
+        unknown: The arguments that are not modelled, and differ from the `defaults`.
     """
 
-    def __init__(self, name: str, arguments: Mapping[str, Any], run: Callable[["KernelCall"], Any]) -> None:
-        self.name, self.run = name, run
-        self.options = {_SYNONYMS.get(key, key): value for key, value in arguments.items() if value is not None}
+    def __init__(
+        self,
+        name: str,
+        arguments: Mapping[str, Any],
+        run: Callable[["KernelCall"], Any],
+        defaults: Mapping[str, Any] | None = None,
+        kernel: Hashable = None,
+    ) -> None:
+        self.name, self.run, defaults = name, run, defaults or {}
+        self.options = {
+            _SYNONYMS.get(key, key): value for key, value in {**defaults, **arguments}.items() if value is not None
+        }
+        if "sageattn3_blackwell" in name:
+            self.options.pop("attn_bias", None)  # it is accepted and ignored
+        self.flags = tuple(key for key, value in self.options.items() if key.startswith("return_") and value)
+        self.unknown = [
+            key
+            for key, value in self.options.items()
+            if key not in _KNOWN
+            and not key.startswith("return_")
+            and (isinstance(value, Tensor) or value != defaults.get(key))
+        ]
+        self._form = kernel or name, self.flags, torch.is_grad_enabled()
         default = "HND" if name.endswith("flex_attention") or "sageattn" in name else "NHD"
         is_heads_first = self.options.get("tensor_layout", default) == "HND"
         self.token_axis = 0 if "cu_seqlens_q" in self.options else 2 if is_heads_first else 1
@@ -121,11 +155,18 @@ class KernelCall:
         shared = (options["qkv"].shape[-2] - options["num_heads_q"]) // 2
         return tuple(options["qkv"].split([options["num_heads_q"], shared, shared], dim=-2))
 
-    @property
-    def returns_tensor(self) -> bool:
-        """Whether the kernel is known to return its output alone; versions of FlashAttention 3 differ."""
-        flags = (value for name, value in self.options.items() if name.startswith("return_"))
-        return not any(flags) and not self.name.startswith(("flash_attn_interface", "flash_attn_3"))
+    def note_result(self, result: Any) -> Any:
+        """Remember the form of the kernel's result, which differs between versions, and return the result."""
+        rest = () if isinstance(result, Tensor) else result[1:]
+        is_plain = isinstance(result, Tensor) or (rest and all(x is None for x in rest))
+        _forms[self._form] = len(rest) if is_plain else None
+        return result
+
+    def blank_result(self) -> Any:
+        """Return zeros in the form of the kernel's result; None if only the kernel can tell that form, or fill it."""
+        is_assumed = self.operands[0].is_meta and not self.flags and _RETURN_TENSOR.match(self.name)
+        nones = _forms.get(self._form, int(".cute." in self.name) if is_assumed else None)
+        return None if nones is None else (self.new_output(), *[None] * nones) if nones else self.new_output()
 
     def new_output(self) -> Tensor:
         """Return zeros with the shape and dtype of the kernel's output."""
@@ -177,7 +218,13 @@ class KernelCall:
         Raises:
             UserError: If an argument changes the attention in a way that is not modelled.
         """
-        unreadable = [name for name in _UNREADABLE if name in self.options]
+        unreadable = [*self.unknown]
+        if "cu_seqlens_q" not in self.options:
+            unreadable += self.options.keys() & {"cu_seqlens_k", "seqused_q"}
+        if "score_mod" in self.options and not self.name.endswith("flex_attention"):  # FlashAttention 4's is not torch
+            unreadable.append("score_mod")
+        if any(self.options.get("window_size", ())[2:]):
+            unreadable.append("sink tokens in window_size")
         if "streaming_info" in self.options and bool((self.options["head_mask_type"] < 0).any()):
             unreadable.append("streaming_info")
         if unreadable or hasattr(self.options.get("attn_bias"), "block_tables"):
@@ -256,7 +303,7 @@ def fused_attention(query: Tensor, key: Tensor, value: Tensor, call: KernelCall)
     """Run a kernel, as a function that torch function modes see. The tensors are the arguments that hold q, k and v."""
     if torch._C._is_torch_function_mode_enabled():
         return handle_torch_function(fused_attention, (), query, key, value, call)
-    return call.run(call)
+    return call.note_result(call.run(call))
 
 
 def _are_regular(spans: Sequence[slice]) -> bool:

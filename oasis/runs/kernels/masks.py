@@ -56,7 +56,8 @@ def count_pairs(visible: Callable[[Rows], Tensor], extent: Extent) -> float:
 
 def masks_of(options: Mapping[str, Any], extent: Extent) -> Iterator[Mask]:
     """Yield the masks among the arguments of a kernel."""
-    left, right = (-1 if side is None else side for side in options.get("window_size", (-1, -1)))
+    sides = options.get("window_size", (options.get("window_size_left"), options.get("window_size_right")))
+    left, right = (-1 if side is None else side for side in sides[:2])
     right = 0 if options.get("causal") else right
     if max(left, right) >= 0 or options.get("attention_chunk") or "seqused_k" in options:
         used = extent.of_items(options["seqused_k"]).cpu() if "seqused_k" in options else torch.tensor([extent.keys])
