@@ -20,6 +20,7 @@ from oasis.cli.options import parse_sizes
 from oasis.data import builtin
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.networks.key_frames import key_frames_of
+from oasis.stack.build import upscale_frames
 from oasis.video.regions import Box
 
 
@@ -39,14 +40,15 @@ def run(timings: Profile, model: str, clip: str) -> list[str]:
         def network(number: int, crop: Box | None) -> torch.Tensor:
             return known[:, number] if crop is None else known[:, number, *crop.slices(fast.scale)]
 
-        for _ in KeyFrameStream(frames, network, fast.scale, key_frames.settings).outputs():
+        for _ in KeyFrameStream(frames, network, fast.scale, key_frames).outputs():
             pass
 
     calls = {"every frame": functools.partial(every_frame.model, lq), "key frames": functools.partial(fast, lq)}
     fields = {name: {"subject": name} for name in (*calls, "transfer")}
     common = {"what": "model", "backend": every_frame.name, "case": clip, "baseline": "every frame", "frames": length}
     timings.time({**calls, "transfer": transfer}, fields, {}, clock=None, **common)
-    return [f"The network computed {statistics.fmean(key_frames.computed):.0%} of the frames."]
+    share = statistics.fmean(output.computed for output in upscale_frames(fast, frames))
+    return [f"The network computed {share:.0%} of the frames."]
 
 
 if __name__ == "__main__":

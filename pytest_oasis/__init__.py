@@ -43,5 +43,5 @@ def oasis_references(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     summary = config.stash.setdefault(_SUMMARY, [])
     folder = config.rootpath / config.getini("oasis_references")
     recording, trying = config.getoption("--record-references"), config.getoption("--try-faults")
-    references = import_module("oasis.extras.references.fixture").References
+    references = import_module("oasis.extras.references.checker").References
     return references(folder, summary if recording else None, tmp_path, summary if trying else None)

@@ -523,11 +523,11 @@ def test_an_output_that_nobody_named_lies_beside_its_input(world, tmp_path):
 def test_every_backend_can_be_asked_for(world, tmp_path, monkeypatch, capsys):
     used = []
 
-    def nearest(model, lq, tiling):
+    def nearest(model, lq):
         used.append(model.dit.backend)
         return lq.repeat_interleave(4, -1).repeat_interleave(4, -2)
 
-    monkeypatch.setattr("oasis.upscale.chunks.upscale_chunk", nearest)
+    monkeypatch.setattr("oasis.model.oasis.Oasis.forward", nearest)
     for backend in BACKENDS:
         assert (
             main([*world("upscale @clip.mkv --model @model"), str(tmp_path / f"{backend}.mkv"), "--backend", backend])

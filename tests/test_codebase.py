@@ -158,3 +158,12 @@ def test_the_version_tells_unreleased_code_from_the_newest_release() -> None:
     else:
         assert version == Version(released)
     assert f"\nversion: {released}\n" in (ROOT / "CITATION.cff").read_text(encoding="utf-8")
+
+
+def test_callers_ask_for_capabilities_and_not_for_the_class_of_a_model() -> None:
+    wrappers = "SingleImage|Recurrent|CustomNetwork|PublishedNetwork|Oasis|SpandrelNetwork|FunctionModule|Wrapped|Dove"
+    callers = [path for path in (ROOT / "oasis").rglob("*.py") if "networks" not in path.relative_to(ROOT).parts]
+    checks = [
+        line for path in callers for line in re.findall(rf"isinstance\(.*\b(?:{wrappers})\b", path.read_text("utf-8"))
+    ]
+    assert len(checks) <= 10, checks

@@ -12,7 +12,6 @@ and the ground truth, at three consecutive frames.
 """
 
 import argparse
-import contextlib
 import itertools
 import json
 import statistics
@@ -20,16 +19,14 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pandas as pd
 import torch
 from PIL import Image
 
 import oasis
-from oasis import files
+from oasis import files, video
 from oasis.deploy.deployment import OPENVINO, Deployment
-from oasis.keyframes.stream import KeyFrameStream, Output
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy import quality
 from oasis.redundancy.executing.exporting import export_frame
@@ -38,7 +35,7 @@ from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing import tiles
 from oasis.runs.timing.comparison import Seconds
 from oasis.runs.timing.machine import processor_name
-from oasis.upscale import upscale
+from oasis.stack.build import upscale_frames
 from oasis.upscale.network import Network
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
@@ -47,8 +44,8 @@ REDUCED = ("every_frame", "key_frames")
 Outputs = dict[str, torch.Tensor]
 
 
-def run(model: Network, clip: Sample) -> Iterator[torch.Tensor]:
-    return upscale(model, clip.lq, model.tiling(*clip.lq.shape[2:]))
+def run(model: Network, clip: Sample) -> Iterator[tuple[torch.Tensor, float]]:
+    return ((video.from_network(output.pixels), output.computed) for output in upscale_frames(model, clip.lq))
 
 
 def load_models(network: str, folder: Path, *, lossless: bool) -> dict[str, Network]:
@@ -61,31 +58,17 @@ def load_models(network: str, folder: Path, *, lossless: bool) -> dict[str, Netw
     return models | {"key_frames": oasis.load_model(folder).model}
 
 
-@contextlib.contextmanager
-def recording_shares() -> Iterator[list[float]]:
-    """Record the share of each frame that goes through the network."""
-    shares, outputs = list[float](), KeyFrameStream.outputs
-
-    def recorded(stream: KeyFrameStream) -> Iterator[Output]:
-        for output in outputs(stream):
-            shares.append(output.computed)
-            yield output
-
-    with mock.patch.object(KeyFrameStream, "outputs", recorded):
-        yield shares
-
-
 def upscale_in_turns(
     models: dict[str, Network], clip: Sample, rounds: int, *, is_unchanged: bool
-) -> tuple[Outputs, Seconds]:
-    """Return the output of each model, and its seconds in every round, scaled to the whole clip.
+) -> tuple[Outputs, Seconds, list[float]]:
+    """Return the output of each model, its seconds per round for the whole clip, and the shares with key frames.
 
     If the reduced network `is_unchanged`, its output stands for the original's, which is timed on a few frames only.
     """
     for name, model in models.items():  # reduced models compile the sizes of their regions
         list(run(model, clip if rounds > 1 and name in REDUCED else clip.part(slice(1))))
     streams = {name: run(model, clip) for name, model in models.items()}
-    frames, seconds = {name: list[torch.Tensor]() for name in models}, {name: list[float]() for name in models}
+    frames, seconds = {name: list[Any]() for name in models}, {name: list[float]() for name in models}
     for number, part in enumerate(clip.lq.tensor_split(rounds)):
         streams["key_frames"], frames["key_frames"] = run(models["key_frames"], clip), []
         parts = {"key_frames": clip.lq, "original": part[:FEW_FRAMES] if is_unchanged else part}
@@ -95,7 +78,8 @@ def upscale_in_turns(
             seconds[name].append((time.perf_counter() - start) * len(clip.lq) / count)
     if is_unchanged:
         frames["original"] = frames["every_frame"]
-    return {name: torch.stack(frames[name]) for name in ("original", *REDUCED)}, seconds
+    outputs = {name: torch.stack([frame for frame, _ in frames[name]]) for name in ("original", *REDUCED)}
+    return outputs, seconds, [share for _, share in frames["key_frames"]]
 
 
 def compare(
@@ -104,9 +88,7 @@ def compare(
     """Return the row of one clip, and draw its worst tile."""
     assert clip.gt is not None
     rounds = min(rounds, len(clip.lq))
-    with recording_shares() as shares:
-        outputs, seconds = upscale_in_turns(models, clip, rounds, is_unchanged=is_unchanged)
-    shares = shares[-len(clip.lq) :]
+    outputs, seconds, shares = upscale_in_turns(models, clip, rounds, is_unchanged=is_unchanged)
     row: dict[str, Any] = {"clip": clip.name, "frames": len(clip.lq), "size": "x".join(map(str, clip.lq.shape[2:]))}
     row |= {"computed": statistics.fmean(shares), "rounds": rounds}
     for name, frames in outputs.items():

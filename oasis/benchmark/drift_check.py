@@ -1,14 +1,14 @@
 """Find drift in a network's output after it was timed. The benchmark never restarts a state, as papers do not."""
 
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-
-import torch
 
 from oasis import runs, video
 from oasis.benchmark.inputs import Clip, hash_if_readable
-from oasis.model.tiling import Tiling
-from oasis.upscale import drift
-from oasis.upscale.chunks import checking_drift, chunks, run_afresh
+from oasis.stack import drift
+from oasis.stack.build import build_stack, isolated
+from oasis.stack.interface import Frame, Output, numbered
+from oasis.stack.restarts import with_restarts
 from oasis.upscale.network import Network
 from oasis.upscale.worker import downscale
 
@@ -34,19 +34,17 @@ def recorded_drift(clip: Clip, out: Path) -> int | None:
 
 
 def _first_drifting_frame(model: Network, clip: Clip, out: Path) -> int | None:
-    def run(lq: torch.Tensor) -> drift.Frames:
-        frames = run_afresh(model, model.tiling(*lq.shape[3:]), lq)
-        smaller = (downscale(frame, max(model.scale // clip.size.scale, 1)).nan_to_num() for frame in frames)
-        return [video.to_network(video.from_network(frame)).cpu() for frame in smaller]  # as they would be stored
+    stack = isolated(build_stack(model, None, restarts=False, check=False), model)
 
-    pairs = zip(video.frame_tensors(clip.lq), video.frame_tensors(out), strict=False)
-    with checking_drift(clip.name):
-        for window in chunks(
-            ((pair, False) for pair in pairs), Tiling(frames=drift.WINDOW, overlap_frames=drift.OVERLAP)
-        ):
-            inputs, outputs = zip(*window.frames, strict=True)
-            lq = video.to_network(torch.stack(inputs, dim=1)[None])
-            output = [video.to_network(frame[None]) for frame in outputs[: window.final_count]]
-            if drift.restart_if_drifting(run, lq, output, TOLERANCE) is not None:
-                return window.first
-    return None
+    def afresh(frames: Iterable[Frame]) -> Iterator[Output]:
+        for output in stack(Frame(frame.pixels.to(model.dtype), frame.number) for frame in frames):
+            smaller = downscale(output.pixels[None], max(model.scale // clip.size.scale, 1))[0].nan_to_num()
+            yield Output(output.source, video.to_network(video.from_network(smaller)).cpu())  # as it would be stored
+
+    def stored(frames: Iterable[Frame]) -> Iterator[Output]:
+        return map(Output, frames, map(video.to_network, video.frame_tensors(out)))
+
+    outputs = with_restarts(stored, afresh, clip.name, TOLERANCE)(
+        numbered(map(video.to_network, video.frame_tensors(clip.lq)))
+    )
+    return next((output.source.number for output in outputs if output.made == "restarted"), None)

@@ -32,6 +32,7 @@ from oasis.profiling.clips import Size, count_clip, format_size, works_frame_by_
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
+from oasis.stack.capabilities import capabilities_of
 
 SMALL = (5, 48, 80)
 """The clip on which fvcore counts an OASIS model, as a cross-check."""
@@ -179,7 +180,7 @@ def _measure(
 
 def _count(loaded: LoadedModel, size: Size) -> _Costs:
     model = loaded.model
-    calls = model.tiling(*size[1:]).calls(size) if isinstance(model, Oasis) else {size: 1}
+    calls = model.tiling(*size[1:]).calls(size) if loaded.capabilities.is_oasis else {size: 1}
     profiles = [(profile_loaded(loaded, call), number) for call, number in calls.items()]
     flops, first = sum(profile.flops * number for profile, number in profiles), profiles[0][0]
     if first.estimated and not flops:
@@ -193,7 +194,7 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
 def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
     """Return `timing.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
     pieces = timing.pieces(model, size)
-    if not flops or works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces:
+    if not flops or works_frame_by_frame(model) or capabilities_of(model).is_oasis or size in pieces:
         return pieces
     extrapolated_flops = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
     return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}

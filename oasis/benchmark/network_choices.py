@@ -13,12 +13,12 @@ from oasis.errors import UserError
 from oasis.model import spandrel
 from oasis.model.configs import MODELS
 from oasis.model.loading import packaged_routing
-from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel, kind_of
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.report.html import file_names
 from oasis.routing import RoutingTable
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
 
 OASIS_MODELS = {
@@ -105,7 +105,7 @@ class NetworkChoice:
 
 def count_parameters(network: Network) -> int:
     """Return the number of parameters, including the buffers of an OASIS model, which are fitted in closed form."""
-    tensors = network.state_dict().values() if isinstance(network, Oasis) else network.parameters()
+    tensors = network.state_dict().values() if capabilities_of(network).is_oasis else network.parameters()
     return sum(tensor.numel() for tensor in tensors)
 
 

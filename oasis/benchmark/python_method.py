@@ -13,7 +13,7 @@ import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import runs, upscale, video
+from oasis import runs, video
 from oasis.benchmark import isolation, method_hashes
 from oasis.benchmark.datasets import Dataset
 from oasis.benchmark.drift_check import record_drift
@@ -24,16 +24,18 @@ from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.networks.base import SCALE, PublishedNetwork, SingleImage
-from oasis.networks.inference import forward_clip
-from oasis.networks.key_frames import key_frames_of
+from oasis.networks.base import SCALE, PublishedNetwork
+from oasis.networks.inference import convention_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading import detection
-from oasis.networks.loading.custom import CustomNetwork, FunctionModule
+from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.state import preserved_state, seeded
 from oasis.profiling.flops import is_external
 from oasis.runs import limits, user_code
 from oasis.runs.precision import exact_float32
+from oasis.stack.build import build_stack, upscale_frames
+from oasis.stack.capabilities import capabilities_of
+from oasis.stack.interface import numbered
 
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
@@ -79,8 +81,8 @@ class FunctionMethod(_ModelMethod):
         self.loaded = _load(function, title, device, isolated=False)
         self.profiled = self.loaded
         key = secrets.token_hex(16) if version is None else version
-        model, weights = self.loaded.model, self.loaded.weights_sha256
-        convention = model.convention.declared() if isinstance(model, CustomNetwork) else None
+        weights = self.loaded.weights_sha256
+        convention = convention_of(self.loaded.model)
         self.summary = _summarize(self.loaded, runs.hash_of_values(version=key, weights=weights, convention=convention))
 
     def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
@@ -143,7 +145,7 @@ def _inspect(spec: ModelSpec, title: str, device: str) -> _Summary:
     with method_hashes.files_read() as read:
         loaded = _load(spec, title, device, isolated=True)
         sample = _sample_output(loaded.model) if device == "cpu" else ""  # CUDA kernels are not deterministic
-    sources = loaded.model.scope.source_files() if isinstance(loaded.model, CustomNetwork) else []
+    sources = scope.source_files() if (scope := getattr(loaded.model, "scope", None)) else []
     files = method_hashes.hashes_of_files([*sources, *read]) + method_hashes.hashes_of_named_files(map(str, sources))
     identity = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
     return _summarize(loaded, identity)
@@ -153,7 +155,7 @@ def _sample_output(model: Oasis | PublishedNetwork) -> str:
     """Hash the output for a tiny clip, which also reflects environment variables and installed packages."""
     frames = (255 * detection.trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit), torch.no_grad(), seeded():
-        output = _to_8_bits(torch.cat(list(_unrounded_output(model, frames))))
+        output = _to_8_bits(torch.stack(list(_unrounded_output(model, frames))))
         return hashlib.sha256(output.numpy().tobytes()).hexdigest()
     return ""
 
@@ -173,8 +175,7 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
 
     def frames(lq: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
         with user_code.reporting_errors(f"{title} failed on {clip.name}"):
-            for piece in _unrounded_output(loaded.model, lq):
-                yield from (_to_8_bits(_checked(frame)) for frame in piece)
+            yield from (_to_8_bits(_checked(frame)) for frame in _unrounded_output(loaded.model, lq))
 
     with torch.no_grad(), seeded():
         stopwatch = Stopwatch()
@@ -186,22 +187,19 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
     return out, elapsed
 
 
-def _unrounded_output(
-    model: Oasis | PublishedNetwork, frames: UInt8[Tensor, "t 3 h w"]
-) -> Iterator[Float[Tensor, "_ 3 y x"]]:
-    """Yield the output in 0..1, piece by piece.
+def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
+    """Yield the output frames in 0..1, not clamped, so that a wrong value range can be reported.
 
-    Unlike `upscale.upscale`, it passes a video model the whole clip and does not clamp its output, so that a wrong
-    value range can be reported.
+    As in papers, a state is never restarted, and a user's model computes every pixel of the whole clip.
     """
-    if isinstance(model, CustomNetwork) and not key_frames_of(model):
-        with model.running(), preserved_state(model.network):  # also state that the trial did not reveal
-            yield from model.upscale_frames(frames / 255)
-    elif isinstance(model, Oasis | SingleImage) or key_frames_of(model):
-        yield from (frame[None] / 255 for frame in upscale.upscale(model, frames, model.tiling(*frames.shape[2:])))
+    capabilities, options = capabilities_of(model), {"restarts": False, "find_cuts": False}
+    if capabilities.is_user_code and not capabilities.key_frames:
+        # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
+        outputs = build_stack(model, None, check=False, **options)(numbered(frames.double() / 127.5 - 1))
+        with preserved_state(model.network):  # also state that the trial did not reveal
+            yield from ((output.pixels.add(1).div_(2)).float() for output in outputs)
     else:
-        lq = video.to_network(frames).transpose(0, 1)[None].to(model.device, model.dtype)
-        yield from ((frame + 1) / 2 for frame in forward_clip(model, lq).unbind(2))
+        yield from ((output.pixels + 1) / 2 for output in upscale_frames(model, frames, **options))
 
 
 def _checked(frame: Float[Tensor, "3 y x"]) -> Float[Tensor, "3 y x"]:
@@ -221,9 +219,9 @@ def _to_8_bits(frames: Tensor) -> Tensor:
 
 def _check_memory(model: Oasis | PublishedNetwork, clip: Clip, title: str) -> None:
     size = clip.size
-    if not isinstance(model, CustomNetwork) or not model.convention.takes_clips:
+    if not (capabilities := capabilities_of(model)).is_user_code:
         return
-    frames = min(size.frames, model.convention.max_frames or size.frames)
+    frames = min(size.frames, capabilities.max_frames or size.frames)
     needed, free = 4 * 3 * frames * size.height * size.width * size.scale**2, limits.available_memory()
     if needed > free:
         raise UserError(

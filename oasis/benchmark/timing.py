@@ -26,9 +26,7 @@ from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
-from oasis.networks.base import Recurrent
 from oasis.networks.key_frames import key_frames_of
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.clips import Size, format_size, works_frame_by_frame
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
@@ -36,6 +34,7 @@ from oasis.runs import timing
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state, processor_name
 from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.runs.user_code import reporting_errors
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
 
 SIZE = (32, 180, 320)
@@ -112,7 +111,7 @@ def pieces(network: Network, size: Size) -> Mapping[Size, float]:
         return {size: 1}
     if works_frame_by_frame(network):
         return {(FRAME_PIECE, height, width): frames / FRAME_PIECE}
-    if not isinstance(network, Recurrent | CustomNetwork):
+    if capabilities_of(network).is_tiled:
         return network.tiling(height, width).calls(size)
     length = network.padded((CLIP_PIECE, height, width))[0]
     return {(length, height, width): network.padded(size)[0] / length} if length < frames else {size: 1}

@@ -238,12 +238,12 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     import torch
 
     from oasis.model import cuda_graphs, fp8
-    from oasis.model.oasis import Oasis
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.key_frames import with_key_frames
     from oasis.networks.loader import kind_of
     from oasis.routing import RoutingTable
     from oasis.runs.precision import disable_tf32
+    from oasis.stack.capabilities import capabilities_of
     from oasis.upscale.network import load_network
 
     if kind_of(name) != "oasis" and (oasis_options := _given_oasis_options(args)):
@@ -257,20 +257,21 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     loaded = with_key_frames(loaded, _wants_key_frames(args))
     if process is None or process.is_first:
         print_assumed(getattr(loaded, "assumed", ()))
-    if not isinstance(loaded.model, Oasis):
+    if not capabilities_of(loaded.model).is_oasis:
         return loaded
-    set_attention_backend(loaded.model, args.backend)
+    model = cast("Oasis", loaded.model)
+    set_attention_backend(model, args.backend)
     if args.decoder_tile is not None:
         rows, columns = parse_sizes("--decoder-tile", args.decoder_tile, 2)
-        loaded.model.set_decoder_tiles((rows, columns), 4 if args.decoder_overlap is None else args.decoder_overlap)
+        model.set_decoder_tiles((rows, columns), 4 if args.decoder_overlap is None else args.decoder_overlap)
     elif args.decoder_overlap is not None:
         raise UserError(
             f"--decoder-overlap is {args.decoder_overlap}, but the decoder is not tiled; also pass --decoder-tile"
         )
     if args.fp8:
-        fp8.use_fp8(loaded.model)
+        fp8.use_fp8(model)
     if args.graph:
-        cuda_graphs.capture_graphs(loaded.model)
+        cuda_graphs.capture_graphs(model)
     return loaded
 
 

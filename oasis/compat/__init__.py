@@ -22,6 +22,10 @@ WEIGHTS = {
 """Alternative weight files with their SHA-256: torchvision's complete networks. See `oasis.data.weights`."""
 
 
+class PickledAttributes:
+    """Takes the attributes of a pickled object whose class is gone, for the `__setstate__` of its owner."""
+
+
 def find_settings_file(path: Path) -> Path:
     """Return the settings file of the folder that contains `path`: that run.json, or a legacy file.
 

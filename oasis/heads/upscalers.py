@@ -351,10 +351,12 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     loaded = loader.load(model, device=device)
     for line in loaded.assumed:
         tqdm.write(line, file=sys.stderr)
-    network: Any = _BatchOfFrames(loaded.model) if isinstance(loaded.model, CustomNetwork) else loaded.model.network
+    wrapper: Any = loaded.model
+    is_user_code = loaded.capabilities.is_user_code
+    network: Any = _BatchOfFrames(wrapper) if is_user_code else wrapper.network
     if not isinstance(network, SpandrelNetwork | _BatchOfFrames):
         raise UserError(f"{loaded.name} has no attention heads that this command can measure; {_REMEDY}")
-    if isinstance(loaded.model, CustomNetwork) and loaded.model.convention.stateful:
+    if is_user_code and wrapper.convention.stateful:
         raise UserError(f"{loaded.name} keeps a state between frames, which this command does not support; {_REMEDY}")
     whole = UpscalerAdapter(
         name=loaded.name,
@@ -368,8 +370,8 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     )
     image = torch.linspace(0, 255, 3 * 64 * 64).view(1, 3, 64, 64).to(torch.uint8)
     adapter, *others = whole.by_grid(image)
-    if isinstance(loaded.model, CustomNetwork):
-        longer = image.repeat(loaded.model.convention.padded_length(1) + 1, 1, 1, 1)
+    if is_user_code:
+        longer = image.repeat(wrapper.convention.padded_length(1) + 1, 1, 1, 1)
         if len(whole._trace(longer)[0]) != len(whole._trace(image)[0]):
             raise UserError(
                 f"the number of attention layers of {loaded.name} changes with the clip length, which this command "

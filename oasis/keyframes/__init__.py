@@ -2,5 +2,5 @@
 
 `matching` follows the LQ frames to two key frames by their `flow`. From what is left unexplained, `selection` decides
 which frames and regions get the network. `transfer` makes the others by `resampling`, and `stream` runs the steps in
-order. `oasis.networks.key_frames` applies this to a loaded model.
+order. `oasis.stack.key_frames` applies this to a loaded model.
 """

@@ -8,15 +8,12 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis.errors import UserError
 from oasis.keyframes.device import plain_float32
 from oasis.keyframes.matching import Matcher
-from oasis.keyframes.selection import MIN_CONTEXT, Transferred
+from oasis.keyframes.selection import Transferred
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream, Network
 from oasis.keyframes.transfer import sharpness
-from oasis.runs.failures import is_out_of_memory
-from oasis.video.regions import Box
 
 DENOISING = (0.25, 0.5, 1.0, 2.0)
 SHARPENING = (1.0, 1.25, 1.5)
@@ -55,15 +52,6 @@ def fit_settings(network_for: Callable[[Clip], Network], clips: Sequence[Clip], 
         ratios = [sharpness(frame) / sharpness(other).clamp(min=1e-9) for frame, other in transferred(settings)[:-1]]
         return abs(float(torch.stack(ratios).mean()) - SHARPNESS)
 
-    settings = KeyFrameSettings(regions=_takes_crops(trials[0][1], clips[0]))
+    settings = KeyFrameSettings()
     settings = min((replace(settings, denoising=value) for value in DENOISING), key=error)
     return min((replace(settings, sharpening=value) for value in SHARPENING), key=softness)
-
-
-def _takes_crops(network: Network, clip: Clip) -> bool:
-    try:
-        return bool(network(1, Box(0, MIN_CONTEXT, 0, MIN_CONTEXT + 16).grown(0, *clip.shape[2:])).isfinite().all())
-    except (RuntimeError, ValueError, AssertionError, UserError) as error:
-        if is_out_of_memory(error):
-            raise
-        return False

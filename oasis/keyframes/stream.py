@@ -1,6 +1,5 @@
 """Upscale a clip with key frames, one output frame at a time."""
 
-import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
@@ -9,7 +8,6 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes.device import Scalar, plain_float32
-from oasis.keyframes.flow import halve
 from oasis.keyframes.resampling import Sampler
 from oasis.keyframes.selection import CONTEXT, MAX_INTERVAL, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
@@ -18,7 +16,6 @@ from oasis.video.regions import Box
 
 Network = Callable[[int, Box | None], Float[Tensor, "3 y x"]]
 """Returns the output for a frame, by its number, or for a crop of it; RGB in [-1, 1]."""
-_THUMBNAIL_SIDE = 32
 
 
 @dataclass(frozen=True)
@@ -41,7 +38,7 @@ class KeyFrameStream:
     """Holds two key frames at a time, so that memory does not grow with the length of a clip.
 
     Args:
-        frames: The LQ clip, RGB in [-1, 1], on the device of the network.
+        frames: The LQ frames of one scene, RGB in [-1, 1], on the device of the network.
         network: Computes single output frames.
         scale: Its upscaling factor.
         settings: The settings.
@@ -70,9 +67,8 @@ class KeyFrameStream:
         pairs = self.frames[1:], self.frames[:-1]
         repeats = map(torch.equal, *pairs) if self.frames.is_cpu else torch.eq(*pairs).flatten(1).all(1).tolist()
         distinct = [0] + [t for t, is_repeat in enumerate(repeats, 1) if not is_repeat]
-        for first, stop in itertools.pairwise([0, *self._cuts(distinct), len(distinct)]):
-            noise_of = self._noise if with_noise else (lambda _: 0.0)
-            yield from select(self.frames, distinct[first:stop], self.settings, noise_of)
+        noise_of = self._noise if with_noise else (lambda _: 0.0)
+        yield from select(self.frames, distinct, self.settings, noise_of)
 
     def outputs(self, steps: Iterable[Step] | None = None) -> Iterator[Output]:
         """Yield all output frames. A frame that equals the previous one gets the same tensor."""
@@ -86,15 +82,6 @@ class KeyFrameStream:
             yield output
         if frame is not None:
             yield from [Output(frame, 0.0)] * (len(self.frames) - count)
-
-    def _cuts(self, numbers: list[int]) -> tuple[int, ...]:
-        from oasis.video.cuts import find_scene_cuts  # the light package lacks its dependencies
-
-        small = self.frames[numbers, 1:2].float()  # green stands for the brightness
-        while min(small.shape[2:]) >= 2 * _THUMBNAIL_SIDE:
-            small = halve(small)
-        levels = small.add_(1).mul_(127.5).clamp_(0, 255).byte().permute(0, 2, 3, 1).numpy(force=True)
-        return find_scene_cuts(levels.repeat(3, axis=3))
 
     def _noise(self, number: int) -> Scalar:
         key = self._key(number)

@@ -1,5 +1,8 @@
 """Wrappers that give published networks the interface of OASIS: RGB clips in [-1, 1] as input and output."""
 
+import contextlib
+from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import torch
@@ -7,12 +10,17 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.tiling import Tiling
+from oasis.networks import probes
+from oasis.networks.state import preserved_state, seeded
+from oasis.stack.build import upscale_frames
+from oasis.stack.capabilities import Capabilities
 
 SCALE = 4
 """The upscaling factor of the published networks."""
-CHUNK = 16
-"""The default number of frames per chunk."""
+CHUNK, KEY_FRAME_CHUNK = 16, 33
+"""The default number of frames per chunk. With key frames, its first and last frame always get the network."""
 OVERLAP = 16
 """Overlap of tiles in pixels, used if whole frames do not fit into memory."""
 
@@ -21,6 +29,7 @@ class PublishedNetwork(nn.Module):
     """Base class of the wrappers. `name` identifies the network in records."""
 
     place: Tensor
+    key_frames: KeyFrameSettings | None = None
 
     def __init__(self, name: str, scale: int, network: nn.Module) -> None:
         super().__init__()
@@ -29,6 +38,26 @@ class PublishedNetwork(nn.Module):
         self.network = network
         # Tracks the device and dtype, also of networks without parameters. Pickled models have it under this name.
         self.register_buffer("place", torch.zeros(()), persistent=False)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        if hasattr(state.get("forward"), "settings"):  # how version 0.2.0 pickled key frames
+            state["key_frames"] = state.pop("forward").settings
+        super().__setstate__(state)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the network can do; by default, that of a diffusion model."""
+        return self._declare(is_tiled=True)
+
+    def _declare(self, **declared: Any) -> Capabilities:
+        return Capabilities(
+            scale=self.scale,
+            key_frames=self.key_frames,
+            crop_radius=partial(probes.measure_receptive_field, self),
+            takes_crops=partial(probes.takes_crops, self),
+            is_deterministic=partial(probes.is_deterministic, self),
+            **declared,
+        )
 
     @property
     def device(self) -> torch.device:
@@ -44,10 +73,33 @@ class PublishedNetwork(nn.Module):
         """Upscale a clip."""
         return self.network(lq)
 
+    def pieces(self, lq: Float[Tensor, "1 3 t h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
+        """Yield the frames that `forward` gives without key frames, each as early as possible."""
+        for piece in lq.split(self.capabilities.max_frames or lq.shape[2], dim=2):
+            yield from self.forward(piece)[0].unbind(1)
+
+    @contextlib.contextmanager
+    def isolated(self) -> Iterator[None]:
+        """Let the calls in a block leave no trace in the network or in the random generators."""
+        with seeded(), preserved_state(self):
+            yield
+
+    def _on_key_frames(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"] | None:
+        """Return what `oasis upscale` gives with key frames; None for gradients, batches, traces and meta tensors."""
+        if self.key_frames is None or lq.shape[2] < 3 or len(lq) > 1 or lq.is_meta:
+            return None
+        is_trained = torch.is_grad_enabled() and any(tensor.requires_grad for tensor in (lq, *self.parameters()))
+        if is_trained or torch.compiler.is_compiling() or torch.jit.is_tracing():  # type: ignore[attr-defined]
+            return None
+        clip = lq.new_empty(lq.shape[2], self.scale * lq.shape[3], self.scale * lq.shape[4], 3).permute(0, 3, 1, 2)
+        for output in upscale_frames(self, lq[0].transpose(0, 1).cpu(), check=False):  # cuts are found on the CPU
+            clip[output.source.number] = output.pixels
+        return clip.transpose(0, 1)[None]
+
     def tiling(self, height: int, width: int) -> Tiling:
         """Return a tiling that uses whole frames."""
         overlap = min(OVERLAP, height // 4, width // 4)
-        frames = getattr(vars(self).get("forward"), "chunk_frames", CHUNK)  # key frames gain from longer chunks
+        frames = KEY_FRAME_CHUNK if self.key_frames else CHUNK
         return Tiling(frames=frames, height=height, width=width, overlap_frames=0, overlap=overlap)
 
     def padded(self, size: tuple[int, int, int]) -> tuple[int, int, int]:
@@ -62,8 +114,15 @@ class SingleImage(PublishedNetwork):
         super().__init__(name, scale, network)
         self.white = white
 
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the network can do."""
+        return self._declare(context="none", max_frames=1)
+
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
         """Upscale every frame on its own."""
+        if (clip := self._on_key_frames(lq)) is not None:
+            return clip
         images = (lq + 1) * (self.white / 2)
         outputs = [(self.network(image) * (2 / self.white) - 1)[:, :, None] for image in images.unbind(2)]
         return outputs[0] if len(outputs) == 1 else torch.cat(outputs, dim=2)  # one frame can be large: no copy
@@ -77,6 +136,16 @@ class Recurrent(PublishedNetwork):
     """
 
     network: Any
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the network can do."""
+        return self._declare(context="recurrent", max_frames=1, is_resumable=True)
+
+    def pieces(self, lq: Float[Tensor, "1 3 t h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
+        """Yield the frames of the forward pass."""
+        frames = lq.unbind(2)
+        return (output[0] for output, _ in self.network.upscale_forward(frames, self.network.features_ahead(frames)))
 
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
         """Upscale a whole clip."""

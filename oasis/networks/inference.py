@@ -8,10 +8,10 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.model.spandrel import SpandrelNetwork
-from oasis.networks.base import PublishedNetwork, SingleImage
-from oasis.networks.loading.custom import CustomNetwork
+from oasis.networks.base import PublishedNetwork
 from oasis.networks.state import seeded
 from oasis.runs.failures import noting_out_of_memory
+from oasis.stack.capabilities import capabilities_of
 
 
 def root_of(model: nn.Module) -> nn.Module:
@@ -23,13 +23,18 @@ def root_of(model: nn.Module) -> nn.Module:
 
 def is_frame_wise(model: nn.Module) -> bool:
     """Return whether a model is known to see one frame at a time."""
-    return model.convention.is_frame_wise if isinstance(model, CustomNetwork) else isinstance(model, SingleImage)
+    return capabilities_of(model).is_frame_wise
+
+
+def convention_of(model: Any) -> dict[str, Any] | None:
+    """Return the declared fields of the calling convention of a user's model; None for other models."""
+    return model.convention.declared() if capabilities_of(model).is_user_code else None
 
 
 def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
     """Run a model on a whole clip in one call, without gradients, and with the same random seed every time.
 
-    Unlike `oasis.upscale.upscale`, it does not tile, check, clamp or round the output, which is in float32.
+    This is the bare module, for ranking its units; video goes through `oasis.stack`. The output is in float32.
     """
     with torch.no_grad(), seeded(), noting_out_of_memory():
         return model(lq).float()

@@ -13,6 +13,7 @@ from oasis.model.oasis import Oasis
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.spec import ModelSpec
 from oasis.runs import user_code
+from oasis.stack.capabilities import Capabilities, capabilities_of
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,11 @@ class LoadedModel:
     assumed: tuple[str, ...] = ()
     code_sha256: str = ""
     scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the model can do."""
+        return capabilities_of(self.model)
 
     def __iter__(self) -> Iterator[Any]:
         """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.LoadedWeights`."""

@@ -191,11 +191,11 @@ def profile_loaded(
     loaded: loader.LoadedModel, size: Size, *, time: bool = False, rounds: int | None = None
 ) -> ModelProfile:
     """Return the profile of a model that is already loaded; the arguments are those of `profile_model`."""
-    model = loaded.model
+    model: Any = loaded.model
     with reporting_errors(f"{loaded.name} cannot be profiled at {format_size(size)}"):
         counted = count_clip(model, size)
         latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes) if time else None
-    count = _with_folded_weights(counted.count, model) if isinstance(model, Oasis) else counted.count
+    count = _with_folded_weights(counted.count, model) if loaded.capabilities.is_oasis else counted.count
     return ModelProfile(
         name=loaded.name,
         size=size,

@@ -9,10 +9,9 @@ import torch
 from torch import Tensor
 
 from oasis.errors import UserError, one_line
-from oasis.networks.base import SingleImage
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.flops import FlopCount
 from oasis.profiling.shapes import Answers, NeedsValues, ShapeCounter, TrialCounter, copy_sharing_weights
+from oasis.stack.capabilities import capabilities_of
 
 Size: TypeAlias = tuple[int, int, int]
 """Frames, height and width of a low-quality (LQ) clip."""
@@ -53,9 +52,7 @@ def random_clip(model: Any, size: Size) -> Tensor:
 
 def works_frame_by_frame(model: Any) -> bool:
     """Return whether every output frame of a model is a separate call of the same cost."""
-    if isinstance(model, CustomNetwork):
-        return not (model.convention.takes_clips or model.convention.stateful)
-    return isinstance(model, SingleImage)
+    return capabilities_of(model).gives_single_frames
 
 
 def count_clip(model: Any, size: Size) -> ClipCount:

@@ -3,7 +3,6 @@
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import torch
@@ -11,14 +10,13 @@ from torch import Tensor
 from torch.profiler import ProfilerActivity
 
 from oasis.errors import UserError
-from oasis.networks.base import Recurrent, SingleImage
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.profiling.clips import Size, format_size, random_clip
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
 from oasis.runs.timing import TOTAL, StoppingRule, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
+from oasis.stack.capabilities import capabilities_of
 
 ROUNDS = StoppingRule(spread=0.02, seconds=10.0)
 """By default, repeat until the median is known to 2 % or 10 seconds have been measured."""
@@ -121,23 +119,9 @@ def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
 
 def _first_frame_call(model: Any, clip: Tensor) -> Callable[[], Any] | None:
     """Return a call that computes only the first output frame; None if the model has no such call."""
-    if clip.shape[2] == 1:
+    if clip.shape[2] <= (capabilities_of(model).max_frames or clip.shape[2]):
         return None
-    if isinstance(model, SingleImage):
-        return lambda: model(clip[:, :, :1])
-    if isinstance(model, Recurrent):
-        frames = clip.unbind(2)
-        return lambda: next(model.network.upscale_forward(frames, model.network.features_ahead(frames)))
-    if isinstance(model, CustomNetwork):
-        convention = model.convention
-        if not convention.takes_clips or clip.shape[2] > (convention.max_frames or clip.shape[2]):
-            return partial(_first_piece, model, (clip[0].transpose(0, 1).float() + 1) / 2)
-    return None
-
-
-def _first_piece(model: CustomNetwork, frames: Tensor) -> Tensor:
-    with model.running():
-        return next(model.upscale_frames(frames))
+    return lambda: next(model.pieces(clip))
 
 
 def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:

@@ -17,7 +17,6 @@ import oasis
 from oasis import runs
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
-from oasis.model.oasis import Oasis
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.loader import LoadedModel
@@ -146,7 +145,8 @@ def _with_defaults(
         crop=options.crop or (IMAGE_CROP if is_frame_wise(model) else VIDEO_CROP),
         scale=model.scale,
         max_clips=options.max_clips,
-        degradation=options.degradation or ("standard" if isinstance(model, Oasis) and model.scale == 4 else "bicubic"),
+        degradation=options.degradation
+        or ("standard" if loaded.capabilities.is_oasis and model.scale == 4 else "bicubic"),
     )
     needs_profile = ("frames" in options.axes or options.frames is None) and not is_frame_wise(model)
     profile = _profile(loaded, data, cropping, options.device, cache) if needs_profile else []

@@ -18,7 +18,6 @@ from oasis import files
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.files.ownership import visible_names
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
@@ -38,6 +37,7 @@ from oasis.redundancy.reporting import axis_findings
 from oasis.redundancy.reporting.answer import answer, comparisons
 from oasis.redundancy.reporting.reduction_findings import describe_key_frames, describe_reduction, measurements
 from oasis.runs.precision import exact_float32
+from oasis.stack.capabilities import capabilities_of
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -202,7 +202,7 @@ class RedundancyReport:
             )
         with torch.inference_mode(False):
             model = reducer.network.copy() if best is None else reducer.build(best.variant, best.finetune)
-        model = model.network if self._unwrap and isinstance(model, CustomNetwork) else model
+        model = model.get_submodule("network") if self._unwrap and capabilities_of(model).is_user_code else model
         for name, weight in model.named_parameters():
             weight.requires_grad_(weight.is_floating_point() and name not in self._frozen)
         return model

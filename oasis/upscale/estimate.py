@@ -18,16 +18,17 @@ from torch import Tensor, nn
 
 from oasis.model.attention import sdpa
 from oasis.model.tiling import Tiling
-from oasis.networks.base import PublishedNetwork, Recurrent, SingleImage
+from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.runs.timing import TOTAL, measure, wall_clock
-from oasis.upscale import drift
+from oasis.stack import drift
+from oasis.stack.capabilities import capabilities_of
+from oasis.stack.unchanged import share_to_compute
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
 from oasis.upscale.memory import network_bytes, tiles_that_fit
 from oasis.upscale.network import Network
 from oasis.upscale.processes import SINGLE_PROCESS
 from oasis.upscale.recurrent import feature_bytes
 from oasis.upscale.run import peak_memory_mib
-from oasis.upscale.unchanged import share_to_compute, usable_receptive_field
 from oasis.upscale.worker import SegmentWorker, fastest_kernels
 from oasis.video.random_access import read_frames
 
@@ -95,20 +96,20 @@ def estimate(
         scenes = segment[-1].scene + 1
     reading_seconds = (time.perf_counter() - start) / len(job.times)
     size = (job.source.height, job.source.width)
-    computed, longest_run = 1.0, max(max(lengths), frames * job.whole_clip)
+    longest_run = max(max(lengths), frames * job.whole_clip)
     sample_frames = min(sample_frames, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
-    if isinstance(model, SingleImage) or (isinstance(model, Recurrent) and job.whole_clip):
+    capabilities = capabilities_of(model)
+    if job.whole_clip or (capabilities.is_frame_wise and not capabilities.is_user_code):  # it takes any size
         sample = _sample_crop(model, job, sample_frames, log)
-        if isinstance(model, SingleImage):
-            computed = _computed_share(model, job, frames)
-        network_seconds = sample.network_seconds * computed * len(job.times)
+        network_seconds = sample.network_seconds * len(job.times)
     else:
         sample = _sample_tiles(model, job, sample_frames, lengths, log)
         network_seconds = sample.network_seconds
+    computed = _computed_share(model, job, frames) if capabilities.is_frame_wise else 1.0
     if job.restarts and drift.can_drift(model, longest_run):
         network_seconds *= 1 + drift.checking_cost(*size)
     feature_mib = window_mib = 0.0
-    if job.whole_clip and isinstance(model, Recurrent):
+    if job.whole_clip:
         feature_mib = frames * feature_bytes(model, job.source) / 2**20
         window_mib = min(frames, drift.STRIDE) * 3 * size[0] * size[1] * model.scale**2 * model.dtype.itemsize / 2**20
     on_cpu = model.device.type == "cpu"
@@ -117,7 +118,7 @@ def estimate(
         scenes=round(scenes * length_ratio),
         chunks=round(lengths.total() * length_ratio),
         tiles=round(lengths.total() * length_ratio) * sample.tiling.calls((1, *size)).total(),
-        network_seconds=network_seconds * length_ratio,
+        network_seconds=network_seconds * computed * length_ratio,
         # A run decodes the video twice; the first pass checks it for damage.
         other_seconds=(reading_seconds + max(sample.writing_seconds, reading_seconds)) * frames,
         host_mib=sample.host_mib + feature_mib + window_mib if on_cpu else sample.host_mib,
@@ -128,7 +129,7 @@ def estimate(
     )
 
 
-def _sample_crop(model: PublishedNetwork, job: Job, sample_frames: int, log: Callable[[str], Any]) -> _Sample:
+def _sample_crop(model: Network, job: Job, sample_frames: int, log: Callable[[str], Any]) -> _Sample:
     """Time the network on a crop, and decoding and encoding on the first frames; return seconds per frame.
 
     The memory for whole frames is estimated without computing them.
@@ -136,12 +137,12 @@ def _sample_crop(model: PublishedNetwork, job: Job, sample_frames: int, log: Cal
     size = (job.source.height, job.source.width)
     device = model.device
     tiling = job.tiling
-    if isinstance(model, SingleImage):
+    if not job.whole_clip:
         tiling = tiles_that_fit(model, job.source.path, size, tiling)
     stand_in = SingleImage(model.name, model.scale, nn.Upsample(scale_factor=model.scale)).to(device, model.dtype)
     writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), sample_frames, log)
     tiles = tiling.calls((1, *size))
-    frames = 1 if isinstance(model, SingleImage) else RECURRENT_FRAMES
+    frames = RECURRENT_FRAMES if job.whole_clip else 1
     _, height, width = max(tiles)
     sides = [min(side, _CROP_SIDE) if device.type == "cpu" else side for side in (height, width)]
     crop = (torch.rand(1, 3, frames, *sides) * 2 - 1).to(device, model.dtype)
@@ -197,9 +198,9 @@ def _write_frames(model: Network, job: Job, sample_frames: int, log: Callable[[s
         return seconds / sample_frames, worker.tiling
 
 
-def _computed_share(model: SingleImage, job: Job, frames: int) -> float:
+def _computed_share(model: Network, job: Job, frames: int) -> float:
     """Estimate the fraction of a video that must be computed, from a few sampled positions."""
-    radius = usable_receptive_field(model)
+    radius = capabilities_of(model).crop_radius()
     source = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * index + 1) // (2 * _POSITIONS) for index in range(_POSITIONS)})
     excerpts = [read_frames(source, number) for number in numbers]

@@ -16,8 +16,8 @@ from oasis import compat, files, runs, video
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.model.tiling import Tiling
 from oasis.routing import Pattern, parse_pattern
-from oasis.upscale.chunks import Chunk, chunks
-from oasis.upscale.drift import merge_spans
+from oasis.stack.chunking import Chunk, chunks
+from oasis.stack.drift import merge_spans
 from oasis.video import cuts, folders, pixels
 from oasis.video.remux import join_segments
 from oasis.video.source import Pixels, Source, upright_frames

@@ -12,10 +12,9 @@ from typing import Any
 
 from tqdm import tqdm
 
-from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
-from oasis.networks.base import Recurrent
 from oasis.runs.precision import exact_float32
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale import defaults
 from oasis.upscale.job import Job
 from oasis.upscale.network import LoadedNetwork, Network
@@ -105,7 +104,7 @@ def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log
 
 def sees_whole_clips(model: Network, options: UpscaleOptions) -> bool:
     """Return whether the network processes the whole clip at once, ignoring scene cuts."""
-    return isinstance(model, Recurrent) and options.tiling is None
+    return capabilities_of(model).is_resumable and options.tiling is None
 
 
 def progress_bar(job: Job, *, visible: bool = True, leave: bool = True) -> "tqdm[Any]":
@@ -124,7 +123,7 @@ def progress_bar(job: Job, *, visible: bool = True, leave: bool = True) -> "tqdm
 def _choose_tiling(model: Network, source: Source, out: Path, options: UpscaleOptions) -> Tiling:
     if options.tiling is not None:
         return options.tiling
-    if options.cheapest_tiles and isinstance(model, Oasis) and model.device.type == "cpu":
+    if options.cheapest_tiles and capabilities_of(model).is_oasis and model.device.type == "cpu":
         return defaults.choose_tiling(out, source.height, source.width)
     return model.tiling(source.height, source.width)
 

@@ -5,13 +5,12 @@ from functools import partial
 
 import torch
 
-from oasis.model.oasis import Oasis
-from oasis.networks.base import SingleImage
 from oasis.networks.loading.detection import trial_clip
 from oasis.networks.state import copy_module
 from oasis.runs.timing import TOTAL, measure
 from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.score.metrics.psnr import psnr_from_mse
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
 
 ROUNDS = MIN_ROUNDS
@@ -45,7 +44,7 @@ def could_use_bfloat16(model: Network) -> bool:
 
 def estimated_gain(model: Network) -> str | None:
     """Return the advice of `oasis upscale`, which runs nothing. It has no evidence about OASIS models."""
-    if isinstance(model, Oasis) or not could_use_bfloat16(model):
+    if capabilities_of(model).is_oasis or not could_use_bfloat16(model):
         return None
     return f"{ESTIMATED_GAIN}; `oasis estimate` measures it for {model.name}"
 
@@ -57,7 +56,7 @@ def measured_gain(model: Network) -> str | None:
         return None
     if sum(parameter.numel() for parameter in model.parameters()) > MAX_COPIED_PARAMETERS:
         return ESTIMATED_GAIN
-    frames = 1 if isinstance(model, SingleImage) else TRIAL_SIZE[0]
+    frames = 1 if capabilities_of(model).is_frame_wise else TRIAL_SIZE[0]
     lq = trial_clip(frames, *TRIAL_SIZE[1:]).transpose(0, 1)[None] * 2 - 1
     try:
         reduced = copy_module(model).to(torch.bfloat16)

@@ -15,10 +15,9 @@ import torch
 from oasis.errors import UserError
 from oasis.model import fp8
 from oasis.model.attention import sdpa
-from oasis.model.oasis import Oasis
-from oasis.networks.key_frames import key_frames_of
 from oasis.runs import limits
-from oasis.upscale import drift
+from oasis.stack import drift
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
 from oasis.upscale.network import LoadedNetwork
 from oasis.upscale.processes import SINGLE_PROCESS, ProcessRank
@@ -110,7 +109,7 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
         "scenes": worker.previous_chunk.scene + 1,
         "kernels": {pattern.name: name for pattern, name in store.kernels().items()},
         "computed": round(store.computed_share(), 4),
-        **({"key_frames": asdict(key_frames.settings)} if (key_frames := key_frames_of(worker.model)) else {}),
+        **({"key_frames": asdict(key_frames)} if (key_frames := worker.capabilities.key_frames) else {}),
         "tiles": list(dict.fromkeys(note["tile"] for note in store.notes().values())),
         "restarted": drift.merge_spans([span for note in store.notes().values() for span in note.get("restarted", ())]),
         "seconds": round(time.monotonic() - start, 3),
@@ -163,7 +162,7 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     settings |= {"model": model.name, "weights_sha256": loaded.weights_sha256}
     if code := getattr(loaded, "code_sha256", ""):
         settings["code_sha256"] = code
-    if isinstance(model, Oasis):
+    if capabilities_of(model).is_oasis:
         settings |= _oasis_settings(model)
     settings |= {
         "dtype": str(model.dtype).removeprefix("torch."),
@@ -179,7 +178,7 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     return json.loads(json.dumps(settings, default=str))
 
 
-def _oasis_settings(model: Oasis) -> dict[str, Any]:
+def _oasis_settings(model: Any) -> dict[str, Any]:
     return {
         "heads": [", ".join(pattern.name for pattern in layer) for layer in model.dit.patterns],
         "backend": model.dit.backend,

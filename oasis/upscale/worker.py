@@ -3,10 +3,10 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from itertools import islice
 from statistics import fmean
 from typing import Any
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 from jaxtyping import Float
@@ -15,28 +15,20 @@ from torch import Tensor
 from oasis import video
 from oasis.errors import UserError
 from oasis.model.attention.folded import fastest_backends
-from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling, latent_grid
-from oasis.networks.base import Recurrent, SingleImage
-from oasis.networks.key_frames import key_frames_of
 from oasis.routing import GLOBAL, Pattern
-from oasis.upscale.chunks import (
-    Chunk,
-    blend_chunk,
-    check_output,
-    retry_in_smaller_tiles,
-    run_chunk,
-    run_frame,
-    run_key_frames,
-    streams_key_frames,
-)
+from oasis.stack import drift
+from oasis.stack.build import build_stack
+from oasis.stack.capabilities import capabilities_of
+from oasis.stack.chunking import Chunk
+from oasis.stack.interface import Frame, Output
+from oasis.stack.tiles import retry_in_smaller_tiles
+from oasis.upscale import recurrent
 from oasis.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.upscale.memory import tiles_that_fit
 from oasis.upscale.network import Network
 from oasis.upscale.processes import ProcessRank
-from oasis.upscale.recurrent import WholeClipUpscaler
-from oasis.upscale.unchanged import FrameUpscaler
-from oasis.video.source import Pixels
+from oasis.video.source import Pixels, upright_frames
 
 
 class SegmentWorker:
@@ -53,17 +45,12 @@ class SegmentWorker:
     ) -> None:
         if model.scale % job.scale:
             raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
-        self.whole_clip: WholeClipUpscaler | None = None
-        self.restarted: list[range] = []  # frames of the current segment, or near it, that restarts replaced
-        if job.whole_clip:
-            if process.world > 1:
-                raise UserError(
-                    f"{model.name} processes whole clips, which cannot be split across {process.world} processes; pass "
-                    "--tile, or use one process"
-                )
-            assert isinstance(model, Recurrent)
-            self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), store.folder, log, job.restarts)
-            self.restarted = self.whole_clip.restarted
+        if job.whole_clip and process.world > 1:
+            raise UserError(
+                f"{model.name} processes whole clips, which cannot be split across {process.world} processes; pass "
+                "--tile, or use one process"
+            )
+        self.capabilities = capabilities_of(model)
         self.model = model
         self.job = job
         self.store = store
@@ -75,9 +62,8 @@ class SegmentWorker:
         self.checked_memory = False  # whether the tile size was checked against free memory
         self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
         self.previous_chunk: Chunk[Pixels] | None = None
-        self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
-        self.frame_upscaler = FrameUpscaler(model) if isinstance(model, SingleImage) else None
-        self.computed: list[float] = []  # with key frames, the share of each frame of the segment that was computed
+        self.state: tuple[int, Any] = (0, None)  # the latest state of the stack, and the frame that follows it
+        self.whole_clip: Iterator[Output] | None = None  # the one call that makes all segments of a whole clip
 
     def run(self, segments: Iterable[Segment]) -> int:
         """Make this process's segments that are missing; return the number of all segments."""
@@ -87,16 +73,13 @@ class SegmentWorker:
             if record.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
                 self.tiling = _recorded_tiling(self.job.tiling, record["tile"])
                 self.progress(len(frames))
-                self.tail = None
             elif self.process.shares_segments or number % self.process.world == self.process.rank:
                 self._upscale_segment(number, segment)
-            else:
-                self.tail = None
             self.previous_chunk = segment[-1]
         return number + 1
 
     def _upscale_segment(self, number: int, segment: Segment) -> None:
-        if isinstance(self.model, SingleImage) and not self.checked_memory:
+        if (self.capabilities.is_frame_wise or self.capabilities.key_frames) and not self.checked_memory:
             self.checked_memory = True  # check only once: it takes seconds for some networks
             size = (self.job.source.height, self.job.source.width)
             fitting = tiles_that_fit(self.model, self.job.source.path, size, self.tiling)
@@ -115,93 +98,83 @@ class SegmentWorker:
             self.model,
             f"{self.job.source.path}: out of memory at frame {segment[0].first}",
             self.log,
-            can_tile=self.whole_clip is None,
+            can_tile=not self.job.whole_clip,
         )
 
     def _attempt_segment(self, number: int, segment: Segment, tiling: Tiling) -> None:
         self.progress(-self.finished_frames)  # take back the frames of a failed attempt
         self.tiling = tiling
         self.finished_frames = 0
+        span, shares, restarted, state = frame_range(segment), list[float](), list[range](), self.state
+
+        def images() -> Iterator[Pixels]:
+            nonlocal state
+            last = None
+            for output in self._outputs(segment):
+                frame = output.source.number
+                if frame >= span.start:
+                    if last is None or output.pixels is not last:
+                        last, image = output.pixels, self._levels(output)
+                    shares.append(output.computed)
+                    restarted.extend([range(frame, frame + 1)] * (output.made == "restarted"))
+                    state = (frame + 1, output.state) if output.state else state
+                    yield image
+                    self.finished_frames += 1
+                    self.progress(1)
+                if frame + 1 == span.stop:
+                    return
+            raise UserError(f"{self.job.source.path}: the video has lost frames since the run started; run again")
+
         if self.process.is_first or not self.process.shares_segments:
-            upscaler = None if key_frames_of(self.model) else self.frame_upscaler
-            self.store.add(
-                number,
-                self._upscaled_frames(segment),
-                self.job.target,
-                frames=frame_range(segment),
-                tile=str(tiling),
-                computed_share=lambda: upscaler.computed_share if upscaler else fmean(self.computed or [1.0]),
-                restarted=self.restarted,
-            )
+            notes: dict[str, Any] = {"computed_share": lambda: fmean(shares), "restarted": restarted}
+            self.store.add(number, images(), self.job.target, frames=span, tile=str(tiling), **notes)
         else:
-            deque(self._upscaled_frames(segment), maxlen=0)  # shares the work on frames; the first process writes them
-        self.finished_frames = 0
-        del self.restarted[:-1]  # the last may reach into the next segment
+            deque(images(), maxlen=0)  # shares the work on frames; the first process writes them
+        if self.job.whole_clip and state is not self.state and span.stop < len(self.job.times):
+            recurrent.save_checkpoint(self.store.folder, *state)
+        self.finished_frames, self.state = 0, state
 
-    def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
-        dtype = torch.uint8 if self.job.target.bits == 8 else torch.uint16
-        self.computed.clear()
-        outputs: Iterator[Tensor | None]
-        if streams_key_frames(self.model):
-            outputs = self._with_key_frames(segment)
-        elif self.frame_upscaler:
-            outputs = self._frame_by_frame(self.frame_upscaler, segment)
-        elif self.whole_clip:
-            outputs = self._in_whole_clip(self.whole_clip, segment)
-        else:
-            outputs = self._in_chunks(segment)
-        pixels = None
-        for output in outputs:
-            if output is not None:
-                levels = video.from_network(downscale(output, self.model.scale // self.job.scale), dtype)
-                pixels = levels[0].permute(1, 2, 0).cpu().numpy()
-            assert pixels is not None  # the first frame of a segment is always computed
-            del output  # it may hold a whole chunk, while the next one is made
-            yield pixels
-            self.finished_frames += 1
-            self.progress(1)
+    def _levels(self, output: Output) -> Pixels:
+        frame = downscale(output.pixels[None], self.model.scale // self.job.scale)
+        levels = video.from_network(frame, torch.uint8 if self.job.target.bits == 8 else torch.uint16)
+        return levels[0].permute(1, 2, 0).cpu().numpy()
 
-    def _frame_by_frame(self, upscaler: FrameUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"] | None]:
-        """Yield upscaled frames, or None for a frame that equals the previous one."""
-        upscaler.reset()  # makes a segment independent of process and order
-        for chunk in segment:
-            for number, frame in zip(chunk.span, chunk.frames[: chunk.final_count], strict=False):
-                yield run_frame(upscaler, video.frames_to_tensor(frame), self.job.source.path, number, self.tiling)
+    def _outputs(self, segment: Segment) -> Iterator[Output]:
+        """Return outputs from the start of a segment or before it. They are the same whichever segments came before."""
+        job = self.job
+        restarts = job.restarts and drift.can_drift(self.model, len(job.times))
+        tiling = None if job.whole_clip else self.tiling
+        stack = build_stack(self.model, tiling, find_cuts=False, restarts=restarts, name=job.source.path)
+        if not job.whole_clip:
+            return stack(self._frames(segment))
+        self.whole_clip = self.whole_clip or stack(self._frames_from_checkpoint(segment[0].first))
+        return self.whole_clip
 
-    def _with_key_frames(self, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield the upscaled frames of a frame-wise network that runs on key frames only."""
-        for chunk in segment:
-            frames = video.frames_to_tensor(np.stack(chunk.frames[: chunk.final_count]))
-            name = self.job.source.path
-            for output in run_key_frames(self.model, frames, name, chunk.span, self.tiling, self.frame_upscaler):
-                self.computed.append(output.computed)
-                yield output.frame.permute(2, 0, 1)[None]
-
-    def _in_whole_clip(self, upscaler: WholeClipUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield the upscaled frames of a network that passes features from frame to frame."""
-        for chunk in segment:
-            for number, frame, output in zip(chunk.span, chunk.frames, upscaler.upscale(chunk.span), strict=True):
-                lq = video.to_network(video.frames_to_tensor(frame)[None])
-                check_output(output[:, :, None], lq[:, :, None], self.job.source.path, range(number, number + 1))
-                yield output
-
-    def _in_chunks(self, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield the upscaled frames of chunks, whose shared frames are blended."""
-        tail = self.tail
-        if segment[0].overlap_before and tail is None:
+    def _frames(self, segment: Segment) -> Iterator[Frame]:
+        """Yield the frames of a segment with the cuts that were planned, so that the stack finds the same chunks."""
+        blends = not self.capabilities.is_frame_wise
+        state = None
+        if blends and segment[0].overlap_before:
             assert self.previous_chunk is not None
-            tail = self._upscale(self.previous_chunk)[:, :, self.previous_chunk.final_count :].clone()
+            state = self.state[1] if self.state[0] == segment[0].first else None
+            segment = segment if state else (self.previous_chunk, *segment)
         for chunk in segment:
-            ready, tail = blend_chunk(chunk, self._upscale(chunk), tail)
-            self.computed += key_frames.computed if (key_frames := key_frames_of(self.model)) else []
-            yield from ready.unbind(2)
-            del ready
-        self.tail = tail
+            frames = chunk.frames if blends and chunk is segment[-1] else chunk.frames[: chunk.final_count]
+            starts_scene = not (blends and chunk.overlap_before)
+            for number, frame in enumerate(frames, chunk.first):
+                yield Frame(video.frames_to_tensor(frame), number, starts_scene, state=state)
+                starts_scene, state = False, None
 
-    def _upscale(self, chunk: Chunk[Pixels]) -> Float[Tensor, "1 3 t y x"]:
-        frames = video.frames_to_tensor(np.stack(chunk.frames))
-        on_restart = self.restarted.append if self.job.restarts else None
-        return run_chunk(self.model, frames, self.job.source.path, chunk.span, self.tiling, on_restart)
+    def _frames_from_checkpoint(self, needed: int) -> Iterator[Frame]:
+        """Yield all frames from the last stored state before one; a backward pass reads them all at once."""
+        model, source, stop = self.model, self.job.source, len(self.job.times)
+        first, state = recurrent.load_checkpoint(self.store.folder, needed, model.device)
+        if recurrent.feature_bytes(model, source):
+            recurrent.check_memory(model, source, stop - first)
+            self.log(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
+        for number, frame in enumerate(islice(upright_frames(source), first, stop), first):
+            yield Frame(video.frames_to_tensor(frame), number, state=state)
+            state = None
 
 
 def _recorded_tiling(tiling: Tiling, tile: str) -> Tiling:
@@ -221,13 +194,13 @@ def downscale(frame: Float[Tensor, "1 3 y x"], factor: int) -> Float[Tensor, "1 
     return F.interpolate(frame, size=size, mode="bicubic", antialias=True)
 
 
-def fastest_kernels(model: Network, job: Job) -> dict[Pattern, str]:
+def fastest_kernels(model: Any, job: Job) -> dict[Pattern, str]:
     """Time the dense attention kernels on the largest tile of a clip; return the fastest for each pattern of the model.
 
     Nothing is timed for published networks, or if the backend makes no dense calls. The peak of memory is reset
     afterwards.
     """
-    if not isinstance(model, Oasis):
+    if not capabilities_of(model).is_oasis:
         return {}
     layers = model.dit.patterns
     if model.dit.backend == "varlen":  # its other heads share one launch, for which torch chooses the kernel

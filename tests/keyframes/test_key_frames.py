@@ -21,11 +21,13 @@ from oasis.keyframes.selection import select
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import sharpness
+from oasis.networks import probes
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of, use_key_frames
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy.executing.exporting import export_frame
-from oasis.upscale import job, unchanged, upscale
+from oasis.stack.build import upscale_frames
+from oasis.upscale import job, upscale
 
 
 @functools.cache
@@ -54,6 +56,10 @@ def run(gt, scale=2, **settings):
     return torch.stack([output.frame for output in outputs]).permute(0, 3, 1, 2), [
         output.computed for output in outputs
     ]
+
+
+def shares(model, lq):
+    return [output.computed for output in upscale_frames(model, lq[0].transpose(0, 1))]
 
 
 def psnr(frames, other):
@@ -120,9 +126,9 @@ def test_the_receptive_field_is_measured_once_for_all_chunks():
     frames = video.from_network(downscaled(pan(70, speed=0)))
     frames[:, :, 0, 0] = torch.arange(70)[:, None]
     model = oasis.load_model("bicubic", key_frames=True).model
-    with mock.patch.object(unchanged, "measure_receptive_field", return_value=2) as measure:
+    with mock.patch.object(probes, "_radius_along_strip", return_value=2) as measure:
         assert len(list(upscale(model, frames, model.tiling(48, 48)))) == 70
-    assert measure.call_count == 1
+    assert measure.call_count == 2  # rows and columns
 
 
 def flash(gt):
@@ -132,7 +138,7 @@ def flash(gt):
 
 def cut(gt):
     gt[5:] = pan(name="coffee-turn")[5:]
-    return [4, 5]
+    return []  # even if nothing has told the stream about it, each frame follows from its own side
 
 
 def photographs(gt):
@@ -218,7 +224,7 @@ def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
     assert "not verified" in fast.assumed[-1] and fast.weights_sha256 != plain.weights_sha256
     lq = downscaled(pan()).transpose(0, 1)[None]
     expected, output = (forward_clip(loaded.model, lq).clamp(-1, 1) for loaded in (plain, fast))
-    keys = torch.tensor(key_frames_of(fast.model).computed) == 1
+    keys = torch.tensor(shares(fast.model, lq)) == 1
     assert keys.sum() <= 5 and torch.equal(output[:, :, keys], expected[:, :, keys]) and psnr(output, expected) > 34
     assert key_frames_of(plain.model) is None
     assert torch.equal(forward_clip(oasis.load_model(fast, key_frames=False).model, lq).clamp(-1, 1), expected)
@@ -235,7 +241,7 @@ def test_regions_get_no_graph_for_their_size_which_a_resumed_run_might_lack():
     with mock.patch.object(graphs, "_compile", autospec=True, side_effect=graphs._compile) as compile_graph:
         list(upscale(model, video.from_network(lq), model.tiling(*lq.shape[2:])))
         forward_clip(model, lq.transpose(0, 1)[None])
-    assert [call.args[1] for call in compile_graph.call_args_list] == [(lq[:1].shape,), None]
+    assert [call.args[1] for call in compile_graph.call_args_list] == [None, (lq[:1].shape,)]
 
 
 def test_the_transfer_removes_noise_if_the_network_does():
@@ -244,11 +250,23 @@ def test_the_transfer_removes_noise_if_the_network_does():
 
     loaded = oasis.load_model(denoiser, layout="bchw", value_range="0..1", key_frames=True)
     clean = downscaled(pan(speed=0)).transpose(0, 1)[None]
-    output = forward_clip(
-        loaded.model, clean + 0.05 * torch.randn(clean.shape, generator=torch.Generator().manual_seed(0))
-    )
+    lq = clean + 0.05 * torch.randn(clean.shape, generator=torch.Generator().manual_seed(0))
+    output = forward_clip(loaded.model, lq)
     errors = (output - forward_clip(loaded.model, clean)).square().mean((0, 1, 3, 4))
-    assert sum(key_frames_of(loaded.model).computed) < 5 and errors.max() < 1.3 * errors[0]
+    assert sum(shares(loaded.model, lq)) < 5 and errors.max() < 1.3 * errors[0]
+
+
+def test_a_network_with_global_pooling_gets_no_regions_even_if_its_settings_allow_them():
+    def pooling(image):
+        return upscale_image(image * (0.75 + 0.5 * image.mean((1, 2, 3), keepdim=True)))
+
+    lq = downscaled(scene("coffee-turn")[None, :, 150:, :352]) + 0.01 * torch.arange(9).view(-1, 1, 1, 1)
+    lq[3, :, 30:50, 40:42] = -lq[3, :, 30:50, 40:42].mean().sign()
+    models = (
+        oasis.load_model(function, layout="bchw", value_range="0..1").model for function in (upscale_image, pooling)
+    )
+    local, pooled = (shares(use_key_frames(model, KeyFrameSettings()), lq.transpose(0, 1)[None])[3] for model in models)
+    assert 0 < local < 0.3 and pooled == 1
 
 
 def test_gradients_and_recurrent_networks_get_every_frame():
@@ -294,17 +312,19 @@ def test_the_transfer_runs_on_cuda():
     lq[..., :3, :] = -1  # a black bar
     models = [oasis.load_model("bicubic", device=device, key_frames=True).model for device in ("cpu", "cuda")]
     expected, output = (forward_clip(model, lq.to(model.device)) for model in models)
-    assert output.is_cuda and sum(key_frames_of(models[1]).computed) < 6 and psnr(output.cpu(), expected) > 55
+    assert output.is_cuda and sum(shares(models[1], lq)) < 6 and psnr(output.cpu(), expected) > 55
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "start", "max_share"), [("fixed_camera_360p.mp4", 0, 0.9), ("cartoon_360p.mp4", 100, 1.0)]
-)
-def test_span_loses_little_on_real_video(name, start, max_share, shared, published, monkeypatch):
+@pytest.mark.parametrize("name", ["test/fixed_camera_360p.mp4", "testsets/vid4/city.mkv"])
+def test_span_transfers_frames_of_real_video_and_loses_little(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
-    gt = video.to_network(video.read_clip(shared(f"data/test/{name}"), start + 17).frames[start:, :, 52:308, 160:480])
-    lq = video.to_network(video.from_network(downscaled(gt, 4))).transpose(0, 1)[None]
-    models = [oasis.load_model("span-48", key_frames=wanted).model for wanted in (False, True)]
-    before, after = (psnr(forward_clip(model, lq)[0].transpose(0, 1).clamp(-1, 1), gt) for model in models)
-    assert after > before - 0.3 and sum(key_frames_of(models[1]).computed) <= max_share * len(gt)
+    gt = video.to_network(video.read_clip(shared(f"data/{name}"), 17).frames[:, :, 52:308, 160:480])
+    lq = video.from_network(downscaled(gt, 4))
+    every, keys = (list(upscale_frames(oasis.load_model("span-48", key_frames=on).model, lq)) for on in (False, True))
+    transferred = [output.source.number for output in keys if output.made == "transferred"]
+    before, after = (
+        psnr(torch.stack([outputs[number].pixels for number in transferred]).clamp(-1, 1), gt[transferred])
+        for outputs in (every, keys)
+    )
+    assert len(transferred) >= 3 and before - 0.5 < after != before

@@ -141,8 +141,6 @@ def test_a_clip_whose_features_fit_nowhere_is_refused(
     loaded: LoadedWeights, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(type(loaded.model.network), "stored_channels", 2**40)
-    monkeypatch.setattr(
-        "oasis.upscale.recurrent.source.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"])
-    )
+    monkeypatch.setattr("oasis.upscale.worker.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"]))
     with pytest.raises(ValueError, match=r"9 frames.* --tile 60x10x13"):
         upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))

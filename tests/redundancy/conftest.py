@@ -22,7 +22,7 @@ def counted_time():
 
     def seconds_of(function, device):
         model, lq = (function.func, *function.args)[-2:]
-        is_model = isinstance(model, torch.nn.Module)
+        is_model = isinstance(model, torch.nn.Module) and not function.keywords
         known, key = (counts.setdefault(model, {}), lq.shape) if is_model else (vars(function), "flops")
         if key not in known:
             known[key] = count_flops(Call(), function).total

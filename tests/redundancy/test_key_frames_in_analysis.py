@@ -19,7 +19,7 @@ from oasis.networks.key_frames import key_frames_of
 from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import verification
-from oasis.redundancy.reducing.key_frames import capped_by_steps
+from oasis.stack.build import upscale_frames
 
 pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 SOURCE = """
@@ -84,7 +84,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
     expected = video.from_network(
         forward_clip(loaded.model, video.to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1)
     )
-    assert sum(key_frames_of(loaded.model).computed) < 6
+    assert sum(output.computed for output in upscale_frames(loaded.model, lq)) < 6
     video.write_clip(tmp_path / "in.mkv", lq, 25)
     for flags, is_equal in (([], True), (["--no-key-frames"], False)):
         assert main(["upscale", "in.mkv", f"{is_equal}.mkv", "--model", "out/reduced", *flags]) == 0
@@ -108,6 +108,39 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
+def test_the_verified_scores_of_a_published_network_are_those_of_the_written_frames(
+    workspace, published, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("rlfn")))
+    monkeypatch.setattr(verification, "FRAMES", 40)  # more than one chunk
+    monkeypatch.chdir(tmp_path)
+    for name in ("chelsea-zoom", "flower-turn"):
+        scene = video.frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
+        gt = torch.stack([scene[:, 60:156, 40 + t : 168 + t] for t in range(40)])
+        lq = F.interpolate(gt.float(), scale_factor=0.25, mode="bicubic", antialias=True).round().clamp(0, 255).byte()
+        for folder, frames in (("gt", gt), ("lq", lq)):
+            (tmp_path / folder).mkdir(exist_ok=True)
+            video.write_clip(tmp_path / folder / f"{name}.mkv", frames, 25)
+    options = {key: value for key, value in SMALL.items() if key != "value_range"}
+    report = oasis.analyze(
+        "rlfn", clips="lq", gt="gt", out="out", max_drop=1.0, budget=1e12, runtime="torch", **options
+    )
+    verified = report.loss_by_frame.query("group == 'held-out'")
+    assert key_frames_of(oasis.load_model("out/reduced").model) and verified["computed"].mean() < 0.6
+
+    for name, rows in verified.groupby("clip"):
+        gt, scores = video.read_clip(f"gt/{name}.mkv").frames, {}
+        for model in ("rlfn", "out/reduced"):
+            assert main(["upscale", f"lq/{name}.mkv", f"{name}.mkv", "--model", model, "--device", "cpu"]) == 0
+            scores[model] = quality.scores(video.read_clip(f"{name}.mkv").frames / 255, gt, None)["psnr_by_frame"]
+        changes = [after - before for before, after in zip(*scores.values(), strict=True)]
+        assert len(rows) == 40 and rows["psnr_change"].tolist() == pytest.approx(changes, abs=1e-3)
+        record = json.loads((tmp_path / f"{name}.mkv.json").read_text())
+        assert record["computed"] == pytest.approx(rows["computed"].mean(), abs=1e-3)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("has_gt", [True, False])
 def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(has_gt, workspace):
     clips = {"gt" if has_gt else "clips": workspace / "gt"}
@@ -127,9 +160,3 @@ def test_key_frames_are_guarded_by_sharpness_and_tiles_and_without_lpips_by_the_
     means = {"psnr_original": 28, "psnr_to_original": 35, "psnr_change": 0.2, "lpips_change": 0.005}
     assert not quality.is_within(means, Tolerance())
     assert quality.is_within(means | {"sharpness": 0.97, "worst_tile": 3} | change, Tolerance()) == is_within
-
-
-@pytest.mark.parametrize(("per_frame", "expected"), [([0.8] * 16, 0.2), ([0.2] * 8, 0.1), ([], 0.1)])
-def test_rounds_in_which_the_original_was_slow_do_not_raise_the_speed_up(per_frame, expected):
-    timed = {"time_ratio": [0.1] * 8, "time_ratio_every_frame": [0.25] * 8}
-    assert capped_by_steps(timed, {"time_ratio": per_frame})["time_ratio"] == [expected] * 8

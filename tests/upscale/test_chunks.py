@@ -1,13 +1,16 @@
 """Chunks cover a clip, never span a cut, and join without a trace; a seam can be taken up in the middle."""
 
 import itertools
+import math
 
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis.model.tiling import Tiling
-from oasis.upscale.chunks import Chunk, blend_chunk, chunks
+from oasis.stack.chunking import chunks
+from oasis.stack.chunks import in_chunks
+from oasis.stack.interface import Frame, Output
 
 TILINGS = st.integers(1, 9).flatmap(
     lambda frames: st.builds(Tiling, frames=st.just(frames), overlap_frames=st.integers(0, (frames - 1) // 2))
@@ -48,31 +51,31 @@ def test_no_chunk_sees_two_scenes_and_none_ends_but_at_a_cut_or_when_it_is_full(
             assert after == len(marks) or marks[after]
 
 
-@given(marks=CUTS, tiling=TILINGS, seed=st.integers(0, 2**20))
-def test_the_tail_of_a_chunk_is_the_same_without_those_before(marks: list[bool], tiling: Tiling, seed: int) -> None:
-    result = cut(marks, tiling)
-    generator = torch.Generator().manual_seed(seed)
-    outputs = [torch.rand(1, 3, len(chunk.frames), 2, 2, generator=generator) for chunk in result]
-    tail = None
-    for chunk, output in zip(result, outputs, strict=True):
-        alone = output[:, :, chunk.final_count :].clone()
-        ready, tail = blend_chunk(chunk, output.clone(), tail)
-        assert ready.shape[2] == chunk.final_count and torch.equal(tail, alone)
+def joined(values, tiling: Tiling, first: int = 0, state=None, stop: int = 30) -> list[Output]:
+    """Return the outputs of a model that gives each frame a value that depends on where its chunk starts."""
+
+    def model(frames):
+        return (
+            Output(frame, torch.tensor(values(frames[0].number, frame.number), dtype=torch.float64)) for frame in frames
+        )
+
+    frames = (Frame(torch.zeros(3, 1, 1), n, state=state if n == first else None) for n in range(first, stop))
+    return list(in_chunks(model, tiling)(frames))
 
 
-@given(marks=CUTS, tiling=TILINGS)
-def test_equal_outputs_join_to_themselves(marks: list[bool], tiling: Tiling) -> None:
-    tail, joined = None, []
-    for chunk in cut(marks, tiling):
-        output = torch.tensor(chunk.frames, dtype=torch.float64).reshape(1, 1, -1, 1, 1).repeat(1, 3, 1, 1, 1)
-        ready, tail = blend_chunk(chunk, output, tail)
-        joined.append(ready)
-    if joined:
-        frames = torch.cat(joined, dim=2)[0, 0, :, 0, 0]
-        torch.testing.assert_close(frames, torch.arange(len(marks), dtype=torch.float64), rtol=2**-51, atol=0)
+@given(tiling=TILINGS)
+def test_a_call_continues_from_the_state_of_another(tiling: Tiling) -> None:
+    whole, stride = joined(math.hypot, tiling), tiling.frames - tiling.overlap_frames
+    rest = joined(math.hypot, tiling, 2 * stride, whole[2 * stride - 1].state)
+    assert [output.pixels for output in rest] == [output.pixels for output in whole[2 * stride :]]
+
+
+@given(tiling=TILINGS, length=st.integers(1, 40))
+def test_equal_outputs_join_to_themselves(tiling: Tiling, length: int) -> None:
+    frames = torch.stack([output.pixels for output in joined(lambda _, number: number, tiling, stop=length)])
+    torch.testing.assert_close(frames, torch.arange(length, dtype=torch.float64), rtol=2**-51, atol=0)
 
 
 def test_a_chunk_takes_over_gradually_from_the_one_before() -> None:
-    chunk = Chunk(scene=0, first=0, frames=(0, 1, 2, 3), overlap_before=3, overlap_after=0)
-    joined, _ = blend_chunk(chunk, torch.ones(1, 3, 4, 1, 1), torch.zeros(1, 3, 3, 1, 1))
-    assert joined[0, 0, :, 0, 0].tolist() == [0.25, 0.5, 0.75, 1]
+    outputs = joined(lambda first, _: first / 4, Tiling(frames=7, overlap_frames=3), stop=8)
+    assert [output.pixels for output in outputs] == [0, 0, 0, 0, 0.25, 0.5, 0.75, 1]

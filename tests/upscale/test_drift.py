@@ -15,7 +15,8 @@ from oasis import video
 from oasis.model.checkpoint import LoadedWeights
 from oasis.networks.base import Recurrent
 from oasis.networks.loader import load
-from oasis.upscale import Tiling, drift, upscale
+from oasis.stack import drift
+from oasis.upscale import Tiling, upscale
 from oasis.upscale.job import FinishedSegments, segments
 from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
 from oasis.upscale.processes import ProcessRank
@@ -202,6 +203,36 @@ def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
             SegmentWorker(model, job, store, ProcessRank(rank, world), lambda _: None, print).run(segments(job))
         notes.append(store.notes())
     assert notes[0] == notes[1] and notes[0][1]["restarted"]
+
+
+def test_only_the_last_checkpoints_are_kept(tmp_path: Path) -> None:
+    counts = []
+    video.write_clip(tmp_path / "in.mkv", still(200), 25)
+
+    def count(_: int) -> None:
+        counts.append(len(list(tmp_path.glob(".*/*.safetensors"))))
+
+    upscale_file(two_way(True, False), tmp_path / "in.mkv", tmp_path / "out.mkv", progress=count)
+    assert max(counts) == 1
+
+
+def test_a_check_that_fails_halfway_records_what_it_replaced(tmp_path: Path) -> None:
+    lengths = []
+
+    def failing(clip: Tensor) -> Tensor:
+        lengths.append(len(clip))
+        assert len(lengths) < 4  # the chunk, the first window, and one restart after it
+        return Backward()(clip)
+
+    known = {"layout": "tchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
+    with pytest.warns(UserWarning, match="cannot be ruled out"):
+        output, restarted, _ = upscaled(
+            load(failing, **known), still(60), tmp_path / "out.mkv", tiling=Tiling(frames=60)
+        )
+    plain, _, _ = upscaled(
+        load(Backward(), **known), still(60), tmp_path / "plain.mkv", tiling=Tiling(frames=60), restarts=False
+    )
+    assert restarted == [[0, 27]] and (output != plain).flatten(1).any(1).tolist() == [True] * 27 + [False] * 33
 
 
 def test_a_network_of_one_clip_length_still_runs() -> None:

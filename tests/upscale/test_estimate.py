@@ -8,9 +8,12 @@ from mini_models import checkpoint, moving
 
 from oasis import networks, video
 from oasis.cli import main
+from oasis.keyframes import stream
+from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
+from oasis.networks.key_frames import use_key_frames
 from oasis.upscale import memory
 from oasis.upscale.estimate import SAMPLE, estimate
 from oasis.upscale.job import Job
@@ -110,3 +113,15 @@ def test_a_network_that_needs_more_memory_gets_smaller_tiles(monkeypatch) -> Non
     assert memory.tiles_that_fit(network, "video", (1080, 1920), whole) == whole
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed - 1)
     assert str(memory.tiles_that_fit(network, "video", (1080, 1920), whole)) == "16x1080x960"
+
+
+def test_key_frames_count_in_the_choice_of_tiles(monkeypatch) -> None:
+    network, size = networks.build("bicubic"), (1080, 1920)
+    free = stream.peak_bytes(*size, 4, 33) + memory.network_bytes(network, size) - 1
+    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: free)
+    assert str(memory.tiles_that_fit(network, "video", size, network.tiling(*size))) == "16x1080x1920"
+    use_key_frames(network, KeyFrameSettings())
+    assert str(memory.tiles_that_fit(network, "video", size, network.tiling(*size))) == "33x1080x960"
+    free = 4e9
+    with pytest.raises(ValueError, match="--no-key-frames"):
+        memory.tiles_that_fit(network, "video", size, network.tiling(*size))

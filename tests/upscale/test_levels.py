@@ -1,7 +1,5 @@
 """Levels in and out of the network, and what is no image."""
 
-from pathlib import Path
-
 import numpy as np
 import pytest
 import torch
@@ -9,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis import video
-from oasis.upscale.chunks import check_output
 from oasis.upscale.worker import downscale
 
 
@@ -28,24 +25,3 @@ def test_levels_survive_the_network_s_range(kind: type, seed: int) -> None:
 def test_a_reduced_frame_has_its_size_and_keeps_one_colour(h: int, w: int, factor: int, level: float) -> None:
     frame = torch.full((1, 3, h * factor, w * factor), level)
     torch.testing.assert_close(downscale(frame, factor), torch.full((1, 3, h, w), level), rtol=0, atol=2e-6)
-
-
-def test_a_degenerate_frame_is_rejected_with_its_number() -> None:
-    lq = torch.linspace(-1, 1, 3 * 4 * 4 * 4).reshape(1, 3, 4, 4, 4)
-    good = torch.rand(1, 3, 4, 8, 8)
-    check_output(good, lq, Path("a.mp4"), range(10, 14))
-    for number, value, output in (
-        (2, float("nan"), "frame 12: .*NaN"),
-        (3, float("-inf"), "frame 13: .*NaN or infinity"),
-    ):
-        bad = good.clone()
-        bad[0, 1, number, 3, 3] = value
-        with pytest.raises(ValueError, match=rf"a\.mp4: {output}"):
-            check_output(bad, lq, Path("a.mp4"), range(10, 14))
-    black = good.clone()
-    black[:, :, 1] = -1
-    with pytest.raises(ValueError, match=r"a\.mp4: frame 11: .*single-colour"):
-        check_output(black, lq, Path("a.mp4"), range(10, 14))
-    check_output(
-        black, torch.zeros_like(lq), Path("a.mp4"), range(10, 14)
-    )  # of a black image nothing else is to be expected

@@ -12,11 +12,12 @@ from oasis.deploy.dispatch import GraphCall
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.receptive_field import MAX_RADIUS, measure_receptive_field
-from oasis.upscale.chunks import upscale
+from oasis.networks.probes import MAX_RADIUS, measure_receptive_field
+from oasis.stack.build import build_stack
+from oasis.stack.interface import numbered
+from oasis.upscale import upscale
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
-from oasis.upscale.unchanged import FrameUpscaler
 from oasis.video.source import describe_source
 from oasis.video.target import choose_target
 
@@ -95,10 +96,8 @@ def test_output_equals_that_of_whole_frames(case: str, count: int) -> None:
 
 def test_little_is_computed_where_little_changes() -> None:
     def share(network: SingleImage, case: str, tiling: Tiling | None = None) -> float:
-        upscaler = FrameUpscaler(network)
-        for frame in CLIPS[case]:
-            upscaler.upscale(video.to_network(frame[None]), tiling or network.tiling(90, 130))
-        return upscaler.computed_share
+        outputs = build_stack(network, tiling or network.tiling(90, 130))(numbered(CLIPS[case]))
+        return sum(output.computed for output in outputs) / len(CLIPS[case])
 
     assert share(convolutions(4), "a cursor") < 1 / 4 + 0.07
     assert share(convolutions(4), "corners and borders") < 1 / 5 + 0.07

@@ -1,5 +1,6 @@
 """Tiles and chunks: as many frames as came in, each exactly `scale` times as large, and no trace of the cuts."""
 
+from dataclasses import replace
 from fractions import Fraction
 from types import SimpleNamespace
 
@@ -14,8 +15,9 @@ from oasis import video
 from oasis.model.loading import build
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.stack.build import build_stack
+from oasis.stack.interface import numbered
 from oasis.upscale import Tiling, tile_starts, upscale
-from oasis.upscale.chunks import upscale_chunk
 
 ANY_TILING = st.builds(
     lambda frames, height, width, part, piece: Tiling(
@@ -41,6 +43,11 @@ class Nearest(Oasis):
     def forward(self, lq):
         self.sizes.append(tuple(lq.shape[2:]))
         return repeat(lq, "b c t h w -> b c t (h p) (w q)", p=self.scale, q=self.scale)
+
+
+def upscale_chunk(model, lq, tiling):
+    stack = build_stack(model, replace(tiling, frames=99), find_cuts=False, check=False)
+    return torch.stack([output.pixels for output in stack(numbered(lq[0].unbind(1)))], dim=1)[None]
 
 
 def run(model, frames, tiling):

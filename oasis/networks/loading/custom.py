@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -18,8 +18,9 @@ from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loading import align_corners, border, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.spec import RANGES, Convention
-from oasis.networks.state import preserved_state
+from oasis.networks.state import preserved_state, seeded
 from oasis.runs.user_code import ImportScope
+from oasis.stack.capabilities import Capabilities
 from oasis.video.luma import BT601_LIMITED
 
 CHUNK_FRAMES = 33
@@ -70,12 +71,45 @@ class CustomNetwork(PublishedNetwork):
         super().__init__(name, convention.scale or 1, network)
         self.convention, self.method, self.scope = convention, method, scope or ImportScope()
 
+    @property
+    def capabilities(self) -> Capabilities:
+        """What follows from the convention."""
+        convention, target = self.convention, self.convention.target_index
+        context = "clip" if convention.takes_clips else "window" if convention.window else "none"
+        return self._declare(
+            context="recurrent" if convention.stateful or convention.cell else context,
+            window=(target, (convention.window or 1) - 1 - target),
+            max_frames=convention.max_frames if convention.takes_clips else 1,
+            is_user_code=True,
+        )
+
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
         """Upscale a clip."""
-        frames = (lq[0].transpose(0, 1).to(torch.promote_types(lq.dtype, torch.float32)) + 1) / 2
+        if (clip := self._on_key_frames(lq)) is not None:
+            return clip
         with self.running():
-            pieces = [(piece * 2 - 1).to(lq.dtype) for piece in self.upscale_frames(frames)]
+            pieces = [_from_unit(piece, lq) for piece in self.upscale_frames(self._to_unit(lq))]
         return (pieces[0] if len(pieces) == 1 else torch.cat(pieces)).transpose(0, 1)[None]
+
+    def pieces(self, lq: Float[Tensor, "1 3 t h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
+        """Yield the frames of each call of the user's model, whose imports and state stay in place until the last."""
+        with self.running():
+            for piece in self.upscale_frames(self._to_unit(lq)):
+                yield from (_from_unit(frame, lq) for frame in piece)
+
+    def upscale_window(self, frames: Sequence[Float[Tensor, "3 h w"]], number: int) -> Float[Tensor, "3 y x"]:
+        """Return the output for one frame of a clip in [-1, 1]."""
+        window = torch.stack([frames[index] for index in window_indices(number, len(frames), self.convention)])
+        with self.running():
+            return self._restore((window.float() + 1) / 2, 1)[0] * 2 - 1
+
+    def _to_unit(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "t 3 h w"]:
+        frames = (lq[0].transpose(0, 1).to(torch.promote_types(lq.dtype, torch.float32)) + 1) / 2
+        return frames if frames.dtype in (self.dtype, torch.float32) else frames.float()
+
+    def isolated(self) -> Any:
+        """A stateful model is reset after every clip anyway."""
+        return seeded() if self.convention.stateful else super().isolated()
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -179,6 +213,11 @@ class CustomNetwork(PublishedNetwork):
         """Return the size that the model really processes."""
         convention = self.convention
         return convention.padded_length(size[0]), convention.padded_side(size[1]), convention.padded_side(size[2])
+
+
+def _from_unit(frames: Tensor, like: Tensor) -> Tensor:
+    """Map 0..1 to [-1, 1] in the type of `like`. In float64 that can be undone exactly."""
+    return ((frames.double() if like.dtype == torch.float64 else frames) * 2 - 1).to(like.dtype)
 
 
 def _run_cell(step: Callable[..., Any], frames: Float[Tensor, "t c h w"], convention: Convention) -> Tensor:

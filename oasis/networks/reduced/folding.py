@@ -29,12 +29,12 @@ from torch.nn.utils.weight_norm import WeightNorm
 
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, root_of
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules
 from oasis.networks.state import copy_module, eager_mode, seeded
 from oasis.runs.failures import is_out_of_memory
+from oasis.stack.capabilities import capabilities_of
 
 Folds = dict[str, dict[str, Any]]
 _PROBE_SIDE = 16
@@ -108,9 +108,9 @@ def _apply_fold(root: nn.Module, name: str, fold: Mapping[str, Any]) -> None:
         raise ValueError(f"unknown kind {fold['kind']!r}")
 
 
-def environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
+def environment(model: Any) -> contextlib.AbstractContextManager[None]:
     """Return the context in which the modules of a loaded model can be called on their own."""
-    return model.environment() if isinstance(model, CustomNetwork) else contextlib.nullcontext()
+    return model.environment() if capabilities_of(model).is_user_code else contextlib.nullcontext()
 
 
 def _weight_hooks(module: nn.Module) -> list[Any]:

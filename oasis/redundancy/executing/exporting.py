@@ -19,13 +19,13 @@ from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
 from oasis.deploy.parts import Part, export_parts, find_parts
 from oasis.errors import UserError, one_line
 from oasis.model.spandrel import SpandrelNetwork
-from oasis.networks.base import SingleImage
-from oasis.networks.inference import forward_clip, root_of
-from oasis.networks.loading.custom import CustomNetwork
+from oasis.networks.inference import convention_of, forward_clip, root_of
+from oasis.networks.key_frames import unsuitable_reason
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external
 from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OriginalModel
+from oasis.stack.capabilities import capabilities_of
 
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
 """Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.
@@ -116,7 +116,7 @@ def export_frame(model: nn.Module) -> bytes:
     """Return the graph that upscales one frame: RGB in 0..1 at any size, with a window stacked as channels."""
     window, restore = _frame_function(model)
     example = torch.full((1, 3 * window, *PROBES[0][1:]), 0.5)
-    convention = model.convention.declared() if isinstance(model, CustomNetwork) else {}
+    convention = convention_of(model) or {}
     properties = {
         name: convention[name] for name in ("window", "window_target", "window_padding") if name in convention
     }
@@ -126,13 +126,13 @@ def export_frame(model: nn.Module) -> bytes:
         return export_graph(restore, model, [example], {"input": _FREE_SIZE}, outputs, metadata)
 
 
-def export_clip(model: nn.Module, example: Float[Tensor, "1 t 3 h w"]) -> bytes:
+def export_clip(model: Any, example: Float[Tensor, "1 t 3 h w"]) -> bytes:
     """Return the graph that upscales clips of exactly the example's length and size, RGB in 0..1."""
 
     def restore(clip: Tensor) -> Tensor:
-        if isinstance(model, CustomNetwork):
+        if capabilities_of(model).is_user_code:
             pieces = list(model.upscale_frames(clip[0]))
-        elif isinstance(model, SingleImage):
+        elif capabilities_of(model).is_frame_wise:
             pieces = list(map(_frame_function(model)[1], clip.unbind(1)))
         else:  # the network itself takes [-1, 1]
             return (model(clip.transpose(1, 2) * 2 - 1).transpose(1, 2) + 1) / 2
@@ -158,21 +158,19 @@ def frame_call(
     """Return an input of `export_frame`'s graph, and the output that the model itself gives for it."""
     window, _ = _frame_function(model)
     clip = _probe(network, (window, *size[1:]))
-    target = model.convention.target_index if isinstance(model, CustomNetwork) else 0
+    target = capabilities_of(model).window[0]
     return [(clip.transpose(1, 2).flatten(1, 2) + 1) / 2], [(forward_clip(model, clip)[:, :, target] + 1) / 2]
 
 
 def _frame_function(model: Any) -> tuple[int, Callable[[Tensor], Tensor]]:
     """Return the frames in a model's window, and the function from them, stacked as channels, to one output frame."""
-    if isinstance(model, SingleImage):
+    if reason := unsuitable_reason(model):
+        raise ExportError(reason)
+    if not capabilities_of(model).is_user_code:
         white = model.white
         if isinstance(model.network, SpandrelNetwork):
             return 1, functools.partial(_call_spandrel, model.network.call)
         return 1, model.network if white == 1 else lambda image: model.network(image * white) / white
-    if not isinstance(model, CustomNetwork) or model.convention.takes_clips:
-        raise ExportError("it takes whole clips")
-    if model.convention.stateful:
-        raise ExportError("it keeps state between frames")
     convention = model.convention
     window = convention.window or 1
     is_plain = convention.channels not in ("y", "bgr") and (convention.pre_upsample or 1) == 1
@@ -196,8 +194,8 @@ def _call_spandrel(descriptor: Any, image: Tensor) -> Tensor:
     return output[..., : descriptor.scale * sizes[0], : descriptor.scale * sizes[1]]
 
 
-def _environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
-    return model.running() if isinstance(model, CustomNetwork) else contextlib.nullcontext()
+def _environment(model: Any) -> contextlib.AbstractContextManager[None]:
+    return model.running() if capabilities_of(model).is_user_code else contextlib.nullcontext()
 
 
 def _probe(network: OriginalModel, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:

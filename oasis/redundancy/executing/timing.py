@@ -5,6 +5,7 @@ import functools
 import math
 import statistics
 import warnings
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property
@@ -18,20 +19,23 @@ from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError
-from oasis.networks.base import SingleImage
-from oasis.networks.inference import forward_clip
-from oasis.networks.loading.custom import CustomNetwork
+from oasis.keyframes.selection import MAX_INTERVAL
+from oasis.keyframes.settings import KeyFrameSettings
 from oasis.networks.state import seeded
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.executing.exporting import ExportPlan
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel, has_convolutions, is_lossless
+from oasis.redundancy.inputs.samples import Frames
 from oasis.redundancy.options import Workload
 from oasis.redundancy.ranking.axis import Variant
 from oasis.runs import failures
 from oasis.runs.timing import comparison
 from oasis.runs.timing.comparison import Seconds, ratios_of
 from oasis.runs.user_code import describe_error
+from oasis.stack.build import upscale_frames
+from oasis.stack.capabilities import capabilities_of
+from oasis.video.regions import WORTHWHILE
 
 HOPELESS = 5
 """A variant of one axis that takes this many times as long as the baseline is timed only if the budget allows."""
@@ -40,13 +44,13 @@ MAX_CALL_SHARE = 1 / 60
 CUDA_SIZE, CUDA_SECONDS = (360, 640), 0.05
 """On CUDA, smaller frames or shorter rounds would mostly time kernel launches and synchronisation."""
 BASELINE = "the original in"
-EVERY_FRAME_LENGTH = 4
-"""Beside key frames, a model is timed on so many frames of each clip: its time does not depend on the content."""
+EVERY_FRAME_LENGTH = 2
+"""Beside key frames, a model whose frames all take the same time is timed on so many of each clip."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
 _Others = Mapping[str, tuple[str, Sequence[Callable[[], Any]]]]
-"""Further calls to time together, by name, with the name of the model that must be installed for them."""
+"""Calls to time instead of a synthetic clip, by name, with the name of the model that must be installed for them."""
 Timing = dict[str, Any]
 """For each of `aggregation.TIMES`, a ratio for every round, and the clip's `size`; or an `error`."""
 
@@ -173,58 +177,46 @@ class Timer:
         ratios = {column: ratios_of(seconds[name], seconds[other]) for column, other in references.items()}
         return {**ratios, "size": self.final_size if final else self.size}
 
-    def can_time_whole(self, variant: Runnable, clips: Sequence[Tensor]) -> bool:
-        """Return whether a model can upscale some clips in every round within the budget."""
-        frames = sum(lq[0, 0].numel() for lq in clips) / math.prod(self.size)
-        return frames * self._seconds_of(variant) <= self.workload.budget / 20
-
     def compare_on_clips(
-        self,
-        variant: Runnable,
-        clips: Sequence[Tensor],
-        calls: Sequence[Callable[[], Any]],
-        *,
-        whole: bool,
-        final: bool,
+        self, variant: Runnable, clips: Sequence[Frames], key_frames: KeyFrameSettings, *, final: bool
     ) -> Timing:
-        """Time a model with key frames against itself on every frame; the references run on one frame in each round.
+        """Time a model with key frames on real clips, in the same rounds as itself on every frame and the references.
 
         Args:
             variant: The model.
-            clips: The LQ clips.
-            calls: Upscale each clip with key frames.
-            whole: Otherwise the calls leave the network's work on key frames out and return their LQ pixels, which are
-                priced by the one frame of the same round.
-            final: It is the reduced model, which gets more rounds if they are needed.
+            clips: The LQ clips. They are shortened, and then cropped, if the budget needs that.
+            key_frames: The settings.
+            final: It is the reduced model, which gets longer rounds, and more if they are needed.
         """
-        runnables, (given, mode, name) = self._beside_references(
-            variant if variant.model is not self.network.model else None
+        is_original = variant.model is self.network.model
+        runnables, (given, mode, name) = self._beside_references(None if is_original else variant)
+        allowance = self.workload.budget / (20 if final else 100)
+        timed = _within(clips, allowance / self._seconds_of(variant) * math.prod(self.size))
+        is_constant = capabilities_of(variant.model).gives_single_frames and not any(map(_has_still_parts, timed))
+        starts = [clip[: EVERY_FRAME_LENGTH if is_constant else None] for clip in timed]
+        share = sum(clip.numel() for clip in starts) / sum(clip.numel() for clip in timed)
+        others = {
+            key: (key, [functools.partial(_upscale, runnables[key].model, lq) for lq in starts]) for key in runnables
+        }
+        others["key frames"] = (
+            name,
+            [functools.partial(_upscale, variant.model, lq, key_frames=key_frames) for lq in timed],
         )
-        starts = [lq[:, :, :EVERY_FRAME_LENGTH] for lq in clips]
-        every_frame = [functools.partial(variant.model, lq) for lq in starts] if whole else []
-        with variant.deployment.installed(variant.model), torch.no_grad():
-            key_pixels = sum(0 if isinstance(result := call(), Tensor) else result for call in calls)  # also warms up
-        pixels = sum(lq[0, 0].numel() for lq in clips)
 
-        def to_every_frame(seconds: Seconds) -> list[list[float]]:
-            if whole:
-                share = sum(lq[0, 0].numel() for lq in starts) / pixels
-                return [[share * ratio for ratio in ratios_of(seconds["key frames"], seconds["every frame"])]]
-            per_pixel = [time / math.prod(self.size) for time in seconds[name]]
-            return [[(ratio + key_pixels) / pixels for ratio in ratios_of(seconds["key frames"], per_pixel)]]
+        def ratios(seconds: Seconds, reference: str = name) -> list[float]:
+            return [share * ratio for ratio in ratios_of(seconds["key frames"], seconds[reference])]
 
-        others = {"key frames": (name, calls)} | ({"every frame": (name, every_frame)} if whole else {})
         if final:
-            seconds = self._rounds_to_decide(runnables, self.size, to_every_frame, self.workload.budget / 20, others)
+            seconds = self._rounds_to_decide(runnables, self.size, lambda seconds: [ratios(seconds)], allowance, others)
         else:
-            seconds = self._rounds(runnables, self.size, lambda _: self.workload.budget / 100, others)
-        ratios, timing = to_every_frame(seconds)[0], {}
-        for column, other in {"time_ratio": given, "time_ratio_lossless": mode}.items():
-            timing[column] = [
-                ratio * share for ratio, share in zip(ratios, ratios_of(seconds[name], seconds[other]), strict=True)
-            ]
-        size = [sum(lq.shape[2] for lq in clips), *max((lq.shape[3:] for lq in clips), key=math.prod)]
-        return {**timing, "time_ratio_every_frame": ratios, "size": size, "whole": whole}
+            seconds = self._rounds(runnables, self.size, lambda _: allowance, others)
+        references = {"time_ratio": given, "time_ratio_lossless": mode, "time_ratio_every_frame": name}
+        size = [sum(map(len, timed)), *max((clip.shape[2:] for clip in timed), key=math.prod)]
+        is_whole = all(part.shape[2:] == clip.shape[2:] for part, clip in zip(timed, clips, strict=True))
+        return {column: ratios(seconds, other) for column, other in references.items()} | {
+            "size": size,
+            "whole": is_whole,
+        }
 
     def _beside_references(self, variant: Runnable | None) -> tuple[dict[str, Runnable], tuple[str, str, str]]:
         """Return what is timed by name, and the names of the given network, the lossless baseline and the variant."""
@@ -286,7 +278,7 @@ class Timer:
         lq = clip_of_size(self.network.example, self.size)
         with variant.deployment.installed(variant.model):
             self._warm_up(variant, lq)
-            return self._time([functools.partial(variant.model, lq)])
+            return self._time([functools.partial(_upscale, variant.model, lq)])
 
     def _is_hopeless(self, variant: Runnable) -> bool:
         seconds = self._seconds_of(variant)
@@ -323,14 +315,11 @@ class Timer:
         return frames, *size
 
     def _seconds(self, lq: Tensor) -> float:
-        call = functools.partial(forward_clip, self.network.model, lq)
-        return execution.seconds_of(call, self.network.options.device)
+        return self._time([functools.partial(_upscale, self.network.model, lq)])
 
     def _frames(self, affordable: float) -> int:
         """Return the length of a timed clip: one frame shows the cost of an image or sliding-window network."""
-        model = self.network.model
-        convention = model.convention if isinstance(model, CustomNetwork) else None
-        if isinstance(model, SingleImage) or (convention and not (convention.takes_clips or convention.stateful)):
+        if capabilities_of(self.network.model).gives_single_frames:
             return 1
         return min(max(int(affordable), 2), self.network.example.shape[2])
 
@@ -373,17 +362,20 @@ class Timer:
                 if runnable.model is not self.network.model:  # installing it again would discard its 16-bit weights
                     stack.enter_context(installers[name]())
                     installers[name] = contextlib.nullcontext
-                with installers[name]():
-                    repeats = self._warm_up(runnable, lq)
-                call = functools.partial(runnable.model, lq)
-                calls[name] = functools.partial(self._time, [call], repeats, installers[name])
+                if others is None:
+                    with installers[name]():
+                        repeats = self._warm_up(runnable, lq)
+                    call = functools.partial(_upscale, runnable.model, lq)
+                    calls[name] = functools.partial(self._time, [call], repeats, installers[name])
             for name, (model, functions) in (others or {}).items():
                 calls[name] = functools.partial(self._time, functions, 1, installers[model])
+                if not lq.is_cpu or runnables[model].deployment.mode == OPENVINO:
+                    calls[name]()  # compiles for these sizes
             return comparison.time_in_turns(calls, allowance)
 
     def _warm_up(self, runnable: Runnable, lq: Tensor) -> int:
         """Compile what an installed model needs, and return how many calls fill one round."""
-        calls = [functools.partial(runnable.model, lq)]
+        calls = [functools.partial(_upscale, runnable.model, lq)]
         if not lq.is_cpu or runnable.deployment.needs_warm_up(lq.shape):  # on a CPU, only OpenVINO needs it
             self._time(calls)
         return 1 if lq.is_cpu else math.ceil(CUDA_SECONDS / self._time(calls))
@@ -398,9 +390,32 @@ class Timer:
             for _ in range(repeats):
                 call()
 
-        with installed(), torch.no_grad(), seeded():
+        with installed(), seeded(), failures.noting_out_of_memory():
             timed = (call if repeats == 1 else functools.partial(repeated, call) for call in calls)
             return sum(execution.seconds_of(call, self.network.options.device) for call in timed) / repeats
+
+
+def _upscale(model: nn.Module, lq: Float[Tensor, "1 3 t h w"] | Frames, **options: Any) -> None:
+    """Run a model as `oasis upscale` does, on a real clip or on a synthetic one, which has no cuts."""
+    frames, is_real = (lq, True) if lq.ndim == 4 else (lq[0].transpose(0, 1), False)
+    deque(upscale_frames(model, frames, find_cuts=is_real, check=False, **options), maxlen=0)
+
+
+def _within(clips: Sequence[Frames], pixels: float) -> list[Frames]:
+    """Return the start of each clip, cropped at the centre if one group of frames has more than its share of pixels."""
+    areas = sum(math.prod(clip.shape[2:]) for clip in clips)
+    length, parts = int(max(MAX_INTERVAL + 1, min(pixels / areas, max(map(len, clips))))), []
+    for clip in clips:
+        whole = clip.shape[2], clip.shape[3]
+        height, width = shrunk(whole, math.prod(whole) * pixels / (length * areas))
+        top, left = (whole[0] - height) // 2, (whole[1] - width) // 2
+        parts.append(clip[:length, :, top : top + height, left : left + width].contiguous())
+    return parts
+
+
+def _has_still_parts(clip: Frames) -> bool:
+    """Return whether so little changes in some frame that a model without key frames may skip the rest."""
+    return bool(((clip[1:] != clip[:-1]).any(1).float().mean((1, 2)) <= WORTHWHILE / 2).any())
 
 
 def describe_noise(unclear: Mapping[str, Sequence[float]]) -> list[str]:

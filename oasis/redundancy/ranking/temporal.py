@@ -19,7 +19,6 @@ from tqdm import tqdm
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, is_frame_wise
-from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.state import seeded
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, untimed_deployment
@@ -31,6 +30,7 @@ from oasis.redundancy.ranking.gradients import (
     on_largest_crop,
 )
 from oasis.runs.precision import exact_float32
+from oasis.stack.capabilities import capabilities_of
 
 Profile = Sequence[Mapping[str, Any]]
 """Rows with the keys in `COLUMNS`, as JSON values."""
@@ -108,10 +108,8 @@ def clip_length(profile: Profile) -> int:
 
 def _useful_length(model: nn.Module, frames: int) -> int:
     """Return a length that shows one frame more on each side than a sliding window can read."""
-    if not isinstance(model, CustomNetwork) or not model.convention.window or model.convention.stateful:
-        return frames
-    past = model.convention.target_index
-    return min(frames, 2 * max(past, model.convention.window - 1 - past) + 3)
+    capabilities = capabilities_of(model)
+    return min(frames, 2 * max(capabilities.window) + 3) if capabilities.context == "window" else frames
 
 
 def _profile_clip(model: nn.Module, sample: Sample, device: str, method: str) -> tuple[str, list[dict[str, Any]]]:

@@ -6,43 +6,32 @@ import subprocess
 import sys
 import tempfile
 import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import torch
 from safetensors.torch import load_file, save_file
-from torch import nn
 from torch.utils._python_dispatch import _disable_current_modes
 
 import oasis
 from oasis import video
 from oasis.deploy.dispatch import GraphFallbackWarning
-from oasis.keyframes.stream import Output
-from oasis.networks.inference import forward_clip
-from oasis.networks.key_frames import key_frames_of
-from oasis.redundancy.inputs.samples import Frames, Sample
+from oasis.networks.state import seeded
+from oasis.redundancy.inputs.samples import Frames
+from oasis.runs.failures import noting_out_of_memory
 from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import describe_error
+from oasis.stack.build import upscale_frames
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import load_network
 
 
 class Upscaled(NamedTuple):
-    """The frames of a clip as they would be saved, and the share of each that went through the network."""
+    """The frames of a clip as they would be saved, and the share of each that key frames left to the network."""
 
     frames: Frames
     computed: torch.Tensor
-
-    @classmethod
-    def of(cls, outputs: Iterable[Output]) -> "Upscaled":
-        """Round outputs one at a time; raise RuntimeError if one is not finite."""
-        frames, computed = [], []
-        for output in outputs:
-            if not output.frame.sum(dtype=torch.float32).isfinite():
-                raise RuntimeError("its output contains NaN or infinity")
-            frames.append(video.from_network(output.frame.permute(2, 0, 1)).cpu())
-            computed.append(output.computed)
-        return cls(torch.stack(frames).contiguous(), torch.tensor(computed, dtype=torch.float64))
 
 
 def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -> Iterator[Upscaled]:
@@ -83,16 +72,21 @@ def without_fallback(device: str) -> Iterator[None]:
 
 
 @exact_float32()
-def upscale(model: nn.Module, lq: Frames, device: str) -> Upscaled:
-    """Return a model's output for a whole clip, as it would be saved.
+def upscale(model: Any, lq: Frames, device: str, **options: Any) -> Upscaled:
+    """Return the frames that `oasis upscale` writes for a clip. The options are those of `build_stack`.
 
     Raises:
         RuntimeError: If the output is not finite.
     """
-    with without_fallback(device):
-        output = forward_clip(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
-    computed = key_frames.computed if (key_frames := key_frames_of(model)) else [1.0] * len(lq)
-    return Upscaled.of(map(Output, output[0].permute(1, 2, 3, 0), computed))
+    frames, computed, has_key_frames = [], [], bool(options.get("key_frames") or capabilities_of(model).key_frames)
+    with without_fallback(device), seeded(), noting_out_of_memory():
+        levels = lq if hasattr(model, "dtype") else video.to_network(lq).to(device)  # a module with hooks
+        for output in upscale_frames(model, levels, check=False, **options):
+            if not output.pixels.sum().isfinite():
+                raise RuntimeError("its output contains NaN or infinity")
+            frames.append(video.from_network(output.pixels).cpu())
+            computed.append(output.computed if has_key_frames else 1.0)
+    return Upscaled(torch.stack(frames).contiguous(), torch.tensor(computed, dtype=torch.float64))
 
 
 def _main(folder: str, exchange: str, device: str, threads: str) -> None:

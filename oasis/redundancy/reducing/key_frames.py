@@ -3,13 +3,11 @@
 They are scored and timed on the whole frames that verify a model, because the video decides what they save.
 """
 
-import bisect
 import functools
 import itertools
 import math
-import operator
 import statistics
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -22,17 +20,14 @@ from oasis import video
 from oasis.errors import UserError
 from oasis.keyframes.selection import MIN_SIDE
 from oasis.keyframes.settings import KeyFrameSettings
-from oasis.keyframes.stream import KeyFrameStream, Network, Output
 from oasis.networks import key_frames
-from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.steps import Step
-from oasis.networks.state import seeded
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.execution import Result
 from oasis.redundancy.executing.timing import Runnable, Timing
 from oasis.redundancy.inputs import samples
-from oasis.redundancy.inputs.samples import Sample
+from oasis.redundancy.inputs.samples import Frames, Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import tolerance_used
 from oasis.redundancy.ranking.axis import IMPORTANCE, Variant
@@ -42,6 +37,7 @@ from oasis.redundancy.reducing.reduction import ACCEPTED, Candidate, Reducer, de
 from oasis.redundancy.reducing.search import UNCHANGED, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT
 from oasis.runs.user_code import describe_error
+from oasis.stack.interface import Frame, Output, Stream
 
 NAME = "key frames"
 LEVELS = (1.0, 0.5, 0.2)
@@ -143,14 +139,21 @@ class KeyFrameSearch:
         if (named := variants[0][0]).level < MAX_COMPUTED:
             timing = self._timing(UNCHANGED.variant, 0, named.steps[0], final=False)
             variants[0] = named, variants[0][1] | {"timing": timing}
-            variants += [self._variant(named.steps[0].settings["tolerance"], control) for control in CONTROLS]
+            level, scored = named.steps[0].settings["tolerance"], variants[0][1]["clips"]
+            variants += [self._variant(level, control, scored) for control in CONTROLS]
         return variants, levels
 
-    def _variant(self, level: float, selection: str) -> tuple[Variant, Result]:
+    def _variant(self, level: float, selection: str, scored: Sequence[Any] = ()) -> tuple[Variant, Result]:
         settings, reducer = replace(self._settings, tolerance=level), self.reducer
 
+        def upscale(clip: Sample) -> Upscaled:
+            if selection == IMPORTANCE:
+                return self._upscale(clip, settings)
+            computed = next(row["frames"]["computed"] for row in scored if row["clip"] == clip.name)
+            return _control(clip.lq, reducer.verifier.original_frames(clip), torch.tensor(computed) == 1, selection)
+
         def score() -> dict[str, Any]:
-            outputs = ((clip, self._upscale(clip, settings, selection)) for clip in self._clips)
+            outputs = ((clip, upscale(clip)) for clip in self._clips)
             compare = functools.partial(reducer.verifier.compare, with_lpips=selection == IMPORTANCE)
             return {"clips": list(itertools.starmap(compare, outputs))}
 
@@ -168,34 +171,21 @@ class KeyFrameSearch:
         )
         return variant, {"flops_ratio": share, "clips": clips}
 
-    @torch.no_grad()
-    @seeded()
-    def _upscale(self, clip: Sample, settings: KeyFrameSettings, selection: str) -> Upscaled:
+    def _upscale(self, clip: Sample, settings: KeyFrameSettings) -> Upscaled:
         """Return what the original gives with key frames. Its outputs for whole frames are known from verification."""
-        model, lq = self.reducer.network.model, self._input(clip)
-        frames, scale = lq[0].transpose(0, 1), self.reducer.verifier.held_out.cropping.scale
-        stream = KeyFrameStream(frames, self._replayed(model, clip), scale, settings)
-        steps = list(stream.steps(with_noise=not self._unsuitable))
-        keys = [step for step in steps if isinstance(step, int)]
-        if self._unsuitable and selection == IMPORTANCE:  # it sees only the key frames, as a shorter clip
-            outputs = forward_clip(model, lq[:, :, keys])[0]
-            stream = KeyFrameStream(frames, lambda number, _: outputs[:, keys.index(number)], scale, settings)
-        if selection == IMPORTANCE:
-            return Upscaled.of(stream.outputs(steps))
-        return Upscaled.of(_control(stream, keys, selection))
+        network, known = self.reducer.network, self.reducer.verifier.original_frames(clip)
 
-    def _input(self, clip: Sample) -> Tensor:
-        network = self.reducer.network
-        return clip.input(network.options.device).to(getattr(network.model, "dtype", torch.float32))
+        def cached(inner: Stream) -> Stream:
+            def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+                frames = list(frames)
+                if self._unsuitable or frames[0].pixels.shape != clip.lq.shape[1:]:
+                    return inner(frames)
+                needed = (frame for frame in frames if frame.is_needed)
+                return (Output(one, video.to_network(known[one.number]).to(one.pixels.device)) for one in needed)
 
-    def _replayed(self, model: torch.nn.Module, clip: Sample) -> Network:
-        """Return a network that looks whole frames up, and computes only regions."""
-        lq, known = (
-            self._input(clip),
-            self.reducer.verifier.original_frames(clip).to(self.reducer.network.options.device),
-        )
-        network = key_frames.single_frames(model, lq[0].transpose(0, 1))
-        return lambda number, crop: network(number, crop) if crop else video.to_network(known[number])
+            return stream
+
+        return fresh_process.upscale(network.model, clip.lq, network.options.device, key_frames=settings, cached=cached)
 
     def _search(
         self, best: Candidate | None, levels: Sequence[float], tolerance: Tolerance
@@ -206,7 +196,6 @@ class KeyFrameSearch:
             used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED and computed_share(candidate.result["clips"]) <= MAX_COMPUTED:
                 timing = self._timing(base.variant, base.finetune, candidate.variant.steps[-1], final=True)
-                timing = capped_by_steps(timing, base.result["timing"])
                 candidate = replace(candidate, result=candidate.result | {"timing": timing})
                 if self.reducer.timer.is_faster("the model with key frames", timing["time_ratio_every_frame"]):
                     return candidate, rejected
@@ -246,35 +235,10 @@ class KeyFrameSearch:
         def compute() -> Timing:
             lossless = Runnable(reducer.network.model, reducer.timer.lossless)
             runnable = reducer.runnable(variant, finetune) if variant.steps else lossless
-            clips, model = [self._input(clip) for clip in self._clips], runnable.model
-            timer, with_key_frames = reducer.timer, key_frames.KeyFrameForward(model, settings)
-            if final and timer.can_time_whole(runnable, clips):
-                calls = [functools.partial(with_key_frames, lq) for lq in clips]
-                return timer.compare_on_clips(runnable, clips, calls, whole=True, final=final)
-            scale = reducer.verifier.held_out.cropping.scale
-            networks = [self._replayed(model, clip) for clip in self._clips]
-
-            def transfer(lq: Tensor, network: Network) -> float:
-                stream = KeyFrameStream(lq[0].transpose(0, 1), network, scale, settings)
-                outputs = stream.outputs(stream.steps(with_noise=not self._unsuitable))  # as in `_upscale`
-                return sum(output.computed == 1 for output in outputs) * lq[0, 0, 0].numel()
-
-            parts = [functools.partial(transfer, *pair) for pair in zip(clips, networks, strict=True)]
-            return timer.compare_on_clips(runnable, clips, parts, whole=False, final=final)
+            return reducer.timer.compare_on_clips(runnable, [clip.lq for clip in self._clips], settings, final=final)
 
         key = {"model": key_of(variant, finetune), "clips": reducer.verifier.key, "final": final, **step.settings}
         return reducer.cache.record("key-frame-time", compute, **key, **reducer.timer.key)
-
-
-def capped_by_steps(timing: Timing, per_frame: Timing) -> Timing:
-    """Return a timing with key frames whose speed-up over the original is at most the product of those of its steps.
-
-    Eager PyTorch can take twice as long in one set of rounds as in another, which is no merit of the reduced model.
-    """
-    if not per_frame.get("time_ratio"):
-        return timing
-    product = list(map(operator.mul, timing["time_ratio_every_frame"], per_frame["time_ratio"]))
-    return timing | {"time_ratio": max(timing["time_ratio"], product, key=statistics.median)}
 
 
 def computed_share(clips: Sequence[Any]) -> float:
@@ -283,10 +247,10 @@ def computed_share(clips: Sequence[Any]) -> float:
     return statistics.fmean(shares) if shares else math.nan
 
 
-def _control(stream: KeyFrameStream, keys: Sequence[int], selection: str) -> Iterator[Output]:
-    for number, frame in enumerate(stream.frames):
-        if number in keys or selection == "repeat":
-            output = stream.network(keys[bisect.bisect_right(keys, number) - 1], None)
-        else:
-            output = F.interpolate(frame[None].float(), scale_factor=stream.scale, mode="bicubic")[0]
-        yield Output(output.permute(1, 2, 0), float(number in keys))
+def _control(lq: Frames, original: Frames, is_key: Tensor, selection: str) -> Upscaled:
+    """Return the original's output for the key frames, and something cheap between them."""
+    frames = original.clone()
+    for number in (~is_key).nonzero().flatten().tolist():
+        enlarged = F.interpolate(video.to_network(lq[number, None]), frames.shape[2:], mode="bicubic")[0]
+        frames[number] = frames[number - 1] if selection == "repeat" else video.from_network(enlarged)
+    return Upscaled(frames, is_key.double())

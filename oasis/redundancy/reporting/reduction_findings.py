@@ -99,10 +99,10 @@ def _describe_with_key_frames(model: Candidate, reducer: Reducer) -> str:
     )
     references = f", {to_eager} as fast as eager PyTorch, {to_lossless} as fast as the lossless baseline"
     is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
-    method = "" if timing["whole"] else ", the transfer apart from the network to fit --budget"
+    method = "" if timing["whole"] else f", cropped to at most {timing['size'][1]}x{timing['size'][2]} to fit --budget"
     return (
         f"{model.variant.description}, with the network on {100 * share:.0f} % of the frames: {to_every_frame} as fast "
-        f"as on every frame{references * (not is_onnx)}; timed on the {timing['size'][0]} verified frames{method}"
+        f"as on every frame{references * (not is_onnx)}; timed on {timing['size'][0]} of the verified frames{method}"
     )
 
 

@@ -11,7 +11,6 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.dit import as_probe
-from oasis.model.oasis import Oasis
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.steps import Step, restrict_heads
 from oasis.redundancy.inputs.original_model import OriginalModel
@@ -27,6 +26,7 @@ from oasis.redundancy.ranking.axis import (
 from oasis.redundancy.ranking.head_importance import PASSES, ImportanceProbe, Site, flops_saved_per_head
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
+from oasis.stack.capabilities import capabilities_of
 
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
 """Shares of the units to change, and whether the controls also run at each."""
@@ -65,8 +65,11 @@ class Heads(Axis):
 
     def __init__(self, network: OriginalModel) -> None:
         super().__init__(network)
-        model, calls = network.model, list[AttentionCall]()
-        if isinstance(model, Oasis) and {pattern for layer in model.dit.patterns for pattern in layer} != {GLOBAL}:
+        model: Any = network.model
+        calls = list[AttentionCall]()
+        if capabilities_of(model).is_oasis and {pattern for layer in model.dit.patterns for pattern in layer} != {
+            GLOBAL
+        }:
             raise NotApplicable("the model is routed already; analyse the dense model")
         try:
             with _observing(model, calls.append):
@@ -95,7 +98,7 @@ class Heads(Axis):
         self.probe = ImportanceProbe([self.pattern], self.effects, with_kl=True)
 
     def _module(self, name: str) -> str:
-        return f"dit.{name}.self_attention" if isinstance(self.network.model, Oasis) else name
+        return f"dit.{name}.self_attention" if capabilities_of(self.network.model).is_oasis else name
 
     def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Record the effect and the KL divergence of every head."""
@@ -124,7 +127,7 @@ class Heads(Axis):
         rankings = {(IMPORTANCE, None): ranked, **self.random_orders([*removals.values()])}
         if any(kl.values()):
             rankings["kl", None] = [removals[key] for key in sorted(removals, key=kl.__getitem__)]
-        is_native, settings = isinstance(self.network.model, Oasis), {"pattern": self.pattern.name}
+        is_native, settings = capabilities_of(self.network.model).is_oasis, {"pattern": self.pattern.name}
         description = f"{{count}} of {{total}} heads restricted to {self.pattern.name}"
         template = self.template(description, settings, execution="real" if is_native else "hooked")
         total_flops = 0 if is_native else self.network.count.total
@@ -153,23 +156,23 @@ class Heads(Axis):
         return sums
 
     @staticmethod
-    def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
+    def build(model: Any, step: Step, network: OriginalModel) -> nn.Module:
         """Give the heads their pattern."""
-        if isinstance(model, Oasis):
+        if capabilities_of(model).is_oasis:
             return restrict_heads(model, step)
         return RestrictedHeads(model, step.units, parse_pattern(step.settings["pattern"]))
 
 
-def _default_pattern(model: nn.Module, grid: Grid) -> str:
-    if isinstance(model, Oasis):
+def _default_pattern(model: Any, grid: Grid) -> str:
+    if capabilities_of(model).is_oasis:
         return model.config.dit.local_patterns[-1]
     if grid.t > 1:
         return "frame"
     return "window-1x1" if grid.tokens <= LARGEST_WINDOW else "window-8x8"
 
 
-def _observing(model: nn.Module, observe: Observer) -> contextlib.AbstractContextManager[Any]:
-    if not isinstance(model, Oasis):
+def _observing(model: Any, observe: Observer) -> contextlib.AbstractContextManager[Any]:
+    if not capabilities_of(model).is_oasis:
         return watch(root_of(model), observe)
 
     def add_probe(dit: Any, args: Any, kwargs: Any) -> Any:

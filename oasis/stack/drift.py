@@ -1,4 +1,4 @@
-"""Detect the drift of a recurrent network, and replace drifting frames with those of a restarted state.
+"""Detect the drift of a recurrent network in a window of frames, and fade to the output of a restarted state.
 
 A network that was trained on short clips can pile up false detail on long ones. Its output then disagrees with the
 input more than that of a fresh state does on the same frames. The comparison with a fresh state cancels what is no
@@ -6,7 +6,7 @@ drift: the network's own denoising or colour shift, and the effects of cuts, fad
 """
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 import torch
@@ -15,12 +15,13 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.model.feather import linear_ramp
-from oasis.networks.base import CHUNK, Recurrent
-from oasis.networks.loading.custom import CustomNetwork
+from oasis.stack.capabilities import capabilities_of
 
 WINDOW, OVERLAP = 15, 3
 """Frames that a restarted state runs for, as in BasicVSR's training, and frames that it shares with the next one."""
 STRIDE = WINDOW - OVERLAP
+SAFE_LENGTH = 16
+"""Clips of at most so many frames are not checked."""
 TOLERANCE = 0.1
 """The excess disagreement, as a share of a fresh state's, from which frames drift.
 
@@ -38,17 +39,7 @@ FreshRun: TypeAlias = Callable[[Float[Tensor, "1 3 t h w"]], Frames]
 
 def can_drift(model: nn.Module, frames: int) -> bool:
     """Return whether a network may carry a state through a clip of this length for longer than a restarted one."""
-    if isinstance(model, CustomNetwork):
-        convention = model.convention
-        return bool(convention.takes_clips or convention.stateful) and frames > CHUNK
-    return isinstance(model, Recurrent) and frames > CHUNK
-
-
-def windows(first: int, stop: int) -> Iterator[tuple[range, range]]:
-    """Yield the frames of overlapping windows, each with those that the next window does not take over."""
-    for start in range(first, max(stop - OVERLAP, first + 1), STRIDE):
-        end = min(start + WINDOW, stop)
-        yield range(start, end), range(start, end if end == stop else start + STRIDE)
+    return capabilities_of(model).may_drift and frames > SAFE_LENGTH
 
 
 def checking_cost(height: int, width: int) -> float:
@@ -86,22 +77,6 @@ def join_window(
     for number, (earlier, weight) in enumerate(zip(tail, linear_ramp(OVERLAP).tolist(), strict=False)):
         frames[number] = torch.lerp(earlier.float(), frames[number].float(), weight)
     return frames[: len(output)], [frame.clone() for frame in frames[len(output) :]]
-
-
-def correct_chunk(run: FreshRun, lq: Float[Tensor, "1 3 t h w"], output: Float[Tensor, "1 3 t y x"]) -> range:
-    """Replace a chunk's frames in place with restarts, from the first window that drifts; return their indices."""
-    first = count = lq.shape[2]
-    tail: Frames = []
-    for window, final in windows(0, count):
-        inputs = lq[:, :, window.start : window.stop]
-        frames = output[:, :, final.start : final.stop].unbind(2)
-        fresh = run(inputs) if tail else restart_if_drifting(run, inputs, frames)
-        if fresh is not None:
-            first = min(first, window.start)
-            joined, tail = join_window(inputs, frames, fresh, tail, is_first=not window.start)
-            for number, frame in zip(final, joined, strict=True):
-                output[:, :, number] = frame
-    return range(first, count)
 
 
 def merge_spans(spans: Sequence[Sequence[int]]) -> list[list[int]]:

@@ -1,0 +1,71 @@
+"""Run a model on key frames only. See `oasis.keyframes` for the method."""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+
+import torch
+from jaxtyping import Float
+from torch import Tensor
+
+from oasis.deploy.runtime import running_crops
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.stream import KeyFrameStream, Network
+from oasis.stack.capabilities import Capabilities
+from oasis.stack.interface import Frame, Made, Output, Stream
+from oasis.video.regions import Box
+
+
+def on_key_frames(inner: Stream, capabilities: Capabilities, settings: KeyFrameSettings) -> Stream:
+    """Call `inner` for the key frames of a short clip and for some regions, and transfer the rest from them.
+
+    A model that cannot give single frames gets the key frames as a shorter clip.
+    """
+
+    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+        clip = list(frames)
+        lq = torch.stack([frame.pixels for frame in clip])
+        usable = replace(settings, regions=settings.regions and len(clip) > 2 and capabilities.takes_crops())
+        if capabilities.gives_single_frames:
+            network, steps = single_frames(inner, clip, capabilities), None
+        else:
+            known: dict[int, Output] = {}
+            network = lambda number, _: known[number].pixels  # noqa: E731
+            steps = list(KeyFrameStream(lq, network, capabilities.scale, usable).steps(with_noise=False))
+            keys = [step for step in steps if isinstance(step, int)]
+            known.update(zip(keys, inner([clip[key] for key in keys]), strict=True))
+        previous = None
+        for frame, output in zip(
+            clip, KeyFrameStream(lq, network, capabilities.scale, usable).outputs(steps), strict=True
+        ):
+            made: Made = (
+                "repeated" if output.frame is previous else "computed" if output.computed == 1 else "transferred"
+            )
+            previous = output.frame
+            yield Output(frame, output.frame.permute(2, 0, 1), made, output.computed)
+
+    return stream
+
+
+def single_frames(inner: Stream, clip: Sequence[Frame], capabilities: Capabilities) -> Network:
+    """Return a function that gives the output for any one frame of a clip, or for a crop of it."""
+    queue = deque[Frame]()
+    consecutive = inner(iter(queue.popleft, None))  # one call, which may reuse what it made for the last key frame
+
+    def request(number: int) -> list[Frame]:
+        if capabilities.is_frame_wise:
+            return [clip[number]]
+        return [replace(frame, is_needed=index == number) for index, frame in enumerate(clip)]
+
+    def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:
+        if crop is not None:
+            with running_crops():
+                (output,) = inner([replace(frame, pixels=frame.pixels[:, *crop.slices()]) for frame in request(number)])
+        elif capabilities.is_frame_wise:
+            queue.append(clip[number])
+            output = next(consecutive)
+        else:
+            (output,) = inner(request(number))
+        return output.pixels
+
+    return network

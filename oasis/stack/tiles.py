@@ -1,0 +1,89 @@
+"""Upscale frames in overlapping tiles, which get smaller if memory runs out."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+import torch
+from torch import Tensor
+
+from oasis.errors import UserError
+from oasis.model import cuda_graphs
+from oasis.model.feather import run_in_tiles
+from oasis.model.tiling import Tiling
+from oasis.runs.failures import is_out_of_memory
+from oasis.stack.capabilities import capabilities_of
+from oasis.stack.interface import Frame, Output, Stream, as_clip
+
+_Result = TypeVar("_Result")
+
+
+def in_tiles(inner: Stream, model: Any, tiling: Tiling, log: Callable[[str], Any] | None = None) -> Stream:
+    """Call `inner` for each tile, and blend the overlaps linearly.
+
+    With `log`, a lack of memory is reported there, and this and all later calls use smaller tiles.
+    """
+    capabilities = capabilities_of(model)
+
+    def upscale(clip: Sequence[Frame], tiling: Tiling) -> list[Output]:
+        height, width = clip[0].pixels.shape[1:]
+        if height <= tiling.height and width <= tiling.width:
+            return list(inner(clip))
+
+        def upscale_tile(tile: Tensor) -> Iterator[Tensor]:
+            frames = [replace(frame, pixels=pixels) for frame, pixels in zip(clip, tile[0].unbind(1), strict=True)]
+            return (output.pixels[None, :, None] for output in inner(frames))
+
+        needed, size = [frame for frame in clip if frame.is_needed], (tiling.height, tiling.width)
+        blended = run_in_tiles(upscale_tile, as_clip(clip), size, tiling.overlap, capabilities.scale, len(needed))
+        return list(map(Output, needed, blended[0].unbind(1)))
+
+    def retrying(clip: Sequence[Frame]) -> list[Output]:
+        nonlocal tiling
+        if log is None:
+            return upscale(clip, tiling)
+        failed_at = f"out of memory at frame {clip[0].number}"
+        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at, log)
+        return outputs
+
+    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+        for clip in ([frame] for frame in frames) if capabilities.is_frame_wise else [list(frames)]:
+            yield from retrying(clip)
+
+    return stream
+
+
+def retry_in_smaller_tiles(
+    attempt: Callable[[Tiling], _Result],
+    tiling: Tiling,
+    model: Any,
+    failed_at: str,
+    log: Callable[[str], Any],
+    *,
+    can_tile: bool = True,
+) -> tuple[_Result, Tiling]:
+    """Call `attempt` with a tiling, and with smaller ones while memory runs out; return its result and the tiling.
+
+    `failed_at` names the clip and the frame for messages, which go to `log`. Raises UserError if there is no smaller
+    tiling, or at the first failure without `can_tile`.
+    """
+    while True:
+        try:
+            return attempt(tiling), tiling
+        except (MemoryError, RuntimeError) as error:
+            if not is_out_of_memory(error):
+                raise
+        # Outside the except block, where the error no longer keeps tensors alive.
+        failure = f"{failed_at} with tiles of {tiling}"
+        smaller_tiling = tiling.halved() if can_tile else None
+        if smaller_tiling is None:
+            raise UserError(
+                f"{failure}, and the tiles cannot be made smaller automatically; try fewer frames, such as --tile "
+                "9x16x16"
+            )
+        log(f"{failure}; retrying with tiles of {smaller_tiling}")
+        tiling = smaller_tiling
+        cuda_graphs.release_graphs(model)
+        if torch.cuda.is_available():
+            torch.cuda.empty_cache()
