@@ -3,11 +3,13 @@
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
 
 from oasis import files
 from oasis.errors import UserError
+from oasis.runs.arguments import check_arguments
 from oasis.runs.default_folders import default_folder
 from oasis.score import arrays, custom_metrics, registry
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
@@ -188,6 +190,7 @@ def verify(
         >>> print(oasis.verify(gt + 1, gt + 2, gt=gt, metrics="psnr"))
         worse: fast is worse than base by psnr@y
     """
+    check_arguments(locals())
     if gt is not None and truth is not None:
         raise UserError("gt and truth are two names for the ground truth; pass only gt")
     truth = truth if gt is None else gt
@@ -204,7 +207,8 @@ def verify(
     inputs = {"base": base, "fast": fast, "truth": truth, "again": again}
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
-        paths = {role: arrays.as_path(clips, scratch / role) for role, clips in inputs.items() if clips is not None}
+        as_path = partial(arrays.as_path, gt=base if truth is None else truth)
+        paths = {role: as_path(clips, scratch / role) for role, clips in inputs.items() if clips is not None}
         request = VerifyRequest(
             base=paths["base"],
             variants={"fast": paths["fast"]},

@@ -15,6 +15,9 @@ CALLS = {
     "analyze": {"model": "bicubic", "out": "out"},
     "bench": {"methods": "bicubic"},
     "evaluate": {"outputs": CLIP, "gt": CLIP, "out": "out"},
+    "head_importance": {"model": None, "run": None},
+    "load_model": {"model": torch.nn.Upsample(scale_factor=2)},
+    "verify": {"base": CLIP, "fast": CLIP, "out": "out"},
     "upscale_video": {"source": "missing.mp4", "model": "bicubic"},
 }
 COUNTS, SWITCHES = [0, -1, 1.5, "2", True], ["no", "False", 2]
@@ -31,6 +34,10 @@ WRONG = {
     | dict.fromkeys(["strict", "opencv", "fetch"], SWITCHES)
     | {"per": ["clips", None], "mean": ["frame"], "align": [True], "baselines": [[CLIP]], "method": [1], "names": [1]}
     | {"layout": [4], "device": ["gpu"], "metrics": [5]},
+    "head_importance": {"passes": COUNTS, "seed": [-1, 0.5]},
+    "load_model": dict.fromkeys(["stateful", "align_corners", "key_frames"], SWITCHES)
+    | {"window": COUNTS, "window_target": ["1"], "device": ["gpu"], "weights": [{"bias": 1}], "name": [1]},
+    "verify": {"workers": COUNTS, "margin": [0.1], "align": [["common"]], "out": [1]},
     "upscale_video": dict.fromkeys(["frames", "scale"], COUNTS)
     | dict.fromkeys(["overwrite", "lossless", "key_frames"], SWITCHES)
     | {"source": [CLIP, None], "out": [1], "device": ["gpu"]},

@@ -16,6 +16,7 @@ from oasis.report.html import file_names
 from oasis.score.align.check import UNSTATED
 from oasis.score.align.policy import MATRICES, Matrix
 from oasis.video import folders
+from oasis.video.source import has_high_bit_depth
 
 SEED = 0
 FIRST_FRAMES = 10
@@ -170,7 +171,7 @@ class PreparedDataset:
         """Return the generated LQ input of a clip, and its ground truth cropped to multiples of 4."""
         lq = folder / "lq" / stem
         cropped = folder / "gt" / stem
-        gt_hash = self.original.hashes.get(gt) or folders.hash_clip_files(gt)
+        gt_hash = (self.original.hashes.get(gt) or folders.hash_clip_files(gt)) + _depth_mark(gt)
 
         def degrade() -> None:
             shutil.rmtree(cropped, ignore_errors=True)
@@ -206,17 +207,24 @@ def first_frames(path: Path, count: int, target: Path, matrix: int | None = None
             (target / frame.name).symlink_to(frame.resolve())
         return target
     video_path = target.with_name(f"{target.name}.mkv")
-    made_of = [folders.hash_clip_files(path), matrix]
+    made_of = [folders.hash_clip_files(path) + _depth_mark(path), matrix]
 
     def write() -> None:
         video_path.parent.mkdir(parents=True, exist_ok=True)
-        frames = itertools.islice(video.frame_arrays(path, untagged=matrix and MATRICES[matrix]), count)
+        frames = itertools.islice(
+            video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
+        )
         video.write_clip(video_path, map(video.frames_to_tensor, frames), video.clip_info(path, frames=2).fps)
 
     runs.Store(target.parent / "checked").refresh(
         target.name, write, lambda _: {"of": made_of, "made": _hashes(video_path)}
     )
     return video_path
+
+
+def _depth_mark(path: Path) -> str:
+    """Return a suffix for cache keys, because earlier versions made 8-bit copies of deeper clips."""
+    return " high bit depth" if has_high_bit_depth(path) else ""
 
 
 def hash_if_readable(path: Path) -> str:

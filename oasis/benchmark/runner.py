@@ -40,6 +40,7 @@ from oasis.report.board.datasets import input_name, title
 from oasis.report.board.site import GT_NAME
 from oasis.runs import limits
 from oasis.runs.formatting import format_duration
+from oasis.score import bit_depth
 from oasis.score.metrics.feature_cache import caching_features
 
 
@@ -280,6 +281,7 @@ class Bench:
                 *prepared.caveats(),
                 *method.caveats(prepared.original),
                 *self._warn_of_drift(step, outputs),
+                *bit_depth.describe(scored.rows, scored.fingerprint),
             ),
             seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
             busy=elapsed is not None and elapsed.busy,

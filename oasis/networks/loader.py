@@ -23,6 +23,7 @@ from oasis.networks.spec import Convention, ModelSpec
 from oasis.networks.state import copy_module, seeded
 from oasis.routing import RoutingTable
 from oasis.runs import user_code
+from oasis.runs.arguments import check_arguments
 
 __all__ = ["Convention", "LoadedModel", "Model", "ModelSpec", "kind_of", "load"]
 
@@ -65,6 +66,7 @@ def load(
         UserError: If the model is unknown, the checkpoint does not fit, or no calling convention works.
         FileNotFoundError: If a file or published weights are missing.
     """
+    check_arguments(locals())
     if unknown := convention.keys() - {field.name for field in fields(Convention)}:
         raise UserError(f"unknown option {min(unknown)!r}; choose from {', '.join(f.name for f in fields(Convention))}")
     dtype = None if dtype is None else _dtype_name(dtype)

@@ -9,6 +9,7 @@ from typing import Any
 
 from oasis.errors import UserError
 from oasis.networks.loading import cells
+from oasis.runs.arguments import check_arguments
 from oasis.score.metric_conventions import RANGES as RANGES
 
 LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")
@@ -88,8 +89,9 @@ class Convention:
         """Normalize alternative spellings, such as ``"(b, t, c, h, w)"`` and ``(-1, 1)``, and validate."""
         for name, allowed in _CHOICES.items():
             object.__setattr__(self, name, _choice(name, getattr(self, name), allowed))
+        check_arguments(vars(self))
         for name in _POSITIVE:
-            if (value := getattr(self, name)) is not None and (not isinstance(value, int) or value < 1):
+            if (value := getattr(self, name)) is not None and (type(value) is not int or value < 1):
                 raise UserError(f"{name} is {value!r}; it must be a positive integer")
         if self.window_target is not None and not 0 <= self.window_target < (self.window or 0):
             raise UserError(f"window_target is {self.window_target}; it must be an index into window={self.window}")

@@ -14,6 +14,7 @@ from skimage.metrics import structural_similarity
 import oasis
 from oasis import runs, video
 from oasis.cli import main
+from oasis.files import tables
 from oasis.score import bit_depth, comparability, registry
 from oasis.score.explain import all_protocols
 from oasis.score.metrics import pixel
@@ -183,3 +184,16 @@ def test_scores_of_rounded_and_of_deep_frames_are_told_apart(tmp_path):
 
     assert kinds("output") == {"caution"}
     assert "different" in kinds("both")
+
+
+@pytest.mark.slow
+def test_bench_keeps_the_depth_of_videos_that_it_truncates(tmp_path):
+    output, gt = pair(top=1023, frames=4, size=(64, 64))
+    for clip, path in ((output, "outputs/a.mkv"), (gt, "data/a.mkv")):
+        encode(np.moveaxis(clip[..., [1, 2, 0]], -1, 1), "gbrp10le", tmp_path / path)
+    options = {"metrics": "psnr@rgb,psnr@grey", "limit": 3, "timing": False, "out": tmp_path / "bench"}
+    result = oasis.bench({"mine": tmp_path / "outputs"}, data=tmp_path / "data", **options)
+    (path,) = (tmp_path / "bench" / "work" / "scores").glob("*/mine/scores.csv")
+    row = tables.read_rows(path, tables.Score)[0][0]
+    assert row.value == pytest.approx(psnr(output[:3] / 1023, gt[:3] / 1023), abs=0.01)
+    assert "rounded to 8 bits" in " ".join(str(result).split())

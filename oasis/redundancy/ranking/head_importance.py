@@ -10,12 +10,12 @@ import pandas as pd
 import torch
 from torch import Tensor, nn
 
-from oasis.errors import UserError
 from oasis.heads import AttentionCall, ModelAdapter, parse_local_patterns, watch
 from oasis.heads.calls import Contents
 from oasis.redundancy.ranking.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 from oasis.routing import Pattern
 from oasis.routing.pairs import attended_pairs
+from oasis.runs.arguments import check_arguments
 
 CELLS_PER_SIDE, PASSES = 4, 4
 """Restricting a head changes neighbouring tokens alike, so cells are large, and more cotangents make up for it."""
@@ -108,8 +108,7 @@ def head_importance(
     Example:
         >>> table = oasis.head_importance(vit, lambda: vit(images).logits, ["window-4x4"])  # doctest: +SKIP
     """
-    if passes < 1:
-        raise UserError(f"passes is {passes}; use an integer of at least 1")
+    check_arguments(locals())
 
     def observed(probe: ImportanceProbe) -> Tensor:
         with watch(model, probe, tokens=tokens):
