@@ -19,6 +19,11 @@ ROWS_PER_FEATURE, MIN_ROWS, MAX_ROWS = 16, 4096, 10_000
 MAX_GROWTH = 4
 """An extreme clip may widen the ranges of a layer by this factor. Beyond it the float network itself blows up, as SPAN
 does on saturated colours, and steps that covered that would be too coarse for everything else."""
+MASKING, TAIL = 0.01, 512
+"""Errors at strong edges are masked, and count this much of those in flat regions. So many of the most extreme values
+of each channel are kept, to find how far its range may be cut."""
+FLAT = 0.1
+"""The variance below which a patch counts as flat, as a share of that in a detailed clip."""
 TRANSPOSED = (nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d)
 
 
@@ -45,6 +50,10 @@ class LayerStatistics:
         grams: Weighted sums of products of features, for each block of `channel_blocks`.
         sums: Weighted sums of all features.
         weight: The sum of the weights.
+        masking: Whether flat patches weigh more than others. Only then are the following recorded.
+        tails: The `TAIL` largest values of each channel and of its negative, and their weights.
+        pixels: The sum of the weights of all values of a channel.
+        variance: The largest mean variance within the patches of one call.
     """
 
     low: Any = torch.inf
@@ -52,6 +61,23 @@ class LayerStatistics:
     grams: list[Tensor] = field(default_factory=list)
     sums: Any = 0.0
     weight: float = 0.0
+    masking: bool = False
+    tails: tuple[Float[Tensor, "2 c n"], ...] = ()
+    pixels: float = 0.0
+    variance: float = 1e-20
+
+    def range(self, levels: int) -> tuple[Float[Tensor, "c"], Float[Tensor, "c"]]:
+        """Return the range of each channel. With masking, it ends where clipping costs what finer steps gain."""
+        if not self.tails:
+            return self.low.cpu(), self.high.cpu()
+        values, order = self.tails[0].cpu().sort(descending=True)
+        weights = self.tails[1].cpu().gather(2, order)
+        excess = ((weights * values).cumsum(2) - weights.cumsum(2) * values) / self.pixels
+        ends = values[..., :1]
+        for _ in range(3):  # the derivatives of both squared errors are equal at the best end
+            allowed = ends.sum(0) / (12 * levels**2 * MASKING)
+            ends = values.gather(2, ((excess <= allowed).sum(2, keepdim=True) - 1).clamp(min=0))
+        return -ends[1, :, 0], ends[0, :, 0]
 
 
 def channel_blocks(layer: Any) -> list[slice]:
@@ -79,9 +105,11 @@ def padding_of(layer: Any) -> list[int]:
     return list(layer._reversed_padding_repeated_twice)
 
 
-def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) -> dict[str, LayerStatistics]:
+def collect_statistics(
+    layers: Mapping[str, nn.Module], passes: Sequence[Pass], *, masking: bool = False
+) -> dict[str, LayerStatistics]:
     """Run the calibration passes, and return the statistics of every layer that ran with finite inputs."""
-    statistics = {name: LayerStatistics() for name in layers}
+    statistics = {name: LayerStatistics(masking=masking) for name in layers}
     generator, total_frames = torch.Generator().manual_seed(0), sum(clip.frames for clip in passes)
     for clip in passes:
         if clip.is_extreme and _blows_up(clip, layers, statistics):
@@ -146,12 +174,29 @@ def _record(
     rows = min(max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop), MAX_ROWS)
     rows = -(-rows * len(inputs) // total_frames) if layer.weight.ndim == 4 else -(-rows // passes)
     patches = sample_patches(layer, inputs, rows, generator)
+    weights = patches.new_full((len(patches), 1), weight)
+    if statistics.masking:
+        _record_tails(statistics, inputs, weight)
+        variance = patches.var(2, correction=0).mean(1, keepdim=True)
+        statistics.variance = max(statistics.variance, float(variance.mean()))
+        weights /= FLAT + variance / statistics.variance
     features = [patches[:, block].flatten(1) for block in blocks]
     statistics.grams = statistics.grams or [block.new_zeros(block.shape[1], block.shape[1]) for block in features]
     for gram, block in zip(statistics.grams, features, strict=True):
-        gram.addmm_(block.T, block, alpha=weight)
-    statistics.sums = statistics.sums + weight * patches.sum(0)
-    statistics.weight += weight * len(patches)
+        gram.addmm_(block.T, block * weights)
+    statistics.sums = statistics.sums + (patches * weights[..., None]).sum(0)
+    statistics.weight += float(weights.sum())
+
+
+def _record_tails(statistics: LayerStatistics, inputs: Float[Tensor, "b c ..."], weight: float) -> None:
+    channels = inputs.transpose(0, 1).flatten(1)
+    statistics.pixels += weight * channels.shape[1]
+    values = torch.stack([channels, -channels])
+    weights = torch.full_like(values, weight)
+    if statistics.tails:
+        values, weights = (torch.cat(pair, 2) for pair in zip(statistics.tails, (values, weights), strict=True))
+    values, order = values.topk(min(TAIL, values.shape[2]), sorted=False)
+    statistics.tails = values, weights.gather(2, order)
 
 
 def sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Generator) -> Float[Tensor, "n c taps"]:

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._python_dispatch import _disable_current_modes
 
+from oasis.deploy.denoising import filters_of
 from oasis.deploy.no_ops import remove_no_ops
 from oasis.deploy.quantization import file_properties
 from oasis.deploy.runtime import GraphError, Session
@@ -43,7 +44,10 @@ class _Function(nn.Module):
 
     def forward(self, *inputs: Tensor) -> Any:
         torch._C._jit_set_onnx_log_enabled(False)  # the exporter turns it on, and prints the whole graph if it fails
-        return self.function[0](*inputs)
+        result = self.function[0](*inputs)
+        for noise_filter in filters_of(self.owner).values():
+            result = noise_filter.apply(result)
+        return result
 
 
 def export_graph(
@@ -60,7 +64,7 @@ def export_graph(
 
     Args:
         function: Takes tensors, and returns a tensor or a flat sequence of them.
-        owner: The module that holds its weights.
+        owner: The module that holds its weights. If it has a noise filter, the result is frames, and is filtered.
         example: Its arguments.
         inputs: The name and the free dimensions of each argument.
         outputs: The same for each result.

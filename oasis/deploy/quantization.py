@@ -20,7 +20,8 @@ from torch import Tensor, nn
 from oasis.deploy.calibration import TRANSPOSED, LayerStatistics, channel_blocks, padding_of, taps_of
 
 MAX_WEIGHT = 63
-"""Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
+"""Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate. In plain 2D
+convolutions the pairs are known to be neighbouring input channels, so two weights share twice this limit."""
 MAX_SYMMETRIC_WEIGHT = 127
 """TensorRT's kernels add in 32 bits, so its weights have 8."""
 SYMMETRIC_PROPERTY = "oasis.symmetric_int8"
@@ -91,7 +92,8 @@ def quantize(layer: Any, statistics: LayerStatistics, *, symmetric: bool = False
     groups, taps = len(filters), taps_of(layer)
     filters = filters * steps.view(groups, 1, -1, 1)
     means = (statistics.sums.cpu() / statistics.weight / steps[:, None]).view(groups, -1, taps)
-    scale = (_largest_weights(layer, filters) / largest).clamp(min=1e-20)
+    has_pairs = isinstance(layer, nn.Conv2d) and groups == 1 and layer.in_channels % 4 == 0 and not symmetric
+    scale, limits = _paired_limits(filters) if has_pairs else _limits(layer, filters, largest)
     levels = torch.empty_like(filters)
     for block, gram in zip(channel_blocks(layer), statistics.grams, strict=True):
         group, start = divmod(block.start, filters.shape[2])
@@ -99,7 +101,8 @@ def quantize(layer: Any, statistics: LayerStatistics, *, symmetric: bool = False
         divisor, mean = steps[block].repeat_interleave(taps).double(), means[group, channels].flatten().double()
         covariance = gram.cpu().double() / statistics.weight / divisor / divisor[:, None] - torch.outer(mean, mean)
         target = filters[group, :, channels].flatten(1) / scale[group, :, None]
-        levels[group, :, channels] = _round_with_feedback(target, covariance, largest).unflatten(1, (-1, taps))
+        rounded = _round_with_feedback(target, covariance, limits[:, group, :, channels].flatten(2))
+        levels[group, :, channels] = rounded.unflatten(1, (-1, taps))
     error = torch.einsum("goct,gct->go", filters - levels * scale[..., None, None], means)
     parameters = _in_layout_of(layer, 1 / steps, zero_point, levels * spacing, scale / spacing, error)
     return replace(parameters, symmetric=symmetric)
@@ -112,12 +115,21 @@ def _as_filters(layer: Any) -> Float[Tensor, "groups filters channels taps"]:
     return rearrange(weight, "(g o) c ... -> g o c (...)", g=groups)
 
 
-def _largest_weights(layer: Any, filters: Tensor) -> Float[Tensor, "groups filters"]:
+def _limits(layer: Any, filters: Tensor, limit: int) -> tuple[Float[Tensor, "groups filters"], Float[Tensor, "2 ..."]]:
+    """Return the scale of each filter, and how many levels each weight may lie above and below zero."""
     largest = filters.abs().amax((2, 3))
     if isinstance(layer, TRANSPOSED):  # one scale for all taps of an output channel
         taps = layer.weight.shape[2:].numel()
         largest = repeat(largest.view(-1, taps).amax(1), "o -> 1 (o k)", k=taps)
-    return largest
+    return (largest / limit).clamp(min=1e-20), torch.tensor(float(limit)).expand(2, *filters.shape)
+
+
+def _paired_limits(filters: Tensor) -> tuple[Float[Tensor, "groups filters"], Float[Tensor, "2 ..."]]:
+    """Return the same if the weights of one sign in two neighbouring channels may add up to 128."""
+    sides = torch.stack([filters, -filters]).clamp(min=0)
+    sums = repeat(sides[..., ::2, :] + sides[..., 1::2, :], "s g o c t -> s g o (c 2) t")
+    scale = (sums.amax((0, 3, 4)) / (2 * MAX_WEIGHT)).clamp(min=1e-20)
+    return scale, (MAX_WEIGHT + 1 + (sides - sums / 2) / scale[..., None, None]).floor()
 
 
 def _in_layout_of(
@@ -136,7 +148,8 @@ def _input_steps(
     layer: Any, filters: Tensor, statistics: LayerStatistics, *, symmetric: bool
 ) -> tuple[Float[Tensor, "c"], int]:
     """Return the step of each channel, and the zero point that they share, with the least noise in the output."""
-    low, high = statistics.low.cpu().clamp(max=0), statistics.high.cpu().clamp(min=0)
+    low, high = statistics.range(MAX_LEVEL)
+    low, high = low.clamp(max=0), high.clamp(min=0)
     smallest = (MIN_RANGE * (high - low).mean() / MAX_LEVEL).clamp(min=1e-12)
     if not low.any() and not symmetric:
         return (high / MAX_LEVEL).clamp(min=smallest), 0
@@ -149,7 +162,9 @@ def _input_steps(
     return steps[best], int(zero_points[best])
 
 
-def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[Tensor, "d d"], largest: int) -> Tensor:
+def _round_with_feedback(
+    weights: Float[Tensor, "filters d"], covariance: Float[Tensor, "d d"], limits: Float[Tensor, "2 filters d"]
+) -> Tensor:
     """Round weights to integers one input at a time, and let the later inputs make up for each error.
 
     The covariance is in squared levels of the input, so rounding the input adds 1/12 to its diagonal.
@@ -164,12 +179,13 @@ def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[
     feedback = torch.linalg.cholesky(inverse, upper=True)
     feedback = (feedback / feedback.diagonal()[:, None]).float().numpy()
     columns = weights.T.float().contiguous().numpy()
+    above, below = limits[..., order].mT.contiguous().numpy()
     for start in range(0, len(columns), _BLOCK):
         stop = min(start + _BLOCK, len(columns))
         errors = columns[start:stop].copy()
         for index in range(start, stop):
             exact = columns[index] - feedback[start:index, index] @ errors[: index - start]
-            columns[index] = exact.round().clip(-largest, largest)
+            columns[index] = exact.round().clip(-below[index], above[index])
             errors[index - start] = exact - columns[index]
         columns[stop:] -= feedback[start:stop, stop:].T @ errors
     return torch.from_numpy(columns).T[:, order.argsort()]

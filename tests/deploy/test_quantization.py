@@ -89,7 +89,12 @@ def test_the_simulation_equals_rounding_by_hand_and_is_near_the_float_layer(kind
     expected = with_weights(plain, parameters.weight * scale, parameters.bias, levels)
     torch.testing.assert_close(layer(inputs), expected, atol=1e-4, rtol=1e-4)
     assert relative_error(layer(inputs), plain(inputs)) < 0.02
-    assert parameters.weight.abs().max() <= 63 and (zero == 0) == (not signed)
+    assert (zero == 0) == (not signed)
+    if isinstance(plain, nn.Conv2d) and plain.groups == 1:  # 255 times the sum of a pair must fit into 16 bits
+        pairs = parameters.weight.int().unflatten(1, (-1, 2))
+        assert 120 < max(side.clamp(min=0).sum(2).max() for side in (pairs, -pairs)) <= 128
+    else:
+        assert parameters.weight.abs().max() <= 63
 
 
 @pytest.mark.parametrize("signed", [True, False])
@@ -143,15 +148,33 @@ def test_it_is_far_more_exact_than_min_max_rounding(kind):
     assert abs(float((layer(inputs) - plain(inputs)).mean())) < 1e-3 * float(plain(inputs).std())
 
 
-def test_the_largest_products_do_not_saturate():
-    layer = nn.Conv2d(64, 16, 3, bias=False).requires_grad_(False)
-    nn.init.ones_(layer.weight)
-    inputs = torch.rand(1, 64, 24, 24, generator=torch.Generator().manual_seed(0))
+@pytest.mark.parametrize("kernel", [1, 3])
+@pytest.mark.parametrize(("channels", "pattern"), [(64, [1.0]), (64, [1, 0]), (12, [0, 1, 1, 0]), (10, [1, 0])])
+def test_the_largest_products_do_not_saturate(channels, pattern, kernel, onnxruntime):
+    layer = nn.Conv2d(channels, 16, kernel, bias=False).requires_grad_(False)
+    layer.weight[:] = torch.tensor(pattern).repeat(channels // len(pattern)).view(-1, 1, 1)
+    inputs = torch.rand(1, channels, 24, 24, generator=torch.Generator().manual_seed(0))
     statistics = collect_statistics({"": layer}, [Pass(lambda: layer(inputs), 1)])[""]
     layer.forward = quantization.Int8Forward(layer, quantization.quantize(layer, statistics))
     brightest = torch.ones_like(inputs)
-    output = Session(export_graph(layer, layer, [brightest], {"input": {}}, {"output": {}}))(brightest)[0]
-    np.testing.assert_allclose(output, 64 * 9, rtol=0.02)
+    graph = export_graph(layer, layer, [brightest], {"input": {}}, {"output": {}})
+    other = onnxruntime.InferenceSession(graph).run(None, {"input": brightest.numpy()})[0]
+    for output in (Session(graph)(brightest)[0], other):
+        np.testing.assert_allclose(output, float(layer.weight[0].sum()), rtol=0.02)
+
+
+def test_masking_cuts_rare_values_and_makes_flat_regions_more_exact():
+    torch.manual_seed(0)
+    layer = nn.Conv2d(16, 16, 3, padding=1).requires_grad_(False)
+    flat = 0.05 * torch.randn(4, 16, 64, 64)
+    with_edges = flat + torch.randn_like(flat) * (torch.rand(4, 1, 64, 64) < 0.005)
+    passes, errors, ranges = [Pass(functools.partial(layer, frame[None]), 1) for frame in with_edges], [], []
+    for masking in (False, True):
+        statistics = collect_statistics({"": layer}, passes, masking=masking)[""]
+        forward = quantization.Int8Forward(layer, quantization.quantize(layer, statistics))
+        errors.append(relative_error(forward(flat), layer(flat)))
+        ranges.append(torch.stack(statistics.range(255)).abs())
+    assert (ranges[1] < ranges[0]).all() and (ranges[1] > 0.3).all() and errors[1] < 0.6 * errors[0]
 
 
 def test_silent_inputs_stay_finite_and_nan_inputs_get_no_statistics():

@@ -10,6 +10,7 @@ from torch import Tensor, nn
 
 from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
+from oasis.deploy.denoising import NoiseFilter, filters_of
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy import quality
@@ -23,6 +24,7 @@ GENERATED_FRAMES = 3
 EXTREME_WEIGHT = 0.2
 """The weight of all extreme frames, relative to that of all others. By their own error they would hardly count."""
 _clips = WeakKeyDictionary[OriginalModel, list[tuple[Sample, float, bool]]]()
+_denoised = WeakKeyDictionary[OriginalModel, Mapping[str, Int8Parameters]]()
 
 
 def generated_cropping(network: OriginalModel) -> Cropping:
@@ -46,25 +48,45 @@ def parameters_of_original(network: OriginalModel) -> Mapping[str, Int8Parameter
     return network.int8_parameters
 
 
-def attach_int8(network: OriginalModel, model: nn.Module, names: Iterable[str], *, symmetric: bool = False) -> None:
+def attach_int8(
+    network: OriginalModel, model: nn.Module, names: Iterable[str], *, symmetric: bool = False, denoised: bool = False
+) -> None:
     """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again.
 
     With `symmetric`, the variant is calibrated for TensorRT's rules, and loses any int8 layers that it had.
+    With `denoised`, it is calibrated for flat regions at the expense of strong edges, and gets a `NoiseFilter`.
     """
     names = list(names)
     if symmetric:
         detach_int8(model)
     if symmetric or not _is_copy(model, network.model):
-        parameters: Mapping[str, Int8Parameters] = _calibrate(network, model, names, symmetric=symmetric)
+        parameters = _calibrate(network, model, names, symmetric=symmetric, masking=denoised)
+    elif denoised:
+        if network not in _denoised:
+            _denoised[network] = _calibrate(network, model, list(parameters_of_original(network)), masking=True)
+        parameters = _denoised[network]
     else:
         parameters = parameters_of_original(network)
+    exact = _frames_for_noise(network, model) if denoised else []
     for name in parameters.keys() & names:
         layer = root_of(model).get_submodule(name)
         vars(layer)["forward"] = Int8Forward(layer, parameters[name])
+    if denoised:
+        errors = [after - before for after, before in zip(_frames_for_noise(network, model), exact, strict=True)]
+        model.register_forward_hook(NoiseFilter.fit(errors))
+
+
+def _frames_for_noise(network: OriginalModel, model: nn.Module) -> list[Tensor]:
+    """Return a model's outputs for two calibration clips and the smooth ones."""
+    clips = *network.calibration[:2], *generated_clips.smooth_samples("train", generated_cropping(network))
+    with network.scoring_deployment.installed(model):
+        return [quality.to_frames(forward_clip(model, clip.input(network.options.device))) for clip in clips]
 
 
 def detach_int8(model: nn.Module) -> None:
-    """Let all layers compute in floating point again, in place."""
+    """Let all layers compute in floating point again, without a noise filter, in place."""
+    for key in filters_of(model):
+        del model._forward_hooks[key]
     for layer in model.modules():
         if isinstance(vars(layer).get("forward"), Int8Forward):
             del vars(layer)["forward"]
@@ -76,8 +98,8 @@ def _is_copy(model: nn.Module, original: nn.Module) -> bool:
 
 
 def _calibrate(
-    network: OriginalModel, model: nn.Module, names: Sequence[str], *, symmetric: bool = False
-) -> dict[str, Int8Parameters]:
+    network: OriginalModel, model: nn.Module, names: Sequence[str], *, symmetric: bool = False, masking: bool = False
+) -> Mapping[str, Int8Parameters]:
     modules = dict(root_of(model).named_modules())  # some layers may have gone with a removed block
     layers = {name: modules[name] for name in names if name in modules and not quantization.exclusion(modules[name])}
     if not layers:
@@ -88,7 +110,7 @@ def _calibrate(
         for sample, weight, is_extreme in _weighted_clips(network)
     ]
     with network.scoring_deployment.installed(model):
-        statistics = collect_statistics(layers, passes)
+        statistics = collect_statistics(layers, passes, masking=masking)
     return {
         name: quantization.quantize(layers[name], statistics.pop(name), symmetric=symmetric)
         for name in list(statistics)

@@ -229,7 +229,8 @@ class Reducer:
         for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
             if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
-            for proposal in self.proposals.propose(family, levels, axes, tolerance, target, finetune):
+            whole = self.timer.export_plan.whole
+            for proposal in self.proposals.propose(family, levels, axes, tolerance, target, finetune, can_filter=whole):
                 if proposal.expected_time < best_time * 1.05:
                     timing = self._timing(proposal.variant, proposal.finetune, to_beat=best_time)
                     if self._beats(proposal.variant, timing, best_time):

@@ -42,6 +42,9 @@ HALF_TYPE_TIME = 0.4
 """The expected time in a 16-bit type, as a share of the lossless time."""
 TRADED_LEVELS = 3
 """Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
+FILTER_FLOPS, MIN_FILTER_GAIN = 2500, 0.97
+"""The noise filter takes about as long as so many FLOPs for each output pixel. It is tried with those levels of int8
+that are then expected to take at most this share of the time of the strongest acceptable one without it."""
 MIN_OPTIONAL_SHARE = 0.05
 """Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
 FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
@@ -129,9 +132,35 @@ class Search:
         tolerance: Tolerance,
         target: float,
         finetune: int,
+        *,
+        can_filter: bool = False,
     ) -> list[Proposal]:
-        """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning."""
+        """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning.
 
+        With `can_filter`, the same for stronger levels of int8 with a noise filter comes first.
+        """
+        proposals = self._propose(family, levels, axes, tolerance, target, finetune)
+        if not can_filter or family not in (INT8, INT8_EVERYWHERE):
+            return proposals
+        bound = MIN_FILTER_GAIN * (proposals[0].precision.time if proposals else 1)
+        stronger = [level for level in map(self._filtered, levels) if level.time <= bound]
+        return self._propose(family, stronger, axes, tolerance, target, finetune) + proposals
+
+    def _filtered(self, level: Change) -> Change:
+        pixels = self.network.output(self.network.calibration[0])[0, 0].numel()
+        step = replace(level.steps[0], settings=STATIC_INT8 | {"denoised": True})
+        time = level.time + FILTER_FLOPS * pixels / max(self.network.count.total, 1)
+        return Change((step,), f"{level.description} with a noise filter", time)
+
+    def _propose(
+        self,
+        family: str,
+        levels: Sequence[Change],
+        axes: Sequence[str],
+        tolerance: Tolerance,
+        target: float,
+        finetune: int,
+    ) -> list[Proposal]:
         def combine(precision: Change, pruning: Change, finetune_steps: int = 0) -> Proposal:
             if precision.time * pruning.time <= self.rejected_times.get(family, 0):
                 return Proposal(family, precision, pruning, math.inf, finetune_steps)

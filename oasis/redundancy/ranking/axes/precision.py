@@ -127,5 +127,5 @@ class Precision(Axis):
     def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:
         """Quantise layers, or change the type in which the model computes."""
         if is_static_int8(step):
-            static_int8.attach_int8(network, model, step.units)
+            static_int8.attach_int8(network, model, step.units, denoised=step.settings.get("denoised", False))
         return set_precision(model, step)

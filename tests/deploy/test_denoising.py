@@ -1,0 +1,59 @@
+"""The noise filter cleans flat regions, leaves detail alone, and exports for frames of any size."""
+
+import onnx_rules
+import pytest
+import torch
+from torch import nn
+
+from oasis.deploy.denoising import NoiseFilter
+from oasis.deploy.export import export_graph
+from oasis.deploy.runtime import Session
+
+NOISE = 0.006
+
+
+def noise(*shape, seed=0):
+    return torch.randn(shape, generator=torch.Generator().manual_seed(seed))
+
+
+@pytest.fixture(scope="module")
+def fitted():
+    errors = NOISE * noise(1, 3, 128, 128)
+    errors[..., :64] *= 20  # larger errors at edges must not raise the estimate
+    return NoiseFilter.fit([errors])
+
+
+def test_noise_goes_from_a_gradient_and_a_faint_texture_stays(fitted):
+    clean = torch.linspace(0.4, 0.5, 160).expand(1, 3, 96, 160).clone()
+    clean[..., 80:] += 5 * NOISE * noise(1, 1, 96, 80, seed=1)
+    noisy = clean + NOISE * noise(1, 3, 96, 160, seed=2)
+    filtered = fitted.apply(noisy)
+    assert (filtered - clean)[..., :64].square().mean().sqrt() < 0.3 * NOISE
+    assert (filtered - noisy)[..., 96:].square().mean().sqrt() < 0.1 * NOISE
+
+
+def test_without_noise_it_changes_nothing():
+    image = 0.5 + 0.01 * noise(2, 3, 33, 47)
+    image[..., :20] = 0
+    torch.testing.assert_close(NoiseFilter.fit([torch.zeros(1, 3, 32, 32)]).apply(image), image, atol=1e-5, rtol=0)
+
+
+def test_the_hook_filters_each_frame_of_a_clip_in_its_own_range(fitted):
+    frames = 0.5 + NOISE * noise(3, 3, 32, 40)
+    model = nn.Identity()
+    model.register_forward_hook(fitted)
+    output = model(2 * frames.transpose(0, 1)[None] - 1)
+    expected = torch.cat([fitted.apply(frame[None]) for frame in frames])
+    torch.testing.assert_close((output[0].transpose(0, 1) + 1) / 2, expected)
+
+
+@pytest.mark.parametrize("size", [(64, 80), (37, 51), (18, 130), (4, 4), (2, 3)])
+def test_both_runtimes_compute_it_at_any_size(fitted, size, onnxruntime):
+    owner, free = nn.Identity(), {2: "height", 3: "width"}
+    owner.register_forward_hook(fitted)
+    graph = export_graph(torch.abs, owner, [torch.rand(1, 3, 45, 33)], {"input": free}, {"output": free})
+    image = 0.5 + 1.5 * NOISE * noise(1, 3, *size)
+    other = torch.from_numpy(onnxruntime.InferenceSession(graph).run(None, {"input": image.numpy()})[0])
+    for output in (Session(graph)(image)[0], other):
+        torch.testing.assert_close(output, fitted.apply(image), atol=1e-5, rtol=0)
+    assert "Cast" not in onnx_rules.operators(graph)
