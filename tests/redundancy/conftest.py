@@ -6,6 +6,7 @@ from oasis.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
 from oasis.redundancy.executing import execution
+from oasis.redundancy.ranking import module_times
 from oasis.redundancy.reducing import verification
 
 
@@ -30,6 +31,7 @@ def counted_time():
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(execution, "seconds_of", seconds_of)
+        patch.setattr(module_times, "time_shares", lambda network, lq: {})
         patch.setattr(quality, "lpips_function", lambda device: None)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "FRAMES", 5)

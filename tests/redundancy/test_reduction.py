@@ -31,7 +31,7 @@ from oasis.networks.inference import forward_clip
 from oasis.redundancy.executing import execution
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
-from oasis.redundancy.reducing import fresh_process
+from oasis.redundancy.reducing import fresh_process, search
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
@@ -132,6 +132,19 @@ def test_the_folder_and_its_file_give_the_same_output_and_one_figure_is_reported
         list(verified["held-out"]["clips"].values()) == [[4, 24, 24]] * 3
     )  # not the 3 frames of 16x16 that were analysed
     assert set(verified) == {"held-out", "smooth", "drawn"}
+
+
+def test_a_noise_filter_is_part_of_the_int8_files_only(int8_is_faster, monkeypatch, tmp_path):
+    monkeypatch.setattr(search, "CHEAP_FILTER", 1.0)
+    monkeypatch.setattr(search, "FILTER_FLOPS", 1)
+    model = f"{shutil.copy(planted.__file__, tmp_path / 'net.py')}:Window(frames=3)"
+    report = analyze(model, axes="precision", out=tmp_path / "out", layout="btchw", window=3, size_multiple=2)
+    folder, clip = tmp_path / "out" / "reduced", report.export(tmp_path / "clip.onnx", clip_size=(2, 20, 26))
+    paths = folder / "model.onnx", clip, folder / "model-float.onnx"
+    gates = [sum(node.op_type == "Reciprocal" for node in onnx.load(path).graph.node) for path in paths]
+    assert gates == [3, 3, 0] and count_int8_layers(paths[0].read_bytes()) == 6
+    lq = planted.clips(1, frames=3, side=22, seed=8)[0].transpose(0, 1)[None] * 2 - 1
+    torch.testing.assert_close(*(forward_clip(loader.load(path).model, lq) for path in (folder, paths[0])))
 
 
 def test_export_never_overwrites_another_file(windowed, tmp_path):

@@ -92,6 +92,21 @@ def test_the_symmetric_file_meets_the_rules_of_tensorrt_and_computes_its_module(
 
 
 @pytest.mark.slow
+def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
+    clips = read_samples(None, None, cropping((24, 24), 4, is_calibration=True))
+    network = OriginalModel(loader.load("realesr-general-x4v3").model, clips, Options())
+    sky = (torch.tensor([-0.3, 0.1, 0.6]).view(3, 1, 1, 1) + torch.linspace(0, 0.15, 24)[:, None]).expand(
+        1, 3, 1, 24, 32
+    )
+    filtered, exact = in_int8(network, denoised=True), forward_clip(network.model, sky)
+    plain, clean = ((forward_clip(model, sky) - exact).diff().abs().mean() for model in (in_int8(network), filtered))
+    assert clean < 0.2 * plain
+    static_int8.detach_int8(filtered)
+    assert torch.equal(forward_clip(filtered, sky), exact)
+
+
+@pytest.mark.slow
 def test_rlfn_calibrated_at_night_keeps_a_real_cartoon_and_a_screen_recording(shared, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(shared("data/weights")))
     network = calibrated_at_night(loader.load("rlfn").model)

@@ -28,11 +28,11 @@ from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import exporting
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.execution import Evaluator, Result
-from oasis.redundancy.executing.timing import BASELINE, Runnable, Timer, Timing
+from oasis.redundancy.executing.timing import BASELINE, Runnable, Timer, Timing, clip_of_size
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within
-from oasis.redundancy.ranking import static_int8
+from oasis.redundancy.ranking import module_times, static_int8
 from oasis.redundancy.ranking.axes import apply_steps
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.ranking.axis import IMPORTANCE, Plan, Variant
@@ -171,7 +171,7 @@ class Reducer:
         """Rule out a proposal that lost too much, and return the next target; further after every rejection."""
         is_near = used < NEAR_MISS  # too close for the calibration clips to tell, so give up some of the saving
         saving = (1 - proposal.expected_time) * 0.9**rejections
-        self.proposals.rejected_times[proposal.family] = 1 - saving if is_near else proposal.expected_time
+        self.proposals.reject(proposal, 1 - saving if is_near else proposal.expected_time)
         shrink = min(max(TARGET / used, 0.2), 0.75) / rejections
         return target if is_near else max(proposal.used * shrink, MIN_TARGET)
 
@@ -198,7 +198,18 @@ class Reducer:
     @cached_property
     def proposals(self) -> Search:
         """What proposes combinations."""
-        return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn)
+        return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn, self._time_shares)
+
+    def _time_shares(self) -> Mapping[str, float]:
+        """Time the modules at the size of the choice, unless they run in graphs, which fuse what PyTorch calls."""
+
+        def measure() -> dict[str, float]:
+            with self.timer.lossless.installed(self.network.model):
+                return module_times.time_shares(self.network, clip_of_size(self.network.example, self.timer.size))
+
+        if self.timer.baseline["mode"] == OPENVINO:
+            return {}
+        return self.cache.record("module-times", lambda: {"shares": measure()}, **self.timer.key)["shares"]  # type: ignore[no-any-return]
 
     def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
         try:

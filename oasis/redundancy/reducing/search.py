@@ -32,19 +32,21 @@ from oasis.redundancy.ranking import static_int8
 from oasis.redundancy.ranking.axes import AXES
 from oasis.redundancy.ranking.axes.precision import STATIC_INT8
 from oasis.redundancy.ranking.axis import Plan, Removal, Variant, merge_units
+from oasis.redundancy.ranking.module_times import priced_by_time
 from oasis.runs.user_code import describe_error
 
 PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
-"""Shares of the model's FLOPs that combinations try to remove."""
+"""Shares of the model's time that combinations try to remove."""
 INT8_SHARES = (1.0, 0.99, 0.97, 0.94, 0.9, 0.85, 0.8, 0.7, 0.6, 0.45, 0.3)
 """Shares of the quantisable FLOPs that they try to run in int8."""
 HALF_TYPE_TIME = 0.4
 """The expected time in a 16-bit type, as a share of the lossless time."""
 TRADED_LEVELS = 3
 """Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
-FILTER_FLOPS, MIN_FILTER_GAIN = 2500, 0.97
-"""The noise filter takes about as long as so many FLOPs for each output pixel. It is tried with those levels of int8
-that are then expected to take at most this share of the time of the strongest acceptable one without it."""
+FILTER_FLOPS, CHEAP_FILTER, MIN_FILTER_GAIN = 2500, 0.025, 0.03
+"""The noise filter takes about as long as so many FLOPs for each output pixel. Up to this share of the model's, it is
+preferred, because a mean over clips can hide noise in a sky. Otherwise it must be expected to save this share."""
+FILTERED = " with a noise filter"
 MIN_OPTIONAL_SHARE = 0.05
 """Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
 FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
@@ -59,6 +61,11 @@ class Change:
     steps: tuple[Step, ...] = ()
     description: str = ""
     time: float = 1.0
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether it is int8 with a noise filter."""
+        return any(step.settings.get("denoised") for step in self.steps)
 
 
 @dataclass(frozen=True)
@@ -94,6 +101,7 @@ class Search:
     Attributes:
         held_out: Says how clips are scored; its own clips are not used here.
         build: Returns the model of a variant after some steps of distillation.
+        time_shares: Returns the measured share of each module in the time. Without any, FLOPs stand for time.
         rejected_times: By family, the expected time of a proposal that failed; only milder ones are proposed.
         failures: Why changes could not be evaluated, by their descriptions.
     """
@@ -103,6 +111,7 @@ class Search:
     held_out: Evaluator
     cache: Cache
     build: Callable[[Variant, int], nn.Module]
+    time_shares: Callable[[], Mapping[str, float]] = dict
     rejected_times: dict[str, float] = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
 
@@ -137,20 +146,26 @@ class Search:
     ) -> list[Proposal]:
         """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning.
 
-        With `can_filter`, the same for stronger levels of int8 with a noise filter comes first.
+        With `can_filter`, the same for int8 with a noise filter comes first, if that pays.
         """
         proposals = self._propose(family, levels, axes, tolerance, target, finetune)
         if not can_filter or family not in (INT8, INT8_EVERYWHERE):
             return proposals
-        bound = MIN_FILTER_GAIN * (proposals[0].precision.time if proposals else 1)
-        stronger = [level for level in map(self._filtered, levels) if level.time <= bound]
-        return self._propose(family, stronger, axes, tolerance, target, finetune) + proposals
-
-    def _filtered(self, level: Change) -> Change:
         pixels = self.network.output(self.network.calibration[0])[0, 0].numel()
-        step = replace(level.steps[0], settings=STATIC_INT8 | {"denoised": True})
-        time = level.time + FILTER_FLOPS * pixels / max(self.network.count.total, 1)
-        return Change((step,), f"{level.description} with a noise filter", time)
+        cost, bound = FILTER_FLOPS * pixels / self.network.count.total, proposals[0].precision.time if proposals else 1
+        is_cheap, settings = cost <= CHEAP_FILTER, STATIC_INT8 | {"denoised": True}
+        stronger = [
+            Change((replace(level.steps[0], settings=settings),), level.description + FILTERED, level.time + cost)
+            for level in levels
+            if level.time <= (bound if is_cheap else bound * (1 - MIN_FILTER_GAIN) - cost)
+        ]
+        filtered = self._propose(family, stronger, axes, tolerance, target, finetune)
+        return filtered if filtered and is_cheap else filtered + proposals
+
+    def reject(self, proposal: Proposal, time: float) -> None:
+        """Propose only what is expected to take longer. A failure without the noise filter says nothing with it."""
+        for suffix in {"", FILTERED * proposal.precision.is_filtered}:
+            self.rejected_times[proposal.family + suffix] = time
 
     def _propose(
         self,
@@ -162,7 +177,7 @@ class Search:
         finetune: int,
     ) -> list[Proposal]:
         def combine(precision: Change, pruning: Change, finetune_steps: int = 0) -> Proposal:
-            if precision.time * pruning.time <= self.rejected_times.get(family, 0):
+            if precision.time * pruning.time <= self.rejected_times.get(family + FILTERED * precision.is_filtered, 0):
                 return Proposal(family, precision, pruning, math.inf, finetune_steps)
             used = self._used(precision, pruning, finetune_steps, tolerance, target)
             return Proposal(family, precision, pruning, used, finetune_steps)
@@ -207,6 +222,8 @@ class Search:
     def _pruning_levels(self, axes: Sequence[str]) -> list[Change]:
         """Return the cheapest removals of some axes together, for each of `PRUNING_SHARES`."""
         removals = [(axis, removal) for axis in axes if axis in _VERBS for removal in self.plans[axis].removals]
+        shares = self.time_shares() if removals else {}
+        removals = [(axis, priced_by_time(removal, shares, self.network.flops)) for axis, removal in removals]
         removals.sort(key=lambda pair: pair[1].error_per_flop)
         saved = list(itertools.accumulate(removal.flops for _, removal in removals))
         total = max(self.network.count.total, 1)

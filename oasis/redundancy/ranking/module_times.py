@@ -1,0 +1,63 @@
+"""Price removals by the time that their modules take in PyTorch, where FLOPs miss copies, masks and small kernels."""
+
+import contextlib
+import functools
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+from time import perf_counter
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from oasis.networks.inference import forward_clip
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.ranking.axis import Removal
+
+PASSES = 3
+
+
+def time_shares(network: OriginalModel, lq: Tensor) -> dict[str, float]:
+    """Return each module's share of the time for a clip, children included. Its fastest pass counts for each."""
+    parents = {name: name.rpartition(".")[0] for name, _ in network.root.named_modules()}
+    passes, shares = [_self_seconds(network, lq) for _ in range(PASSES)], dict.fromkeys(parents, 0.0)
+    for name in reversed(parents):
+        shares[name] += min(seconds[name] for seconds in passes)
+        if name:
+            shares[parents[name]] += shares[name]
+    return {name: seconds / shares[""] for name, seconds in shares.items()}
+
+
+def priced_by_time(removal: Removal, shares: Mapping[str, float], flops: Mapping[str, int]) -> Removal:
+    """Return a removal with the FLOPs that would, at the model's mean speed, take as long as what it removes."""
+    modules = {key.partition(":")[0] for key in removal.units}
+    expected = sum(flops[name] for name in modules) / max(flops[""], 1)
+    measured = sum(shares.get(name, 0) for name in modules)
+    factor = measured / expected if measured and expected else 1.0
+    return replace(removal, flops=removal.flops * factor, error_per_flop=removal.error_per_flop / factor)
+
+
+def _self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
+    """Return the time spent in each module outside its children during one pass."""
+    seconds: Any = Counter()
+    stack, last = [""], perf_counter()
+
+    def switch(name: str | None, *_: Any) -> None:
+        nonlocal last
+        if lq.is_cuda:
+            torch.cuda.synchronize()
+        now = perf_counter()
+        seconds[stack[-1]] += now - last
+        last = now
+        stack[:] = stack[:-1] if name is None else [*stack, name]
+
+    with contextlib.ExitStack() as hooks:
+        for name, module in network.root.named_modules():
+            if not isinstance(module, torch.jit.ScriptModule):  # it takes no hooks
+                hooks.enter_context(module.register_forward_pre_hook(functools.partial(switch, name)))
+                hooks.enter_context(module.register_forward_hook(functools.partial(switch, None)))
+        last = perf_counter()
+        forward_clip(network.model, lq)
+        switch("")
+    return seconds  # type: ignore[no-any-return]

@@ -1,0 +1,58 @@
+"""Removals are ranked by the time that they save, which need not follow their FLOPs."""
+
+import planted
+import pytest
+from torch import nn
+
+import oasis
+from oasis.redundancy.executing import execution
+from oasis.redundancy.ranking import module_times
+from oasis.redundancy.ranking.axis import Removal
+
+CLOCK = [0.0]
+
+
+class Block(nn.Module):
+    """Adds a small result to its input, and lets some seconds pass on `CLOCK`."""
+
+    def __init__(self, gain, seconds):
+        super().__init__()
+        self.conv, self.gain, self.seconds = nn.Conv2d(3, 3, 1, bias=False), gain, seconds
+        nn.init.dirac_(self.conv.weight)
+
+    def forward(self, x):
+        CLOCK[0] += self.seconds
+        return x + self.gain * self.conv(x)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_of_two_blocks_with_equal_flops_the_slow_one_goes_although_it_matters_more(monkeypatch):
+    def seconds_of(function, device):
+        start = CLOCK[0]
+        function()
+        return CLOCK[0] - start
+
+    monkeypatch.setattr(module_times, "perf_counter", lambda: CLOCK[0])
+    monkeypatch.setattr(execution, "seconds_of", seconds_of)
+    blocks = Block(0.006, 1e-5), Block(0.007, 9e-5), Block(-0.2, 1e-5)
+    report = oasis.analyze(
+        nn.Sequential(*blocks, nn.Upsample(scale_factor=2)),
+        planted.clips(3, frames=2, side=24),
+        calibration=planted.clips(2, side=48, seed=1),
+        crop=(16, 16),
+        axes="blocks",
+        runtime="torch",
+        device="cpu",
+        value_range="0..1",
+        min_psnr=47,
+    )
+    assert [isinstance(block, Block) for block in report.reduce()[:3]] == [True, False, True]
+
+
+def test_channels_are_priced_by_the_layers_that_write_and_read_them():
+    removal = Removal({"a:out": [0], "b:in": [0]}, 1, flops=10, error_per_flop=3)
+    flops = {"": 1000, "a": 100, "b": 100}
+    priced = module_times.priced_by_time(removal, {"a": 0.3, "b": 0.1}, flops)
+    assert (priced.flops, priced.error_per_flop) == pytest.approx((20, 1.5))
+    assert module_times.priced_by_time(removal, {}, flops) == removal
