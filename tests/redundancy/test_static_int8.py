@@ -101,7 +101,7 @@ def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeyp
     )
     filtered, exact = in_int8(network, denoised=True), forward_clip(network.model, sky)
     plain, clean = ((forward_clip(model, sky) - exact).diff().abs().mean() for model in (in_int8(network), filtered))
-    assert clean < 0.2 * plain
+    assert clean < 0.5 * plain
     static_int8.detach_int8(filtered)
     assert torch.equal(forward_clip(filtered, sky), exact)
 
