@@ -27,7 +27,8 @@ from oasis.redundancy.executing.execution import Batch, Evaluator, Result, run_b
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.executing.workers import Workers
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel, use_default_dtype
-from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, load_samples, read_samples
+from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, are_builtin, load_samples, read_samples
+from oasis.redundancy.inputs.scenes import Scenes, sample_scenes
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.ranking import exact, temporal
 from oasis.redundancy.ranking.axis import Plan, Variant
@@ -39,7 +40,7 @@ from oasis.runs.code_hashes import hash_sources
 from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import processor_name
 
-METHOD = 5
+METHOD = 6
 """Recorded with the results; raise it when rankings or scores change."""
 IMAGE_CROP, VIDEO_CROP = (64, 64), (48, 48)
 """Default crops in LQ pixels. A single-image model runs on one frame of each clip, so it gets a larger one."""
@@ -66,6 +67,16 @@ class Data:
     lq: Clips | None = None
     gt: Clips | None = None
     calibration: Clips | None = None
+    scenes: tuple[Scenes, Scenes] | None = None
+    """The calibration scenes and the held-out scenes, once footage without ground truth is divided."""
+
+    def divided(self, options: Options) -> "Data":
+        """Return the same data; as scenes if it is the user's footage without ground truth, and long enough."""
+        if self.lq is None or self.gt is not None or are_builtin(self.lq, self.gt):
+            return self
+        scenes = sample_scenes(self.lq, options.max_clips, options.frames, calibrates=self.calibration is None)
+        calibration = scenes[0].frames if scenes and self.calibration is None else self.calibration
+        return Data(scenes[1].frames, None, calibration, scenes) if scenes else self
 
 
 @exact_float32()
@@ -95,9 +106,10 @@ def run_analysis(
     """
     model = loaded.model
     remove_graphs(use_key_frames(model, None))
-    identity = _identity(loaded, options.device)
+    identity, data = _identity(loaded, options.device), data.divided(options)
     options, cropping, profile = _with_defaults(loaded, data, options, Cache(runs.Store(work), identity))
     calibration, held_out = load_samples(data.lq, data.gt, data.calibration, cropping)
+    calibration += data.scenes[0].smooth_samples(cropping) if data.scenes else []
     held_out = held_out if is_frame_wise(model) else _longest(held_out)
     frames = min(len(sample.lq) for sample in held_out)
     options, held_out = replace(options, frames=frames), [sample.part(slice(frames)) for sample in held_out]
@@ -119,7 +131,7 @@ def run_analysis(
             evaluator = _evaluator(network, held_out)
         pool = Workers(key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
         results = _execute(network, plans, evaluator, cache, pool)
-    sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
+    sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping, data.scenes and data.scenes[1])
     timer = Timer(network, cache, workload or Workload(), sources.sizes[0])
     verifier = Verifier(network, sources, timer, cache, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.given_count.total, "parameters": network.given_count.parameters}

@@ -11,13 +11,13 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 from einops import rearrange
-from jaxtyping import Bool, Float, UInt8
+from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from oasis import video
 from oasis.data.weights import MissingWeights
 from oasis.keyframes.transfer import sharpness
-from oasis.redundancy.inputs.samples import Sample
+from oasis.redundancy.inputs.samples import Sample, is_textured
 from oasis.redundancy.options import Tolerance
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
@@ -37,7 +37,7 @@ MIN_SHARPNESS = 0.95
 MAX_TILE_LOSS = 12.0
 """What the worst tile may lose beyond `max_drop`, in dB. Harmless key frames reach 10.4 on ten training clips."""
 _MIN_LPIPS_SIDE = 64
-_MIN_CONTRAST, _MAX_PSNR_TO_GT = 1.0, 60.0
+_MAX_PSNR_TO_GT = 60.0
 
 
 def to_frames(output: Float[Tensor, "1 3 t y x"]) -> Float[Tensor, "t 3 y x"]:
@@ -76,11 +76,6 @@ def lpips(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"], device: 
     if (distance := lpips_function(device)) is None:
         return None
     return float(np.mean([float(distance(*pair)) for pair in zip(clip.split(1), (gt / 255).split(1), strict=True)]))
-
-
-def is_textured(frames: UInt8[Tensor, "t 3 y x"]) -> Bool[Tensor, "t"]:
-    """Return which frames are not flat. A flat frame, as in a fade to black, is the same for almost any model."""
-    return torch.stack([frame[:, ::2, ::2].float().std(dim=(1, 2)).amax() >= _MIN_CONTRAST for frame in frames])
 
 
 def scores(

@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 import numpy as np
 import torch
 import torch.nn.functional as F
-from jaxtyping import Float, UInt8
+from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from oasis import video
@@ -23,9 +23,14 @@ Clips: TypeAlias = str | Path | Tensor | np.ndarray | Sequence[Any] | Mapping[st
 """A path, the name of the built-in clips, one clip as an array, or a list or dictionary of clips."""
 Frames: TypeAlias = UInt8[Tensor, "t 3 h w"]
 MIN_CLIPS_TO_SPLIT = 6
-"""With fewer clips, all of them are held out and the built-in training clips calibrate."""
+"""With fewer clips, all of them are held out and the built-in training clips calibrate; but see `scenes`."""
+MIN_CONTRAST = 1.0
 _CALIBRATION_STRIDES = (2, 4, 3)
 _MARGIN = 4  # LQ pixels around a crop, so that downscaling does not see a border
+
+
+class LowQuality(dict[str, Any]):
+    """Calibration clips by name that are LQ already, and so are not downscaled."""
 
 
 @dataclass(frozen=True)
@@ -36,6 +41,8 @@ class Sample:
     lq: Frames
     gt: Frames | None
     origin: str = ""
+    is_smooth: bool = False
+    """Whether it was chosen as the flattest or darkest region of the user's footage."""
 
     def input(self, device: str) -> Float[Tensor, "1 3 t h w"]:
         """Return the LQ frames as models take them, in [-1, 1]."""
@@ -85,7 +92,9 @@ def load_samples(
     """
     readers = _readers(lq, gt, cropping)
     detailed = replace(cropping, is_calibration=True)
-    if calibration is not None and not _is_builtin(calibration):
+    if isinstance(calibration, LowQuality):
+        calibration_readers = _readers(calibration, None, detailed) if calibration else _builtin("train", detailed)
+    elif calibration is not None and not _is_builtin(calibration):
         calibration_readers = _readers(None, calibration, detailed)
     elif calibration is None and len(readers) >= MIN_CLIPS_TO_SPLIT:
         calibration_readers, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
@@ -118,6 +127,11 @@ def are_builtin(lq: Clips | None, gt: Clips | None) -> bool:
     return gt is None and (lq is None or _is_builtin(lq))
 
 
+def is_textured(frames: Frames) -> Bool[Tensor, "t"]:
+    """Return which frames are not flat. A flat frame, as in a fade to black, is the same for almost any model."""
+    return torch.stack([frame[:, ::2, ::2].float().std(dim=(1, 2)).amax() >= MIN_CONTRAST for frame in frames])
+
+
 def _is_builtin(source: Clips | None) -> bool:
     return isinstance(source, str) and source in clips.BUILTIN
 
@@ -131,8 +145,8 @@ def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[fun
     if lq is None or _is_builtin(lq):
         if gt is None:
             return _builtin(_split_of(lq), cropping)
-        return [functools.partial(_downscaled, name, clip, cropping) for name, clip in _by_name(gt).items()]
-    inputs, gts = _by_name(lq), {} if gt is None else _by_name(gt)
+        return [functools.partial(_downscaled, name, clip, cropping) for name, clip in by_name(gt).items()]
+    inputs, gts = by_name(lq), {} if gt is None else by_name(gt)
     if len(inputs) == len(gts) == 1:
         gts = dict(zip(inputs, gts.values(), strict=True))
     if gt is not None and (missing := [name for name in inputs if name not in gts]):
@@ -143,7 +157,8 @@ def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[fun
     return [functools.partial(_paired, name, clip, gts.get(name), cropping) for name, clip in inputs.items()]
 
 
-def _by_name(source: Clips) -> Mapping[str, Any]:
+def by_name(source: Clips) -> Mapping[str, Any]:
+    """Return the clips of a source by name, each a path or an array."""
     if isinstance(source, str | Path):
         return clips.find_clips(Path(source).expanduser(), photos=True)
     if isinstance(source, Tensor | np.ndarray):
@@ -153,7 +168,8 @@ def _by_name(source: Clips) -> Mapping[str, Any]:
     return source if isinstance(source, Mapping) else {f"clip-{number}": clip for number, clip in enumerate(source)}
 
 
-def _frames(name: str, clip: Any, count: int) -> Frames:
+def first_frames(name: str, clip: Any, count: int | None) -> Frames:
+    """Return the first frames of a path or an array, or all."""
     if isinstance(clip, str | Path):
         return clips.read_clip(name, Path(clip), count).lq
     frames = torch.as_tensor(clip).detach().cpu()
@@ -169,14 +185,14 @@ def _frames(name: str, clip: Any, count: int) -> Frames:
 
 
 def _paired(name: str, lq_clip: Any, gt_clip: Any, cropping: Cropping) -> Sample:
-    lq, scale = _frames(name, lq_clip, cropping.frames), cropping.scale
+    lq, scale = first_frames(name, lq_clip, cropping.frames), cropping.scale
     size = lq.shape[2], lq.shape[3]
     if min(size) < MIN_SIDE:
         raise TooSmall(f"{name} has LQ frames of {size[1]}x{size[0]} pixels; use at least {MIN_SIDE}x{MIN_SIDE}")
     window = _window(lq, cropping.crop, 1, cropping)
     if gt_clip is None:
         return Sample(name, _cropped(lq, window, 1), None, clips.hash_pixels(lq).sha256)
-    gt = _frames(name, gt_clip, len(lq))
+    gt = first_frames(name, gt_clip, len(lq))
     if (len(gt), gt.shape[2] // scale, gt.shape[3] // scale) != (len(lq), *size):
         raise UserError(
             f"the ground truth of {name} has {len(gt)} frames of {gt.shape[3]}x{gt.shape[2]}, but this x{scale} model "
@@ -186,7 +202,7 @@ def _paired(name: str, lq_clip: Any, gt_clip: Any, cropping: Cropping) -> Sample
 
 
 def _downscaled(name: str, clip: Any, cropping: Cropping) -> Sample:
-    gt, scale = _frames(name, clip, cropping.frames), cropping.scale
+    gt, scale = first_frames(name, clip, cropping.frames), cropping.scale
     wider = cropping.crop[0] + 2 * _MARGIN, cropping.crop[1] + 2 * _MARGIN
     origin, gt = clips.hash_pixels(gt).sha256, _cropped(gt, _window(gt, wider, scale, cropping), scale)
     if cropping.degradation == "standard":

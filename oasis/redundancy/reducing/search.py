@@ -269,8 +269,10 @@ class Search:
     @cached_property
     def _evaluators(self) -> dict[str, Evaluator]:
         """The smooth clips come first: they are shorter, and a change that fails on them needs no other clips."""
-        smooth = generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
-        evaluators = {"smooth": self._evaluator(smooth), "calibration": self._evaluator(self.network.calibration)}
+        smooth = [clip for clip in self.network.calibration if clip.is_smooth]
+        smooth = smooth or generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
+        others = [clip for clip in self.network.calibration if not clip.is_smooth]
+        evaluators = {"smooth": self._evaluator(smooth), "calibration": self._evaluator(others)}
         return {group: evaluator for group, evaluator in evaluators.items() if evaluator.samples}
 
     def _evaluator(self, clips: Sequence[Sample]) -> Evaluator:

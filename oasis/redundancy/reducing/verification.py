@@ -21,6 +21,7 @@ from oasis.redundancy.executing.timing import Timer, shrunk
 from oasis.redundancy.inputs import generated_clips, samples
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
 from oasis.redundancy.inputs.samples import Clips, Cropping, Frames, Sample
+from oasis.redundancy.inputs.scenes import REGION, Scenes
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reducing import fresh_process, tiles
 from oasis.redundancy.reducing.fresh_process import Upscaled
@@ -33,6 +34,8 @@ MIN_CLIPS = 3
 """If the budget does not allow so many clips with whole frames, the frames are cropped."""
 FURTHER_CLIPS_SHARE = 0.5
 """Further clips are added while all held-out clips together take at most this share of the budget."""
+SCENES_SHARE = 0.2
+"""Scenes of the user's footage are all verified, cropped so that they take this share of the budget."""
 MAX_PIXELS = 2**21
 """Of one output frame; the outputs of a whole clip are in memory at once."""
 BUILTIN_SIZE, GENERATED_SIZE = (96, 128), (56, 76)
@@ -56,6 +59,8 @@ class HeldOut:
     gt: Clips | None
     names: Sequence[str]
     cropping: Cropping
+    scenes: Scenes | None = None
+    """What `lq` was taken from, if it is scenes of the user's footage."""
 
     def read(self, name: str, frames: int, crop: tuple[int, int]) -> Sample:
         """Return the first frames of a clip."""
@@ -92,9 +97,12 @@ class Verifier:
         )
         frames = min(FRAMES, max(2, int(affordable)))
         generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=MIN_CLIPS)
+        # A model for the user's footage answers to its flat and dark regions, not to clean generated ones.
+        scenes = self.held_out.scenes
+        smooth = scenes.smooth_samples(replace(generated, crop=REGION)) if scenes else []
         groups = {
             HELD_OUT: self._held_out_clips(pixels / FRAMES),
-            SMOOTH: generated_clips.smooth_samples("test", generated),
+            SMOOTH: smooth or generated_clips.smooth_samples("test", generated),
             DRAWN: generated_clips.drawn_samples("test", replace(generated, frames=min(frames, DRAWN_FRAMES))),
         }
         # Without the user's ground truth, the distance to the original is the criterion everywhere.
@@ -112,7 +120,9 @@ class Verifier:
         sizes, largest = self.held_out.sizes, MAX_PIXELS / self.held_out.cropping.scale**2
         totals = list(itertools.accumulate(map(math.prod, sizes)))
         count = max(min(MIN_CLIPS, len(sizes)), sum(total <= FURTHER_CLIPS_SHARE * pixels for total in totals))
-        if totals[count - 1] > (affordable := (1 - GENERATED_SHARE) * pixels):
+        if self.held_out.scenes:
+            count, largest = len(sizes), min(largest, SCENES_SHARE * pixels / len(sizes))
+        elif totals[count - 1] > (affordable := (1 - GENERATED_SHARE) * pixels):
             largest = min(largest, affordable / count)
         clips = zip(self.held_out.names[:count], sizes, strict=False)
         return [self.held_out.read(name, FRAMES, shrunk(size, largest)) for name, size in clips]
@@ -179,6 +189,7 @@ class Verifier:
             row["sharpness"] = quality.sharpness_ratio(output[transferred], original[transferred])
         height, width = clip.lq.shape[2:]
         is_whole = (height, width) in self.held_out.sizes
+        row |= {"from_footage": clip.is_smooth}
         return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}
 
 

@@ -202,7 +202,8 @@ def _describe_clips(rows: Sequence[Mapping[str, Any]], group: str) -> str:
     lengths = sorted({row["size"][0] for row in rows})
     length = str(lengths[0]) if len(lengths) == 1 else f"{lengths[0]} to {lengths[-1]}"
     _, height, width = max((row["size"] for row in rows), key=lambda size: size[1] * size[2])
-    clips = f"{len(rows)} {'held-out' if group == HELD_OUT else 'generated'} clip{'s' * (len(rows) > 1)}"
+    kind = "held-out" if group == HELD_OUT else "flat or dark" if rows[0]["from_footage"] else "generated"
+    clips = f"{len(rows)} {kind} clip{'s' * (len(rows) > 1)}"
     if group != HELD_OUT:
         return f"{clips} of {length} frames at {height}x{width}"
     if all(row["whole"] for row in rows):
