@@ -46,15 +46,17 @@ def add(commands: Commands) -> None:
         [tolerance and reduced model]
         --max-drop NUMBER=0.1    tolerated loss of PSNR-Y against the ground truth, in dB
         --max-lpips NUMBER=0.01  tolerated increase of LPIPS, if its weights are installed
-        --min-psnr NUMBER=45     required PSNR-Y against the original's output, if there is no ground truth
+        --max-distance NUMBER=2  without ground truth: tolerated LPIPS to the original's output, in units of the
+                           original's distance to itself for flipped input
+        --min-psnr NUMBER        require this PSNR-Y against the original's output instead (without LPIPS weights: 45)
         --max-flicker NUMBER=0.1  tolerated relative increase of flicker
         --runtime openvino|torch  what the reduced model runs in; int8 needs OpenVINO (default: openvino on a CPU)
         --size HxW         LQ frame size at which models are timed (default: that of the first held-out clip)
         --budget NUMBER=300      seconds that the original may take for the clips that verify the reduced model
         --finetune INT=0         steps of distillation, which lets the reduced model lose more units
         [clips]
-        --calibration CLIPS  clean clips on which units are ranked and refitted (default: every second clip, or the
-                           built-in training clips if there are fewer than six)
+        --calibration CLIPS  clean clips on which units are ranked and refitted (default: every second clip or
+                           scene; with ground truth, the built-in training clips if there are fewer than six)
         --clips N=6        use at most N calibration clips and N held-out clips
         --frames N         use the first N frames of each clip (default: 5 to 9, chosen from the temporal profile)
         --crop HxW         central crop in LQ pixels (default: 48x48, or 64x64 for single-image models)

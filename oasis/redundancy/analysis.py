@@ -131,7 +131,9 @@ def run_analysis(
             evaluator = _evaluator(network, held_out)
         pool = Workers(key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
         results = _execute(network, plans, evaluator, cache, pool)
-    sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping, data.scenes and data.scenes[1])
+    sources = HeldOut(
+        data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping, data.scenes and data.scenes[1]
+    )
     timer = Timer(network, cache, workload or Workload(), sources.sizes[0])
     verifier = Verifier(network, sources, timer, cache, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.given_count.total, "parameters": network.given_count.parameters}
@@ -218,7 +220,7 @@ def _evaluator(network: OriginalModel, samples: Sequence[Sample]) -> Evaluator:
     if len(finite) < len(samples):
         names = ", ".join(sample.name for index, sample in enumerate(samples) if index not in finite)
         warnings.warn(f"the model returns NaN or infinity for {names}; these clips are left out", stacklevel=2)
-    with_lpips = samples[0].gt is not None and quality.lpips_function(device) is not None
+    with_lpips = quality.lpips_function(device) is not None
     return Evaluator([samples[index] for index in finite], [outputs[index] for index in finite], device, with_lpips)
 
 
@@ -250,6 +252,7 @@ def _record(network: OriginalModel, evaluator: Evaluator) -> dict[str, Any]:
         "frames_scored": len(evaluator.samples[0].lq[network.frame_slice]),
         "ground_truth": evaluator.samples[0].gt is not None,
         "lpips": evaluator.with_lpips,
+        "self_distance": evaluator.with_lpips and min(evaluator.outputs[0].shape[3:]) >= quality.MIN_LPIPS_SIDE,
     }
     return dict(json.loads(json.dumps(record)))
 

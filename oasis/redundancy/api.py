@@ -33,7 +33,8 @@ def analyze(
     axes: Sequence[str] | str = AXES,
     max_drop: float = Tolerance.max_drop,
     max_lpips: float = Tolerance.max_lpips,
-    min_psnr: float = Tolerance.min_psnr,
+    max_distance: float = Tolerance.max_distance,
+    min_psnr: float | None = None,
     max_flicker: float = Tolerance.max_flicker,
     finetune: int = 0,
     runtime: str | None = None,
@@ -64,12 +65,14 @@ def analyze(
         clips: LQ clips: a path, a tensor `(t, 3, h, w)` in 0..1 or uint8, or a list or dictionary of these. Without
             `clips` and `gt`, the built-in clips are used.
         gt: Their ground truth. If it is given alone, it is downscaled to make the LQ clips.
-        calibration: Clean clips on which units are ranked and refitted. By default every second clip, or the built-in
-            training clips if there are fewer than six.
+        calibration: Clean clips on which units are ranked and refitted. By default every second clip or scene; with
+            ground truth, the built-in training clips if there are fewer than six.
         axes: Any of "precision", "channels", "blocks", "heads", "frames" and "regions".
         max_drop: Tolerated loss of PSNR-Y against the ground truth, in dB.
         max_lpips: Tolerated increase of LPIPS, if its weights are installed.
-        min_psnr: Required PSNR-Y against the original's output, if there is no ground truth.
+        max_distance: Without ground truth, the tolerated LPIPS to the original's output, in units of the original's
+            distance to itself for flipped input. Limits on blur, colour and the worst tile grow with it.
+        min_psnr: Require this PSNR-Y against the original's output instead. Without the LPIPS weights, 45 dB.
         max_flicker: Tolerated relative increase of flicker in the reduced model.
         finetune: Steps of distillation for the reduced model.
         runtime: "openvino" (the default on a CPU, and needed for int8) or "torch".
@@ -106,7 +109,9 @@ def analyze(
         >>> fast = report.reduce(max_psnr_drop=0.1)  # doctest: +SKIP
     """
     check_arguments(locals() | {"clips": None})  # here they are the clips, not their number
-    tolerance = Tolerance(max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker)
+    tolerance = Tolerance(
+        max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker, max_distance=max_distance
+    )
     workload = Workload(size=size and (size[0], size[1]), budget=budget)
     options = Options(
         axes=tuple(dict.fromkeys(axes.split(",") if isinstance(axes, str) else axes)),

@@ -10,6 +10,7 @@ AXES = ("precision", "channels", "blocks", "heads", "frames", "regions")
 DEGRADATIONS = ("bicubic", "standard")
 RUNTIMES = ("openvino", "torch")
 MIN_SIDE, MAX_SIDE = 16, 8192
+MIN_PSNR = 45.0
 
 
 class TooSmall(UserError):
@@ -23,19 +24,28 @@ class Tolerance:
     Attributes:
         max_drop: Largest loss of PSNR-Y against the ground truth, in dB.
         max_lpips: Largest increase of LPIPS; applies when its weights are installed.
-        min_psnr: Smallest PSNR-Y against the original model's output, in dB; applies without ground truth.
+        min_psnr: Smallest PSNR-Y against the original model's output, in dB; without ground truth, it replaces
+            `max_distance`. If LPIPS cannot be computed, it is `MIN_PSNR` unless it is given.
         max_flicker: Largest relative increase of flicker; applies when a reduced model is verified.
+        max_distance: Largest LPIPS to the original's output, in self-distances; applies without ground truth. The other
+            limits of `oasis.redundancy.self_distance` grow with it.
     """
 
     max_drop: float = 0.1
     max_lpips: float = 0.01
-    min_psnr: float = 45.0
+    min_psnr: float | None = None
     max_flicker: float = 0.1
+    max_distance: float = 2.0
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
-            if not (math.isfinite(value) and value >= 0):
+            if value is not None and not (math.isfinite(value) and value >= 0):
                 raise UserError(f"--{name.replace('_', '-')} is {value}; use a finite number of at least 0")
+
+    @property
+    def required_psnr(self) -> float:
+        """The PSNR-Y to the original that applies without ground truth where self-distances do not."""
+        return MIN_PSNR if self.min_psnr is None else self.min_psnr
 
 
 @dataclass(frozen=True, kw_only=True)

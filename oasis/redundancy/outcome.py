@@ -7,13 +7,18 @@ from dataclasses import dataclass, replace
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.executing.execution import Result
 from oasis.redundancy.executing.timing import describe_noise
-from oasis.redundancy.options import Tolerance
+from oasis.redundancy.options import MIN_PSNR, Tolerance
 from oasis.redundancy.ranking.axis import Variant
 from oasis.redundancy.reducing import tensorrt
 from oasis.redundancy.reducing.key_frames import KeyFrameOutcome, KeyFrameSearch
 from oasis.redundancy.reducing.reduction import Candidate, Reduction
 from oasis.redundancy.reducing.search import key_of
 from oasis.runs.precision import exact_float32
+
+NO_LPIPS = (
+    f"without ground truth and without the LPIPS weights, a model must stay within {MIN_PSNR:g} dB of the original; "
+    "that rejects most int8, pruning and key frames on real footage, so run `oasis fetch alexnet` and analyse again"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,6 +54,8 @@ class Outcome:
 def reduce_within(analysis: Analysis, tolerance: Tolerance, finetune: int = 0) -> Outcome:
     """Time the variants of an analysis, and search for its reduced model. Each problem on the way is a warning."""
     reducer = analysis.reducer
+    if not reducer.verifier.has_gt and tolerance.min_psnr is None and not analysis.record["lpips"]:
+        warnings.warn(NO_LPIPS, stacklevel=2)  # now, and not after the search
     timings = reducer.time_variants(analysis.executed, tolerance)
     flops = [reducer.flops_as_timed(variant, result) for variant, result in analysis.executed]
     reduction, key_frames = reducer.search(tolerance, finetune), KeyFrameOutcome()

@@ -17,7 +17,8 @@ from torch import Tensor
 from oasis import video
 from oasis.data.weights import MissingWeights
 from oasis.keyframes.transfer import sharpness
-from oasis.redundancy.inputs.samples import Sample, is_textured
+from oasis.redundancy import self_distance
+from oasis.redundancy.inputs.samples import Frames, Sample, is_textured
 from oasis.redundancy.options import Tolerance
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
@@ -36,7 +37,7 @@ MIN_SHARPNESS = 0.95
 """What guards key frames against blur, instead of `MIN_MARGIN`: a share of the sharpness of the original's frames."""
 MAX_TILE_LOSS = 12.0
 """What the worst tile may lose beyond `max_drop`, in dB. Harmless key frames reach 10.4 on ten training clips."""
-_MIN_LPIPS_SIDE = 64
+MIN_LPIPS_SIDE = 64
 _MAX_PSNR_TO_GT = 60.0
 
 
@@ -91,13 +92,38 @@ def scores(
     scored = _scored_frames(gt)
     by_frame = [min(_MAX_PSNR_TO_GT, psnr_y(*pair)) for pair in zip(frames.split(1), gt.split(1), strict=True)]
     result = {"psnr": float(np.mean([by_frame[index] for index in scored])), "psnr_by_frame": by_frame}
-    if lpips_device and min(gt.shape[2:]) >= _MIN_LPIPS_SIDE and lpips_function(lpips_device) is not None:
-        # In pairs, because every second frame may be a key frame.
-        some = [index for number, index in enumerate(scored) if number % 4 in (1, 2)] or scored
-        some = some[:: -(-len(some) // (lpips_frames or len(some)))]
+    if lpips_device and min(gt.shape[2:]) >= MIN_LPIPS_SIDE and lpips_function(lpips_device) is not None:
+        some = _some_frames(scored, lpips_frames)
         distances = {str(t): lpips((255 * frames[t, None]).round() / 255, gt[t, None], lpips_device) for t in some}
         result |= {"lpips": float(np.mean(np.array([*distances.values()]))), "lpips_by_frame": distances}
     return result
+
+
+def self_distances(
+    original: Frames, sample: Sample, upscale: Callable[[Frames], Frames], device: str | None, *, is_frame_wise: bool
+) -> dict[str, Any]:
+    """Return the part of the original's scores that `compare` needs without ground truth; nothing without LPIPS.
+
+    `upscale` runs the original on flipped input: on a few frames, or on all if a frame depends on others.
+    """
+    distance = lpips_function(device) if device and sample.gt is None else None
+    if distance is None or min(original.shape[2:]) < MIN_LPIPS_SIDE:
+        return {}
+    some = _some_frames(_scored_frames(sample.lq), MAX_LPIPS_FRAMES)
+    flipped = self_distance.flipped_output(upscale, sample.lq[some] if is_frame_wise else sample.lq)
+    unit = self_distance.measure(original[some], flipped if is_frame_wise else flipped[some], distance)
+    return {"self_distance": unit, "flipped_frames": some}
+
+
+def to_levels(frames: Float[Tensor, "t 3 y x"]) -> Frames:
+    """Return frames in 0..1 as they would be saved."""
+    return torch.stack([(255 * frame).round_().byte() for frame in frames])
+
+
+def _some_frames(scored: list[int], count: int | None) -> list[int]:
+    # In pairs, because every second frame may be a key frame.
+    some = [index for number, index in enumerate(scored) if number % 4 in (1, 2)] or scored
+    return some[:: -(-len(some) // (count or len(some)))]
 
 
 def _scored_frames(reference: UInt8[Tensor, "t 3 y x"]) -> list[int]:
@@ -121,7 +147,11 @@ def compare(
     reference = sample.lq if sample.gt is None else sample.gt
     distances = [psnr_between(*pair) for pair in zip(frames.split(1), original.split(1), strict=True)]
     changes = np.subtract(*(side.get("psnr_by_frame", [math.nan] * len(frames)) for side in (variant, baseline)))
-    return {
+    row = dict[str, Any]()
+    if "self_distance" in baseline and lpips_device and (distance := lpips_function(lpips_device)):
+        unit, some = baseline["self_distance"], baseline["flipped_frames"]
+        row |= self_distance.compare(to_levels(frames), to_levels(original), unit, some, distance)
+    return row | {
         "clip": sample.name,
         # Flat frames count only if they make the result worse.
         "psnr_to_original": min(pooled_psnr(distances), pooled_psnr([distances[i] for i in _scored_frames(reference)])),
@@ -170,7 +200,8 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
 
     The shares are about proportional to the squared error, so those of independent changes add up.
     """
-    required, losses = tolerance.min_psnr, {"flicker": (means.get("flicker_change", math.nan), tolerance.max_flicker)}
+    required = tolerance.required_psnr
+    losses = {"flicker": (means.get("flicker_change", math.nan), tolerance.max_flicker)}
     if not math.isnan(means["psnr_change"]):
         # An independent error this many dB below the original's own costs `max_drop`; a generous one needs less.
         margin = min(MIN_MARGIN, -10 * math.log10(10 ** (tolerance.max_drop / 10) - 1 + 1e-12))
@@ -179,11 +210,19 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
         losses["lpips"] = means["lpips_change"], tolerance.max_lpips
         losses["tile"] = means.get("worst_tile", math.nan), MAX_TILE_LOSS + tolerance.max_drop
     shares = {name: max(0.0, loss) / max(limit, 1e-9) for name, (loss, limit) in losses.items() if not math.isnan(loss)}
+    blur = max(0.0, 1 - means.get("sharpness", math.nan)) / (1 - MIN_SHARPNESS)  # 0 without transferred frames
+    if is_self_judged(means, tolerance):
+        used = self_distance.shares(means, tolerance.max_distance)
+        return shares | used | {"sharpness": blur * Tolerance.max_distance / max(tolerance.max_distance, 1e-9)}
     if "lpips" in shares and not math.isnan(means.get("sharpness", math.nan)):
         # Key frames differ from the original partly because they are better.
-        blur = max(0.0, 1 - means["sharpness"]) / (1 - MIN_SHARPNESS)
         return shares | {"sharpness": blur}
     return shares | {"distance": 10 ** (min(required - means["psnr_to_original"], 300) / 10)}
+
+
+def is_self_judged(means: Mapping[Any, Any], tolerance: Tolerance) -> bool:
+    """Return whether the tolerance for some mean scores is in self-distances."""
+    return tolerance.min_psnr is None and not math.isnan(means.get("self_lpips", math.nan))
 
 
 def is_within(means: Mapping[str, Any], tolerance: Tolerance) -> bool:

@@ -26,7 +26,10 @@ def _is_names(value: Any) -> bool:
 _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "workers seeds rounds passes limit clips max_clips frames scale": _integer(1),
     "finetune seed window_target": _integer(0),
-    "max_drop max_lpips min_psnr max_flicker budget": (lambda x: x is not True and float(x) == x, "a number"),
+    "max_drop max_lpips max_distance min_psnr max_flicker budget": (
+        lambda x: x is not True and float(x) == x,
+        "a number",
+    ),
     "size crop": (lambda pair: len(pair) == 2 and all(map(_integer(1)[0], pair)), "two integers, height and width"),
     "cache fetch key_frames lossless opencv overwrite strict timing stateful align_corners redirect_cuda": (
         lambda switch: switch in (True, False),
@@ -42,7 +45,7 @@ _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "mean": (lambda word: word in ("clips", "frames"), "one of clips, frames"),
     "per": (lambda word: word in ("method", "clip", "frame"), "one of method, clip, frame"),
 }
-_NEVER_NONE = "workers seeds rounds finetune max_drop max_lpips min_psnr max_flicker budget axes source mean per"
+_NEVER_NONE = "workers seeds rounds finetune max_drop max_lpips max_distance max_flicker budget axes source mean per"
 
 
 def check_arguments(arguments: Mapping[str, Any]) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pandas as pd
 
+from oasis.redundancy import self_distance
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within, pooled_psnr
 from oasis.redundancy.ranking.axis import IMPORTANCE, Variant
@@ -25,6 +26,7 @@ COLUMNS = (
     *(f"{metric}_{bound}" for metric in METRICS for bound in ("low", "high")),
     *(f"{metric}{bound}" for metric in _LATER_METRICS for bound in ("", "_low", "_high")),
     *("sharpness", "worst_tile"),
+    *self_distance.COLUMNS,
 )
 """The columns of redundancy.csv."""
 
@@ -53,6 +55,8 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
         means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)
     guards = clips.reindex(columns=["sharpness", "worst_tile"]).astype(float)
     means |= {"sharpness": float(guards["sharpness"].mean()), "worst_tile": float(guards["worst_tile"].max())}
+    textured, pooled = self_distance.pool([row for row in rows if not row["flat"]]), self_distance.pool(rows)
+    means |= {name: max(value, textured[name]) for name, value in pooled.items()}  # `max` skips a second NaN
     # Pool with and without flat clips and take the worse; the interval of the mean in dB is centred on that value.
     distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
     interval = mean_with_interval(distances)

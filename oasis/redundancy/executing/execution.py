@@ -9,13 +9,13 @@ from typing import Any
 from torch import Tensor, nn
 
 from oasis.deploy.quantization import Int8Parameters
-from oasis.networks.inference import forward_clip
+from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
 from oasis.redundancy.inputs.refit import InputStatistics
-from oasis.redundancy.inputs.samples import Sample
+from oasis.redundancy.inputs.samples import Frames, Sample
 from oasis.redundancy.ranking import static_int8
 from oasis.redundancy.ranking.axes import apply_steps
 from oasis.redundancy.ranking.axes.regions import Composite
@@ -46,10 +46,23 @@ class Evaluator:
     def score(self, network: OriginalModel, variant: Variant, model: nn.Module) -> Result:
         """Count a variant's FLOPs, and score it on every clip. A failure costs this variant, not the analysis."""
         try:
+            self._score_original(network, slice(None) if isinstance(model, Composite) else network.frame_slice)
             with network.scoring_deployment.installed(model):
                 return self._score(network, model, variant.flops_ratio)
         except _FAILURES as error:
             return _failure(error)
+
+    def _score_original(self, network: OriginalModel, frames: slice) -> None:
+        def upscale(lq: Frames) -> Frames:
+            return quality.to_levels(quality.to_frames(network.output(Sample("flipped", lq, None))))
+
+        for whole_sample, whole_output in zip(self.samples, self.outputs, strict=True):
+            sample = whole_sample.part(frames)
+            if (key := (sample.name, len(sample.lq))) not in self._baselines:
+                original, device = quality.to_frames(whole_output[:, :, frames]), self.lpips_device
+                self._baselines[key] = quality.scores(original, sample.gt, device) | quality.self_distances(
+                    quality.to_levels(original), sample, upscale, device, is_frame_wise=is_frame_wise(network.model)
+                )
 
     def _score(self, network: OriginalModel, model: nn.Module, flops_ratio: float | None) -> Result:
         frames, clips = slice(None) if isinstance(model, Composite) else network.frame_slice, []
@@ -68,8 +81,6 @@ class Evaluator:
         if not output.isfinite().all():
             raise RuntimeError(f"it gives no finite output for {sample.name}")
         key, reference = (sample.name, len(sample.lq)), quality.to_frames(original)
-        if key not in self._baselines:
-            self._baselines[key] = quality.scores(reference, sample.gt, self.lpips_device)
         return quality.compare(quality.to_frames(output), reference, sample, self._baselines[key], self.lpips_device)
 
     @cached_property

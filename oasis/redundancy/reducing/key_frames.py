@@ -85,13 +85,13 @@ class KeyFrameSearch:
         try:
             variants, levels = self._variants(tolerance)
             if not levels or self._unsuitable or self.reducer.loaded.spec is None:
-                return KeyFrameOutcome(variants, note=self._advice(passed=bool(levels)))
+                return KeyFrameOutcome(variants, note=self._advice(tolerance, passed=bool(levels)))
             accepted, rejected = self._search(best, levels, tolerance)
         except _FAILURES as error:
             return KeyFrameOutcome(note=f"key frames failed ({describe_error(error)[:200]})")
         finally:
             self.reducer.release()
-        return KeyFrameOutcome(variants, accepted, rejected, self._advice(passed=True))
+        return KeyFrameOutcome(variants, accepted, rejected, self._advice(tolerance, passed=True))
 
     @cached_property
     def _unsuitable(self) -> str | None:
@@ -113,10 +113,10 @@ class KeyFrameSearch:
 
         return KeyFrameSettings(**self.reducer.cache.record("key-frames", fit, clips=[clip.digest for clip in clips]))
 
-    def _advice(self, *, passed: bool) -> str:
+    def _advice(self, tolerance: Tolerance, *, passed: bool) -> str:
         verifier = self.reducer.verifier
-        if not verifier.has_gt:
-            return "without ground truth a gain counts as a loss; pass your own clips as --gt to judge key frames"
+        if not (verifier.has_gt or (verifier.lpips_device and tolerance.min_psnr is None)):
+            return "by PSNR to the original a gain counts as a loss; judge key frames by self-distances, or with --gt"
         if passed and self._unsuitable:
             return f"the reduced model computes every frame, because {self._unsuitable}"
         if passed and self.reducer.loaded.spec is None:

@@ -14,6 +14,7 @@ from tqdm import tqdm
 from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError, one_line
+from oasis.networks.inference import is_frame_wise
 from oasis.redundancy import quality
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing.aggregation import mean_scores
@@ -45,7 +46,8 @@ HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
 REQUIRED = (HELD_OUT, SMOOTH)
 """The groups of clips that must be within the tolerance. Drawn frames are only reported."""
 _LIMITS = {"psnr": "PSNR", "lpips": "LPIPS", "flicker": "flicker", "sharpness": "sharpness", "tile": "the worst tile"}
-_LIMITS["distance"] = "the distance to the original"
+_LIMITS |= {"distance": "the distance to the original", "pixels": "the pixel error", "colour": "colour", "blur": "blur"}
+_LIMITS["clip"] = "LPIPS of the worst clip"
 Verification = Mapping[str, Any]
 """`clips`: a row for each clip, with its `group`, `size` and scores, and `skipped`: why other clips have no row,
 by name. Or an `error`."""
@@ -153,8 +155,14 @@ class Verifier:
 
         def score() -> dict[str, Any]:
             try:
-                frames = self.original_frames(clip) / 255
-                return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
+                levels, device, is_single = (
+                    self.original_frames(clip),
+                    self.lpips_device,
+                    is_frame_wise(self.network.model),
+                )
+                scores = quality.self_distances(levels, clip, self._upscale, device, is_frame_wise=is_single)
+                frames = levels / 255
+                return scores | quality.scores(frames, clip.gt, device) | {"flicker": quality.flicker(frames, clip)}
             except (RuntimeError, MemoryError) as error:
                 no_memory = "it does not fit into memory; lower --budget"
                 return {"error": no_memory if is_out_of_memory(error) else describe_error(error)[:200]}
@@ -165,12 +173,14 @@ class Verifier:
         """Return the original's output for a clip."""
 
         def write(path: Path) -> None:
-            network = self.network
-            with (Deployment() if network.is_simplified else network.scoring_deployment).installed(network.given):
-                frames = fresh_process.upscale(network.given, clip.lq, network.options.device).frames
-            save_file({"frames": frames}, path)
+            save_file({"frames": self._upscale(clip.lq)}, path)
 
         return load_file(self.cache.file("original-frames", write, clip=clip.digest))["frames"]
+
+    def _upscale(self, lq: Frames) -> Frames:
+        network = self.network
+        with (Deployment() if network.is_simplified else network.scoring_deployment).installed(network.given):
+            return fresh_process.upscale(network.given, lq, network.options.device).frames
 
     def compare(self, clip: Sample, upscaled: Upscaled, *, with_lpips: bool = True) -> dict[str, Any]:
         """Return the row of a clip: what an output loses against the original's."""
@@ -205,8 +215,8 @@ def tightest_limit(verification: Verification, tolerance: Tolerance) -> tuple[fl
         (share, f"used {100 * share:.0f} % of the tolerance for {_LIMITS[limit]} on the {group} clips")
         for group, means in groups.items()
         for limit, share in quality.tolerance_used(means, tolerance).items()
-        # The original is nearly exact on smooth clips, so what enters at their border alone would exceed this limit.
-        if (group, limit) != (SMOOTH, "tile")
+        # The original is nearly exact on generated smooth clips; what enters at their border would exceed this limit.
+        if (group, limit) != (SMOOTH, "tile") or rows_of(verification, SMOOTH)[0].get("from_footage")
     ]
     return max(shares, default=(math.inf, f"failed: {verification.get('error')}"))
 

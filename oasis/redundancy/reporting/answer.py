@@ -3,6 +3,7 @@
 import math
 import shlex
 import statistics
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,9 @@ from oasis.redundancy.reducing.key_frames import computed_share
 from oasis.redundancy.reducing.reduction import Candidate, Reducer
 from oasis.runs.timing.comparison import ratios_of, verdict
 
+_ROUNDING_PSNR = 70.0
+"""From here on, one pixel in a hundred or fewer differs by a level, as between two runtimes."""
+
 
 def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str, str]:
     """Return how much faster the reduced model is and by which steps, what it loses, and what to run.
@@ -28,10 +32,11 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
     final = outcome.final
     warning = _warning(outcome, reducer)
     if final is None or verdict(final.result["timing"].get("time_ratio", ())) != "faster":
+        option = "--max-drop" if reducer.verifier.has_gt else "--max-distance or --min-psnr"
         return {
             "Speed": f"nothing within the tolerance was measurably faster{warning}",
             "Loss": "none",
-            "Use": "your original model, or allow a larger loss with --max-drop",
+            "Use": f"your original model, or allow a larger loss with {option}",
         }
     is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
     reference = "your ONNX file" if is_onnx else "your model in PyTorch"
@@ -75,14 +80,24 @@ def _loss(model: Candidate) -> str:
     clips = model.result["clips"]
     means, where = mean_scores(clips), f"on {len(clips)} test clip{'s' * (len(clips) > 1)}"
     if math.isnan(change := means["psnr_change"]):
-        return (
-            f"the output is {means['psnr_to_original']:.1f} dB PSNR from the original's, {where} without ground truth"
-        )
+        return _distance(clips, means, f"{where} without ground truth")
     lpips = means["lpips_change"]
     text = _change("PSNR", change, f"{abs(change):.2f} dB")
     text += "" if math.isnan(lpips) else f", {_change('LPIPS', -lpips, f'{abs(lpips):.3f}')}"
     worst = min(clips, key=lambda clip: clip["psnr_change"])
     return f"{text} {where} (worst clip: {worst['clip']}, {worst['psnr_change']:+.2f} dB)"
+
+
+def _distance(clips: Sequence[Mapping[str, Any]], means: Mapping[str, float], where: str) -> str:
+    if means["psnr_to_original"] >= _ROUNDING_PSNR:
+        return "none"
+    if math.isnan(means["self_lpips"]):
+        return f"the output is {means['psnr_to_original']:.1f} dB PSNR from the original's, {where}"
+    worst = max(clips, key=lambda clip: clip.get("self_lpips", 0))
+    return (
+        f"{means['self_lpips']:.1f} self-distances (1 is how much flipping the input changes the original's output), "
+        f"{means['psnr_to_original']:.1f} dB PSNR {where} (worst clip: {worst['clip']}, {worst['self_lpips']:.1f})"
+    )
 
 
 def _change(metric: str, gain: float, amount: str) -> str:

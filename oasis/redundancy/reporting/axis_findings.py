@@ -17,8 +17,10 @@ _FORMATS = {"psnr_change": ("+.2f", "dB"), "psnr_to_original": (".1f", "dB to th
 
 def describe_tolerance(tolerance: Tolerance, record: Mapping[str, Any]) -> str:
     """Return the criterion that applies to an analysis."""
+    if not record["ground_truth"] and record.get("self_distance") and tolerance.min_psnr is None:
+        return f"at most {tolerance.max_distance:g} self-distances to the original's output"
     if not record["ground_truth"]:
-        return f"at least {tolerance.min_psnr:g} dB PSNR-Y to the original's output"
+        return f"at least {tolerance.required_psnr:g} dB PSNR-Y to the original's output"
     lpips = f" and {tolerance.max_lpips:g} LPIPS" if record["lpips"] else ""
     return f"a loss of at most {tolerance.max_drop:g} dB PSNR-Y{lpips}"
 
@@ -27,7 +29,8 @@ def describe_quality(row: Mapping[Any, Any]) -> str:
     """Return what a variant loses."""
     distance = f"{row['psnr_to_original']:.1f} dB to the original"
     if math.isnan(row["psnr_change"]):
-        return distance
+        units = row.get("self_lpips", math.nan)
+        return distance if math.isnan(units) else f"{units:.1f} self-distances, {distance}"
     lpips = "" if math.isnan(row["lpips_change"]) else f", LPIPS {row['lpips_change']:+.3f}"
     return f"{row['psnr_change']:+.2f} dB{lpips}" + (f", {distance}" if row["psnr_change"] > 0.005 else "")
 

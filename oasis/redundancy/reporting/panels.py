@@ -49,7 +49,8 @@ def style_quality_axis(axes: Axes, direction: str, metric: str, tolerance: Toler
     axes.grid(color="0.92")
     axes.spines[["top", "right"]].set_visible(False)
     if metric != "psnr_change":
-        line(tolerance.min_psnr, color="#9ccfab", linewidth=3, zorder=0)
+        if tolerance.min_psnr is not None:  # a limit in self-distances is no line on this axis
+            line(tolerance.min_psnr, color="#9ccfab", linewidth=3, zorder=0)
         axis.set_label_text("PSNR-Y to the original (dB)")
         return
     span(-tolerance.max_drop, 0, color="#e3f1e7", linewidth=0, zorder=0)

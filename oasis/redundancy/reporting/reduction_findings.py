@@ -190,6 +190,10 @@ def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
         parts[0] += f" ({interval}worst {worst[name]:{form}} on {worst['clip']})"
     if not math.isnan(means["lpips_change"]):
         parts.append(f"LPIPS {means['lpips_change']:+.3f}")
+    if not math.isnan(means["self_lpips"]):
+        parts.append(
+            f"LPIPS at {means['self_lpips']:.1f} self-distances, worst tile {means['self_tile']:.0f} dB above one"
+        )
     if not math.isnan(means["flicker_change"]):
         parts.append(f"flicker {100 * means['flicker_change']:+.1f} %")
     if not math.isnan(means["sharpness"]):

@@ -1,0 +1,247 @@
+"""Check the tolerance without ground truth: compare its verdicts with what variants lose against the ground truth.
+
+    python benchmarks/experiments/self_distance.py --work /tmp/self-distance --tuning CLIPS --judging CLIPS CLIPS
+
+Each network upscales degraded crops of clean clips. Its variants (int8, pruning, key frames) range from harmless to
+ruined, and five faults are planted in its output. The constants in oasis/redundancy/self_distance.py were chosen on the
+tuning clips, of which the first two only calibrate. Every output is kept in --work, so the script resumes.
+"""
+
+import argparse
+import bisect
+import functools
+import itertools
+import math
+import shelve
+import statistics
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import torch
+import torch.nn.functional as F
+from safetensors.torch import load_file, save_file
+from torch import Tensor
+from torchvision.transforms.functional import gaussian_blur
+
+import oasis
+from oasis.data import clips as clip_files
+from oasis.networks import key_frames
+from oasis.networks.inference import is_frame_wise
+from oasis.networks.reduced.steps import Step
+from oasis.redundancy import quality, self_distance
+from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.inputs.original_model import OriginalModel
+from oasis.redundancy.inputs.samples import Cropping, Frames, Sample, read_samples
+from oasis.redundancy.options import MIN_PSNR, Options, Tolerance
+from oasis.redundancy.ranking.axes import apply_steps
+from oasis.redundancy.ranking.axis import merge_units
+from oasis.redundancy.ranking.planning import plan_axes
+from oasis.redundancy.reducing import fresh_process
+from oasis.score.metrics.perceptual import lpips_network
+
+STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "self_distance.csv"
+SETUPS = (
+    ("realesr-general-x4v3", "standard"),
+    ("rlfn", "standard"),
+    ("rlfn", "bicubic"),
+    ("basicvsr-reds4", "standard"),
+)
+CROP, KEY_FRAME_LENGTH, LENGTH = (48, 64), 9, 3
+SCORED = [1, 2]
+"""The frames that LPIPS scores; the first is always a key frame."""
+SHARES = {"precision": (0.3, 0.7, 1.0), "channels": (0.04, 0.1, 0.2, 0.35, 0.6)}
+"""The shares of the FLOPs that are quantised or removed."""
+KEY_FRAME_TOLERANCES = (0.5, 1.0, 2.0, 4.0, 16.0)
+Outputs = dict[str, Tensor]
+
+
+def cached(path: Path, compute: Callable[[], Outputs]) -> Outputs:
+    if not path.exists():
+        print(path, flush=True)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        save_file({name: tensor.contiguous() for name, tensor in compute().items()}, path.with_suffix(".part"))
+        path.with_suffix(".part").rename(path)
+    return load_file(path)
+
+
+def read(path: Path, degradation: str, work: Path) -> Sample:
+    """Return a central crop of a clip; frames of 720 lines or more are halved, which removes their compression."""
+
+    def crop() -> Outputs:
+        frames = clip_files.read_clip(path.stem, path, 3 * KEY_FRAME_LENGTH).lq[-KEY_FRAME_LENGTH:]
+        if min(frames.shape[2:]) >= 720:
+            frames = F.avg_pool2d(frames.float(), 2).round().byte()
+        cropping = Cropping(frames=KEY_FRAME_LENGTH, crop=CROP, scale=4, max_clips=1, degradation=degradation)
+        sample = read_samples(None, {path.stem: frames}, cropping)[0]
+        return {"lq": sample.lq, "gt": sample.gt}
+
+    return Sample(path.stem, **cached(work / degradation / path.stem, crop))
+
+
+def outputs_of(
+    name: str, calibration: Sequence[Sample], clips: Sequence[Sample], work: Path
+) -> Iterator[tuple[str, Outputs]]:
+    """Yield the outputs of the original, of the original for flipped input, and of every variant."""
+    model = oasis.load_model(name).model
+    small = [replace(clip.part(slice(LENGTH)), gt=None) for clip in calibration]
+    network = OriginalModel(model, small, Options(degradation="standard", runtime="openvino"))
+    plans = functools.cache(lambda: plan_axes(network, list(SHARES)))
+
+    def run(variant: torch.nn.Module, length: int = LENGTH, flip: Sequence[int] = ()) -> Outputs:
+        with network.scoring_deployment.installed(variant):
+            inputs = {clip.name: clip.lq[:length].flip(flip) for clip in clips}
+            return {clip: fresh_process.upscale(variant, lq, "cpu").frames.flip(flip) for clip, lq in inputs.items()}
+
+    def reduced(axis: str, share: float) -> Outputs:
+        plan = plans()[axis]
+        flops = list(itertools.accumulate(removal.flops for removal in plan.removals))
+        removals = plan.removals[: bisect.bisect_left(flops, share * network.count.total) + 1]
+        return run(apply_steps(network.copy(), [Step(axis, merge_units(removals), plan.settings)], network))
+
+    def with_key_frames(tolerance: float) -> Outputs:
+        settings, outputs = replace(fitted(), tolerance=tolerance, regions=False), {}
+        for clip in clips:
+            upscaled = fresh_process.upscale(model, clip.lq, "cpu", key_frames=settings)
+            outputs[clip.name], outputs[f"{clip.name}/computed"] = upscaled
+        return outputs
+
+    fitted = functools.cache(lambda: key_frames.fit(model, [clip.input("cpu") for clip in small]))
+    yield (
+        "original",
+        cached(work / "original", lambda: run(model, KEY_FRAME_LENGTH if is_frame_wise(model) else LENGTH)),
+    )
+    yield "flipped", cached(work / "flipped", lambda: run(model, flip=[3]))
+    for tolerance in KEY_FRAME_TOLERANCES if is_frame_wise(model) else ():
+        yield (
+            f"frames {tolerance:g}",
+            cached(work / f"frames-{100 * tolerance:.0f}", functools.partial(with_key_frames, tolerance)),
+        )
+    for axis, shares in SHARES.items():
+        for share in shares:
+            yield (
+                f"{axis} {share:g}",
+                cached(work / f"{axis}-{100 * share:.0f}", functools.partial(reduced, axis, share)),
+            )
+
+
+def planted_faults(original: Frames) -> dict[str, Frames]:
+    frames = original[:LENGTH].float()
+    tile, noise = frames.clone(), torch.randn(frames[:, :1].shape, generator=torch.Generator().manual_seed(0))
+    ruined = tile[1, :, 80:112, 112:144]  # it straddles four of the tiles that are scored
+    ruined += 40 * torch.sign(127.5 - ruined.mean())
+    faults = {
+        "blur": gaussian_blur(frames, [9, 9], [1.5, 1.5]),
+        "noise": frames + 5 * noise,
+        "ghost": frames.lerp(F.pad(frames, (8, -8, 4, -4), mode="replicate"), 0.35),
+        "colour": frames + torch.tensor([6.0, 0.0, -6.0]).view(3, 1, 1),
+        "tile": tile,
+    }
+    return {f"fault {name}": fault.round().clamp(0, 255).byte() for name, fault in faults.items()}
+
+
+def stored_lpips(store: shelve.Shelf[float]) -> self_distance.Distance:
+    """Return LPIPS with its results on disk, so that trying other constants runs no network."""
+    network = lpips_network("alex")
+
+    def distance(one: Tensor, other: Tensor) -> Tensor:
+        key = clip_files.hash_pixels(quality.to_levels(torch.cat([one, other]))).sha256
+        if key not in store:
+            store[key] = float(network(one, other))
+        return torch.tensor(store[key])
+
+    return distance
+
+
+@torch.no_grad()
+def rows_of(clip: Sample, outputs: dict[str, Outputs], lpips: self_distance.Distance) -> Iterator[dict[str, Any]]:
+    """Yield what the rule sees of each variant, and what it loses against the ground truth."""
+    whole, flipped = outputs["original"][clip.name], outputs["flipped"][clip.name]
+    unit = self_distance.measure(whole[SCORED], flipped[SCORED], lpips)
+
+    def against_gt(frames: Frames) -> tuple[float, float]:
+        assert clip.gt is not None
+        distances = [float(lpips(frames[t, None] / 255, clip.gt[t, None] / 255)) for t in SCORED]
+        return quality.scores(frames / 255, clip.gt[: len(frames)], None)["psnr"], statistics.fmean(distances)
+
+    variants = {name: frames[clip.name] for name, frames in outputs.items() if name not in ("original", "flipped")}
+    for name, frames in (variants | planted_faults(whole)).items():
+        original, blind = whole[: len(frames)], replace(clip.part(slice(len(frames))), gt=None)
+        before, after = (quality.flicker(output / 255, blind) for output in (original, frames))
+        row = {
+            "clip": clip.name,
+            "variant": name,
+            "psnr_to_original": quality.psnr_between(frames / 255, original / 255),
+        }
+        row |= self_distance.compare(frames, original, unit, SCORED, lpips)
+        row["flicker_change"] = (after - before) / max(before, 1.0)
+        if name.startswith("frames") and (transferred := outputs[name][f"{clip.name}/computed"] < 1).any():
+            row["sharpness"] = quality.sharpness_ratio(frames[transferred], original[transferred])
+        psnr, distance = np.subtract(against_gt(frames), against_gt(original))
+        yield row | {"gt_psnr_change": psnr, "gt_lpips_change": distance}
+
+
+def verdicts(rows: pd.DataFrame, clips: int) -> pd.DataFrame:
+    """Return, for each variant and each set of so many clips, the shares of the tolerance that it uses by each rule."""
+    found, unknown = [], {"flat": False, **dict.fromkeys(("psnr_original", "psnr_change", "lpips_change"), math.nan)}
+    for (network, variant), group in rows.groupby(["network", "variant"], sort=False):
+        for start in range(0, len(group), clips):
+            part = group[start : start + clips]
+            means = mean_scores(part.assign(**unknown).to_dict("records"))
+            used, by_psnr = (quality.tolerance_used(means, Tolerance(min_psnr=limit)) for limit in (None, MIN_PSNR))
+            losses = (
+                -part["gt_psnr_change"].mean() / Tolerance.max_drop,
+                part["gt_lpips_change"].mean() / Tolerance.max_lpips,
+            )
+            shares = {"self": max(used.values()), "45 dB": max(by_psnr.values()), "gt": max(losses)}
+            found.append({"network": network, "variant": variant, "limit": max(used, key=used.__getitem__), **shares})
+    return pd.DataFrame(found)
+
+
+def summary(rows: pd.DataFrame, clips: int, rule: str = "self") -> pd.DataFrame:
+    """Count the verdicts of a rule for each network, and where they disagree with the ground truth."""
+    table = verdicts(rows, clips)
+    is_fault, passes = table["variant"].str.startswith("fault"), table[rule] <= 1
+    accepted, harmless = passes & ~is_fault, (table["gt"] <= 1) & ~is_fault
+    counts = {"variants": ~is_fault, "accepted": accepted, "beyond the tolerance": accepted & ~harmless}
+    counts |= {
+        "beyond twice": accepted & (table["gt"] > 2),
+        "harmless": harmless,
+        "harmless but rejected": harmless & ~passes,
+    }
+    counts |= {"faults": is_fault, "faults accepted": is_fault & passes}
+    by_network = pd.DataFrame(counts).groupby(table["network"], sort=False).sum()
+    return pd.concat([by_network, by_network.sum().to_frame("all").T])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--work", type=Path, required=True)
+    parser.add_argument("--tuning", type=Path, nargs="+", required=True)
+    parser.add_argument("--judging", type=Path, nargs="+", required=True)
+    parser.add_argument("--out", type=Path, default=STORED)
+    arguments = parser.parse_args()
+    paths = [
+        [path for source in sources for path in clip_files.find_clips(source).values()]
+        for sources in (arguments.tuning, arguments.judging)
+    ]
+    arguments.work.mkdir(parents=True, exist_ok=True)
+    rows = []
+    for name, degradation in SETUPS:
+        tuning, judging = ([read(path, degradation, arguments.work) for path in split] for split in paths)
+        outputs = dict(outputs_of(name, tuning[:2], tuning[2:] + judging, arguments.work / f"{name}-{degradation}"))
+        with shelve.open(str(arguments.work / "lpips")) as store:
+            for split, clips in {"tuning": tuning[2:], "judging": judging}.items():
+                labels = {"split": split, "network": f"{name}, {degradation}"}
+                rows += [labels | row for clip in clips for row in rows_of(clip, outputs, stored_lpips(store))]
+    table = pd.DataFrame(rows)
+    table.to_csv(arguments.out, index=False, float_format="%.4g")
+    for (split, part), clips in itertools.product(table.groupby("split", sort=False), (4, 1)):
+        print(f"\n{split} clips, {clips} at a time:\n{summary(part, clips).to_string()}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,124 @@
+"""Without ground truth, variants are judged in units of the network's distance to itself."""
+
+import math
+import runpy
+from pathlib import Path
+
+import planted
+import pytest
+import torch
+import torch.nn.functional as F
+
+import oasis
+from oasis import video
+from oasis.data import builtin
+from oasis.redundancy import quality, self_distance
+from oasis.redundancy.options import Tolerance
+from oasis.redundancy.reducing import fresh_process
+
+ROOT, SOME = Path(__file__).parents[2], [1, 2]
+NO_GT = dict.fromkeys(("psnr_original", "psnr_change", "lpips_change"), math.nan) | {"psnr_to_original": 36.0}
+
+
+def stand_in(one, other):
+    """Has the size of LPIPS, and needs no weights."""
+    return 20 * (one - other).square().mean()
+
+
+def noisy(frames, levels, seed):
+    noise = levels * torch.randn(frames.shape, generator=torch.Generator().manual_seed(seed))
+    return (frames + noise).round().clamp(0, 255).byte()
+
+
+def used(variant, original, flipped, distance=stand_in):
+    unit = self_distance.measure(original[SOME], flipped[SOME], distance)
+    return self_distance.shares(self_distance.compare(variant, original, unit, SOME, distance))
+
+
+@pytest.fixture(scope="module")
+def photo():
+    return video.frames_to_tensor(
+        builtin.render_clip("flower-turn", frames=3, height=192, width=256, degraded=False).hr
+    )
+
+
+@pytest.fixture(scope="module")
+def experiment():
+    return runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "self_distance.py"))
+
+
+@pytest.mark.parametrize(
+    ("self_levels", "levels", "passes"),
+    [(6, 6, True), (2, 6, False), (0, 0.4, True), (0, 3, False), (100, 25, False)],
+    ids=["one unit", "nine units", "symmetric, invisible", "symmetric, visible", "lopsided"],
+)
+def test_the_same_change_passes_only_where_the_network_differs_as_much_from_itself(self_levels, levels, passes, photo):
+    shares = used(noisy(photo, levels, 0), photo, noisy(photo, self_levels, 1))
+    assert (max(shares.values()) <= 1) == passes
+
+
+def test_a_ruined_smooth_tile_of_a_frame_that_was_not_flipped_fails_beside_detail():
+    original = torch.full((20, 3, 128, 256), 128, dtype=torch.uint8)
+    original[..., 128:] = noisy(original[..., 128:], 50, 0)
+    flipped, variant = original.clone(), original.clone()
+    flipped[..., 128:] = noisy(original[..., 128:], 15, 1)
+    variant[17, :, 32:64, 32:64] += 15
+    assert [name for name, share in used(variant, original, flipped).items() if share > 1] == ["tile"]
+
+
+def test_one_bad_clip_is_not_hidden_by_good_ones():
+    good = dict.fromkeys(self_distance.COLUMNS, 0.0) | {"self_lpips": 1.0}
+    shares = self_distance.shares(self_distance.pool([good] * 5 + [good | {"self_lpips": 4.0}]))
+    assert shares["lpips"] == 0.75 and shares["clip"] > 1
+
+
+@pytest.mark.parametrize(
+    ("tolerance", "units", "passes"),
+    [
+        (Tolerance(), 1.5, True),
+        (Tolerance(), 2.5, False),
+        (Tolerance(max_distance=3), 2.5, True),
+        (Tolerance(), math.nan, False),
+        (Tolerance(min_psnr=45), 0.1, False),
+        (Tolerance(min_psnr=35), 9.0, True),
+    ],
+)
+def test_min_psnr_replaces_the_rule_if_it_is_given_or_lpips_is_missing(tolerance, units, passes):
+    means = NO_GT | dict.fromkeys(self_distance.COLUMNS, 0.0) | {"self_lpips": units}
+    assert quality.is_within(means, tolerance) == passes
+
+
+@pytest.mark.slow
+def test_every_planted_fault_in_the_output_of_real_esrgan_is_rejected(photo, experiment, published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3", "alexnet")))
+    from oasis.score.metrics.perceptual import lpips_network
+
+    model, lpips = oasis.load_model("realesr-general-x4v3", device="cpu").model, lpips_network("alex")
+    lq = noisy(F.interpolate(photo.float(), scale_factor=0.25, mode="bicubic", antialias=True), 3, 0)
+
+    def upscale(frames):
+        return fresh_process.upscale(model, frames, "cpu").frames
+
+    original, flipped = upscale(lq), self_distance.flipped_output(upscale, lq)
+    assert (
+        quality.psnr_between(flipped / 255, original / 255) < 45
+        and used(flipped, original, flipped, lpips)["lpips"] < 0.5
+    )
+    for name, fault in experiment["planted_faults"](original).items():
+        assert max(used(fault, original, flipped, lpips).values()) > 1, name
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("counted_time", "undrawn")
+@pytest.mark.parametrize("has_lpips", [True, False])
+def test_one_video_is_reduced_and_verified_on_its_own_scenes(has_lpips, tmp_path, monkeypatch, recwarn):
+    monkeypatch.setattr(quality, "lpips_function", lambda device: stand_in if has_lpips else None)
+    video.write_clip(tmp_path / "long.mkv", torch.cat(planted.clips(8, frames=10, side=32)).mul(255).byte(), 25)
+    options = {"layout": "btchw", "value_range": "0..1", "stateful": False, "runtime": "torch", "device": "cpu"}
+    model = planted.Net(dead_block=True)
+    report = oasis.analyze(model, tmp_path / "long.mkv", axes="blocks", frames=3, budget=1e12, **options)
+    assert report.variants["self_lpips"].notna().all() == has_lpips and report.variants.iloc[-1]["flops_ratio"] < 0.9
+    assert any("oasis fetch alexnet" in str(warning.message) for warning in recwarn) != has_lpips
+    verified = report.loss_by_frame.groupby("group")["clip"].unique()
+    assert list(verified["held-out"]) == ["long@20", "long@60"] and verified["smooth"][0].startswith("long@")
+    assert report.summary["Loss"] == "none"
