@@ -55,7 +55,7 @@ PACKAGES = {
 
 
 class Step(NamedTuple):
-    """A command that writes `file`, and the seconds after which it is stopped; profilers are files beside this one.
+    """A command that writes `file`, and the seconds after which it is stopped; other names are of profilers/.
 
     Training and the redundancy analysis resume where they were stopped. Their files are large, so they lie in the
     checkout, not beside the timings.
@@ -81,7 +81,7 @@ class Step(NamedTuple):
         if name == "redundancy":
             return [sys.executable, "-m", "oasis", name, "--out", str(path.parent), "--device", "cuda", *options]
         common = ["--device", "cuda", "--rounds", str(ROUNDS), "--csv", str(path)]
-        return [sys.executable, str(HERE / f"profile_{name}.py"), *common, *options]
+        return [sys.executable, str(HERE / "profilers" / f"profile_{name}.py"), *common, *options]
 
 
 def files_with_gpu_tests() -> list[str]:

@@ -41,7 +41,7 @@ builtin.render_clip = lambda name, **given: render_clip(
 def profiler(name, *arguments):
     sys.argv = [name, *arguments]
     try:
-        runpy.run_path(f"benchmarks/{name}.py", run_name="__main__")
+        runpy.run_path(f"benchmarks/profilers/{name}.py", run_name="__main__")
     except SystemExit as ended:
         return ended.code
 
@@ -85,7 +85,7 @@ def device(shared: Callable[[str], Path], tmp_path_factory: pytest.TempPathFacto
 
     def run(*arguments: str | Path) -> str:
         environment = os.environ | {
-            "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}:{ROOT / 'benchmarks'}",
+            "PYTHONPATH": f"{ROOT}:{ROOT / 'tests'}:{ROOT / 'benchmarks' / 'profilers'}",
             "OASIS_TEST_DATA": str(shared(".")),
         }
         command = [tools / "run.sh", built, sys.executable, *arguments]

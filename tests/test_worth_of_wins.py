@@ -31,7 +31,9 @@ def test_the_section_is_what_its_rows_give(tmp_path):
     worth_of_wins.write_chapter(tmp_path, derive=False, file=None)
     for name in ("wins.md", "wins/leads.csv"):
         committed = (REPORTS / name).read_text(encoding="utf-8")
-        assert (tmp_path / name).read_text(encoding="utf-8") == committed, "run python benchmarks/worth_of_wins.py"
+        assert (tmp_path / name).read_text(encoding="utf-8") == committed, (
+            "run python benchmarks/studies/worth_of_wins.py"
+        )
     assert (tmp_path / "wins" / "leads.png").stat().st_size > 10_000
 
 

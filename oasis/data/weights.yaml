@@ -246,7 +246,7 @@ heads/hunyuan-13b-windows:
   licence: Apache-2.0 (hao-ai-lab/FastVideo)
   what: window of every attention head of HunyuanVideo, by denoising step (Sliding Tile Attention)
 
-# Human ratings of upscaled video, read by benchmarks/agree_with_people.py.
+# Human ratings of upscaled video, read by benchmarks/studies/agree_with_people.py.
 
 ratings:
   file: avt-vqdb-uhd-1-vsr.json

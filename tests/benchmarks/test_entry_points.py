@@ -17,13 +17,13 @@ from oasis.model.cost import SumLevel
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing import TOTAL
 
-BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
+PROFILERS = Path(__file__).parents[2] / "benchmarks" / "profilers"
 
 
 def run(monkeypatch: pytest.MonkeyPatch, door: str, *arguments: str) -> int:
     monkeypatch.setattr(sys, "argv", [door, *arguments])
     with pytest.raises(SystemExit) as ended:
-        runpy.run_path(str(BENCHMARKS / door), run_name="__main__")
+        runpy.run_path(str(PROFILERS / door), run_name="__main__")
     assert isinstance(ended.value.code, int)
     return ended.value.code
 

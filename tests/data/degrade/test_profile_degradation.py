@@ -13,7 +13,7 @@ from messages import assert_mentions
 
 from oasis import video
 
-SCRIPT = Path(__file__).parents[3] / "benchmarks/profile_degradation.py"
+SCRIPT = Path(__file__).parents[3] / "benchmarks/profilers/profile_degradation.py"
 
 
 def run(monkeypatch, folder):

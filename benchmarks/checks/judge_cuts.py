@@ -1,6 +1,6 @@
 """Count false and missed scene cuts between videos, under every degradation of `oasis degrade`.
 
-    python benchmarks/judge_cuts.py clips/
+    python benchmarks/checks/judge_cuts.py clips/
 
 The start of each video is joined to that of the next, each pair is degraded, and cuts are detected. The only correct
 cut is at the join.

@@ -1,7 +1,7 @@
 """Benchmark data loading (on the fly and from shards) and training steps, as ratios within one run.
 
-`python benchmarks/profile_training.py --preset tiny` needs no data: it trains on the built-in clips. With `--csv FILE`
-rows are appended, with the CPU, the number of threads and the torch version.
+`python benchmarks/profilers/profile_training.py --preset tiny` needs no data: it trains on the built-in clips.
+With `--csv FILE` rows are appended, with the CPU, the number of threads and the torch version.
 
 Arguments:
     --preset {presets}=tiny  the training preset

@@ -1,6 +1,6 @@
 """Test the paper's claim that routing preserves pretrained knowledge, on the miniature Wan.
 
-    python benchmarks/keep_pretraining.py CLEAN --model runs/wan --shards runs/crops
+    python benchmarks/studies/keep_pretraining.py CLEAN --model runs/wan --shards runs/crops
 
 Routings and initialisations are evaluated before and after the first training stage of the preset wan-small. The
 metrics are the latent errors of denoising (the pretraining task) and of super-resolution on held-out videos. Without

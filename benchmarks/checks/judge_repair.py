@@ -1,6 +1,6 @@
 """Compare `oasis repair` with training-free baselines by PSNR, on videos that were damaged with real tools.
 
-    python benchmarks/judge_repair.py clips/
+    python benchmarks/checks/judge_repair.py clips/
 
 A centre crop of the first frames of each video is damaged in four ways: by a low bit rate, by a truncated packet, by
 a dropped frame that is replaced with the previous one, and by tape streaks. All methods are told which frames are

@@ -1,7 +1,7 @@
 """Measure how often each metric agrees with viewers' preferences between upscaled videos, from published ratings.
 
     oasis fetch ratings
-    python benchmarks/agree_with_people.py [--write]
+    python benchmarks/studies/agree_with_people.py [--write]
 
 Herb, Göring, Raake and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940) had 28 people rate the outputs of six upscalers
 on 36 inputs from six sources, and published the ratings with the values of 60 metrics. A pair of videos from one input
@@ -59,7 +59,7 @@ TITLES = {
 }
 GOOD = ("seedvr2", "dove", "starlightmini", "rhea")
 """The upscalers that people rate above plain interpolation (Lanczos)."""
-OUT = Path(__file__).parents[1] / "oasis" / "score" / "registry" / "people.yaml"
+OUT = Path(__file__).parents[2] / "oasis" / "score" / "registry" / "people.yaml"
 
 
 class Pair(NamedTuple):

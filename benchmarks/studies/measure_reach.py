@@ -1,7 +1,7 @@
 """Measure which attention heads restore damaged frames from their neighbours.
 
     oasis degrade clean/ lq/ --recipe uneven --seed 1
-    python benchmarks/measure_reach.py lq/ clean/
+    python benchmarks/studies/measure_reach.py lq/ clean/
 
 A centre crop of every video is upscaled with dense attention, with all heads restricted to their own latent frame, with
 one head restricted at a time, and without self-attention. The result is a section of the report on heads; run

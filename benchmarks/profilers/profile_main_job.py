@@ -17,7 +17,7 @@ from scripts import append_rows, run_script, software_and_cores
 
 from oasis.runs.timing.machine import processor_name
 
-JOB = Path(__file__).parents[1] / "analysis" / "profile_heads.py"
+JOB = Path(__file__).parents[2] / "analysis" / "profile_heads.py"
 NEIGHBOURS = {"nothing": None, "a busy loop": "while True: pass"}
 """What runs beside the job: Python code."""
 

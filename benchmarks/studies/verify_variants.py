@@ -1,6 +1,6 @@
 """Compare the tiny model with its variants: other attention kernels, routed heads, bfloat16 and previous weights.
 
-    python benchmarks/verify_variants.py lq/ clean/
+    python benchmarks/studies/verify_variants.py lq/ clean/
 
 The first frames of every video are upscaled and scored, and the verdicts of `oasis verify` are written as a section of
 the report on heads; run `oasis study --pages` afterwards to update the combined page. The difference between two

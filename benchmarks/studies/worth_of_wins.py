@@ -1,6 +1,6 @@
 """Estimate how many reported wins are statistically significant, and write reports/wins.md with its figure and data.
 
-    python benchmarks/worth_of_wins.py
+    python benchmarks/studies/worth_of_wins.py
 
 The lead of the best method over the second in each published table is compared with the spread: the standard deviation,
 over clips, of the difference between two good upscalers. The spreads are derived from the data of Herb, Göring, Raake
@@ -22,7 +22,7 @@ from oasis.data import weights
 from oasis.report import charts
 from oasis.score.significance import SPREADS_FILE
 
-REPORTS = Path(__file__).parents[1] / "reports"
+REPORTS = Path(__file__).parents[2] / "reports"
 
 
 def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:

@@ -1,6 +1,6 @@
 """Answer three questions of the OASIS paper's reviewers at small scale: window size, per-clip routing, content type.
 
-    python benchmarks/answer_reviewers.py CLEAN --heads TRAINING_LQ
+    python benchmarks/studies/answer_reviewers.py CLEAN --heads TRAINING_LQ
 
 Centre crops of the videos in CLEAN are degraded with damage in groups of frames. All routings use half of the dense
 attention FLOPs, and are evaluated by their PSNR to the dense output. Without CLEAN, the figures are redrawn from the

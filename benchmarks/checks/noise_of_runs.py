@@ -1,6 +1,6 @@
 """Measure the run-to-run variation of generated videos, and the error rates of `oasis verify --references`.
 
-    python benchmarks/noise_of_runs.py GENERATED
+    python benchmarks/checks/noise_of_runs.py GENERATED
 
 GENERATED contains the reference videos of FastVideo's tests, whose commit history shows when the pipeline changed
 (`CASES`). All pairs of runs of a prompt are compared, with and without injected faults. Without GENERATED, the page and
@@ -263,7 +263,7 @@ def _variation_section(prompts: Sequence[Prompt]) -> Iterator[str]:
         "The data are 45 reference videos from the tests of [FastVideo](https://github.com/hao-ai-lab/FastVideo) "
         "(Apache-2.0), grouped by the version of the pipeline that generated them. PSNR is computed on RGB at full "
         f"resolution, on one frame in {EVERY}; brackets are 95 % confidence intervals over runs. "
-        "`benchmarks/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
+        "`benchmarks/checks/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
     )
     yield ""
     rows = []
