@@ -1,0 +1,1 @@
+pytest_benchmarks/test_model.py
