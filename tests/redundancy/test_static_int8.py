@@ -100,7 +100,9 @@ def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeyp
         1, 3, 1, 24, 32
     )
     filtered, exact = in_int8(network, denoised=True), forward_clip(network.model, sky)
-    plain, clean = ((forward_clip(model, sky) - exact).diff().abs().mean() for model in (in_int8(network), filtered))
+    plain, clean = (
+        F.avg_pool3d(forward_clip(model, sky) - exact, (1, 2, 2)).diff().std() for model in (in_int8(network), filtered)
+    )
     assert clean < 0.5 * plain
     static_int8.detach_int8(filtered)
     assert torch.equal(forward_clip(filtered, sky), exact)

@@ -72,13 +72,12 @@ def attach_int8(
         layer = root_of(model).get_submodule(name)
         vars(layer)["forward"] = Int8Forward(layer, parameters[name])
     if denoised:
-        errors = [after - before for after, before in zip(_frames_for_noise(network, model), exact, strict=True)]
-        model.register_forward_hook(NoiseFilter.fit(errors))
+        model.register_forward_hook(NoiseFilter.fit(_frames_for_noise(network, model), exact))
 
 
 def _frames_for_noise(network: OriginalModel, model: nn.Module) -> list[Tensor]:
-    """Return a model's outputs for two calibration clips and the smooth ones."""
-    clips = *network.calibration[:2], *generated_clips.smooth_samples("train", generated_cropping(network))
+    """Return a model's outputs for the last calibration clips, which may be the flattest, and for smooth ones."""
+    clips = *network.calibration[-3:], *generated_clips.smooth_samples("train", generated_cropping(network))
     with network.scoring_deployment.installed(model):
         return [quality.to_frames(forward_clip(model, clip.input(network.options.device))) for clip in clips]
 

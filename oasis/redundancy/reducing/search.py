@@ -43,7 +43,7 @@ HALF_TYPE_TIME = 0.4
 """The expected time in a 16-bit type, as a share of the lossless time."""
 TRADED_LEVELS = 3
 """Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
-FILTER_FLOPS, CHEAP_FILTER, MIN_FILTER_GAIN = 2500, 0.025, 0.03
+FILTER_FLOPS, CHEAP_FILTER, MIN_FILTER_GAIN = 4000, 0.04, 0.03
 """The noise filter takes about as long as so many FLOPs for each output pixel. Up to this share of the model's, it is
 preferred, because a mean over clips can hide noise in a sky. Otherwise it must be expected to save this share."""
 FILTERED = " with a noise filter"
