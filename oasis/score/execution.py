@@ -155,6 +155,7 @@ class _RunState:
         self.out = out
         self.per_frame = per_frame
         self.machine = provenance.environment(plan.device, plan.threads)
+        self.origin = {"oasis": oasis.__version__, "source_sha256": provenance.hash_of_all_code()}
         self.protocol = provenance.metric_versions(plan.measures)
         self.cache = ScoreCache(out / "rows", self.machine, self.protocol["weights"])
         self.results: dict[str, ClipScores] = {}
@@ -163,6 +164,11 @@ class _RunState:
     def load_cached(self) -> list[ClipJob]:
         """Load the cached results, and return jobs for the metrics that are still missing."""
         jobs = [replace(job, measures=self._load_clip(job)) for job in self.plan.jobs]
+        if not any(job.measures for job in jobs):  # a finished table keeps naming the code that computed it
+            with contextlib.suppress(OSError, ValueError, KeyError):
+                rows, fingerprint = tables.read_rows(self.out / "scores.csv", Score)
+                if rows == list(self.scores()):
+                    self.origin = {name: fingerprint["environment"][name] for name in self.origin}
         return [job for job in jobs if job.measures]
 
     def _load_clip(self, job: ClipJob) -> tuple[str, ...]:
@@ -247,7 +253,7 @@ class _RunState:
             **({"high_bit_depth": deep} if deep else {}),
             "lq_sha256": {name: fact.lq_sha256 for name, fact in facts.items() if fact.lq_sha256},
             "compared": {name: fact.compared for name, fact in facts.items() if fact.compared},
-            "environment": {"oasis": oasis.__version__, "source_sha256": provenance.hash_of_all_code(), **self.machine},
+            "environment": self.origin | self.machine,
             **self.protocol,
             **({"own": {metric.name: metric.sha256 for metric in self.plan.own}} if self.plan.own else {}),
         }
