@@ -197,7 +197,7 @@ def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[
         # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
         outputs = build_stack(model, None, check=False, **options)(numbered(frames.double() / 127.5 - 1))
         with preserved_state(model.network):  # also state that the trial did not reveal
-            yield from ((output.pixels.add(1).div_(2)).float() for output in outputs)
+            yield from (output.pixels.add_(1).float().div_(2) for output in outputs)  # no wrapper shares them
     else:
         yield from ((output.pixels + 1) / 2 for output in upscale_frames(model, frames, **options))
 

@@ -217,7 +217,7 @@ class CustomNetwork(PublishedNetwork):
 
 def _from_unit(frames: Tensor, like: Tensor) -> Tensor:
     """Map 0..1 to [-1, 1] in the type of `like`. In float64 that can be undone exactly."""
-    return ((frames.double() if like.dtype == torch.float64 else frames) * 2 - 1).to(like.dtype)
+    return (frames * 2).to(torch.promote_types(frames.dtype, like.dtype)).sub_(1).to(like.dtype)
 
 
 def _run_cell(step: Callable[..., Any], frames: Float[Tensor, "t c h w"], convention: Convention) -> Tensor:
