@@ -9,7 +9,7 @@ import contextlib
 import math
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
@@ -31,6 +31,7 @@ from oasis.networks import loader
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.spec import ModelSpec
+from oasis.networks.state import patched
 from oasis.routing import RoutingTable
 from oasis.routing.grid import Grid
 
@@ -111,14 +112,12 @@ class UpscalerAdapter(VideoAdapter):
             "redundancy --axes blocks` instead"
         )
 
-    @contextlib.contextmanager
-    def at_timestep(self, timestep: float) -> Iterator["UpscalerAdapter"]:
+    def at_timestep(self, timestep: float) -> contextlib.AbstractContextManager["UpscalerAdapter"]:
         """Raise UserError, because these networks have no timesteps."""
         raise UserError(
             f"{self.name} is not a diffusion model and has no timesteps, so it cannot run at timestep {timestep:g}; "
             "remove --steps"
         )
-        yield self
 
     def by_grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> list["UpscalerAdapter"]:
         """Return an adapter for each token grid of the network on a clip; that with the most calls comes first."""
@@ -259,10 +258,7 @@ class DenseUpscaler:
                     break
                 if output is not None:
                     block = self.model.network.network.get_submodule(name)
-                    if "forward" in vars(block):  # the user's code has replaced it on the instance
-                        undo.callback(setattr, block, "forward", block.forward)
-                    block.forward = partial(_return, *output)
-                    undo.callback(delattr, block, "forward")
+                    undo.enter_context(patched(block, {"forward": partial(_return, *output)}))
             return self.model.run(self.frames, change(changes))
 
     def pixels(self, latents: Float[Tensor, "t 3 y x"]) -> Float[Tensor, "t 3 y x"]:

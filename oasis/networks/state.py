@@ -22,6 +22,8 @@ _TORCH_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers", "_modules"}
 _patching = threading.RLock()
 _patches: dict[tuple[int, str], dict[object, Any]] = {}
 """For each patched attribute its original value, and then that of each block that has not ended."""
+_INHERITED = object()  # stands for the original value of an attribute that only the class has, such as a method
+_eager_blocks: list[Any] = []
 
 
 @contextlib.contextmanager
@@ -47,7 +49,7 @@ def patched(owner: object, replacements: Mapping[str, Any]) -> Iterator[None]:
     try:
         with _patching:
             for name, value in replacements.items():
-                _patches.setdefault((id(owner), name), {None: getattr(owner, name)})[token] = value
+                _patches.setdefault((id(owner), name), {None: vars(owner).get(name, _INHERITED)})[token] = value
                 setattr(owner, name, value)
         yield
     finally:
@@ -55,15 +57,27 @@ def patched(owner: object, replacements: Mapping[str, Any]) -> Iterator[None]:
             for name in replacements:
                 if values := _patches.get((id(owner), name)):
                     values.pop(token, None)
-                    setattr(owner, name, next(reversed(values.values())))
+                    if (value := next(reversed(values.values()))) is _INHERITED:
+                        delattr(owner, name)
+                    else:
+                        setattr(owner, name, value)
                     if len(values) == 1:
                         del _patches[id(owner), name]
 
 
-def eager_mode() -> contextlib.AbstractContextManager[Any]:
+@contextlib.contextmanager
+def eager_mode() -> Iterator[None]:
     """Run compiled modules eagerly for a block. The compiler is slow to import, and is not imported for this."""
-    is_in_use = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
-    return torch.compiler.set_stance("force_eager") if is_in_use else contextlib.nullcontext()
+    if "torch._dynamo" not in sys.modules or not hasattr(torch.compiler, "set_stance"):
+        yield
+        return
+    with _patching:
+        _eager_blocks.append(torch.compiler.set_stance("force_eager"))  # takes effect at once
+    try:
+        yield
+    finally:
+        with _patching:  # the stance is global: whichever thread ends last restores the one that the first found
+            _eager_blocks.pop().__exit__(None, None, None)
 
 
 def copy_module(module: _Module) -> _Module:
