@@ -18,6 +18,7 @@ from oasis.model import attention
 from oasis.model.attention.biased import MASKED, Bias, attend_in_biased_cells
 from oasis.model.attention.folded import dense_attention
 from oasis.model.attention.masked import Heads, mask_between
+from oasis.model.layers import at_least_float32
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 
@@ -147,11 +148,11 @@ class AttentionCall:
             The scores of shape (batch, heads, rows, keys), with bias and masks applied.
         """
         if self.logits is not None:
-            return self.logits[:, heads][:, :, rows].to(_precision(self.logits))
+            return self.logits[:, heads][:, :, rows].to(at_least_float32(self.logits))
         if self.score_rows is not None:
             scores = self.score_rows(torch.arange(self.query.shape[2], device=self.query.device)[rows])
             return scores.reshape(*self.query.shape[:2], *scores.shape[-2:])[:, heads]
-        query, key = (x[:, heads].to(_precision(x)) for x in (self.query, self.key))
+        query, key = (x[:, heads].to(at_least_float32(x)) for x in (self.query, self.key))
         scores = self.scale * (query[:, :, rows] @ key.mT)
         if self.mask is not None:
             mask = self.mask.expand(*self.query.shape[:3], self.key.shape[2])[:, heads][:, :, rows]
@@ -213,7 +214,7 @@ class AttentionCall:
         query, key, value = (x[:, heads] for x in (self.query, self.key, self.value))
         if self.is_plain:
             return _of_one_width(query, key, value, self.scale)
-        value = value.to(_precision(value))
+        value = value.to(at_least_float32(value))
         if self.masks_keys_alone:
             assert self.mask is not None
             # Encode a key mask as an extra channel, in which every query is 1.
@@ -238,7 +239,7 @@ class AttentionCall:
             return *self.ordered(heads), None
         query, key, value = (self.in_order(x[:, heads]) for x in (self.query, self.key, self.value))
         if query.device.type == "cpu":
-            query, key, value = (x.to(_precision(x)) for x in (query, key, value))
+            query, key, value = (x.to(at_least_float32(x)) for x in (query, key, value))
         order = self._video_last
         order = torch.arange(query.shape[2], device=query.device) if order is None else order
         bias = Bias(mask=self._mask_by_head, causal=self.causal, order=order)
@@ -420,10 +421,6 @@ def _as_index(heads: list[int]) -> slice | list[int]:
     """Return evenly spaced heads as a slice, which indexes without a copy."""
     step = heads[1] - heads[0] if len(heads) > 1 else 1
     return slice(heads[0], heads[-1] + 1, step) if heads == list(range(heads[0], heads[-1] + 1, step)) else heads
-
-
-def _precision(tensor: Tensor) -> torch.dtype:
-    return torch.promote_types(tensor.dtype, torch.float32)
 
 
 def _of_one_width(query: Tensor, key: Tensor, value: Tensor, scale: float) -> tuple[Tensor, Tensor, Tensor]:

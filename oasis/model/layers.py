@@ -24,7 +24,7 @@ class RMSNorm(nn.Module):
 
     def forward(self, x: Float[Tensor, "... c"]) -> Float[Tensor, "... c"]:
         """Normalise in at least float32 and return the input's dtype."""
-        values = x.to(_at_least_float32(x))
+        values = x.to(at_least_float32(x))
         return (values * torch.rsqrt(values.square().mean(-1, keepdim=True) + self.eps)).to(x.dtype) * self.weight
 
 
@@ -33,7 +33,7 @@ class LayerNorm(nn.LayerNorm):
 
     def forward(self, input: Float[Tensor, "... c"]) -> Float[Tensor, "... c"]:
         """Normalise the last axis and return the input's dtype."""
-        dtype = _at_least_float32(input)
+        dtype = at_least_float32(input)
         weight = None if self.weight is None else self.weight.to(dtype)
         bias = None if self.bias is None else self.bias.to(dtype)
         return F.layer_norm(input.to(dtype), self.normalized_shape, weight, bias, self.eps).to(input.dtype)
@@ -106,7 +106,7 @@ def rotary_table(grid: Grid, head_dim: int, like: Tensor) -> Float[Tensor, "2 n 
     0 on; each frequency turns one neighbouring pair of channels. Angles are computed in float64. Tables are cached, so
     that a forward copies nothing from the CPU and can be captured in a CUDA graph.
     """
-    return _cached_rotary_table(grid.t, grid.h, grid.w, head_dim, like.device, _at_least_float32(like))
+    return _cached_rotary_table(grid.t, grid.h, grid.w, head_dim, like.device, at_least_float32(like))
 
 
 # Takes numbers, because a Grid made while tracing is not a constant.
@@ -161,5 +161,6 @@ def padding_key_bias(tokens: int, padded: int, like: Tensor) -> Float[Tensor, "1
     return bias
 
 
-def _at_least_float32(x: Tensor) -> torch.dtype:
+def at_least_float32(x: Tensor) -> torch.dtype:
+    """Return the dtype of `x`, or float32 if that is wider."""
     return torch.promote_types(x.dtype, torch.float32)

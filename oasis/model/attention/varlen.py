@@ -30,16 +30,14 @@ MULTIPLE = 8
 
 
 class Packing(NamedTuple):
-    """The rows of "(b n heads)" to pack, the permutation back to "(b n packed_heads)", and the sequence bounds.
+    """The rows of "(b n heads)" to pack, and the permutation back to "(b n packed_heads)".
 
     `launches` has the rows, bounds and longest length of each group of sequences that one launch can take.
     """
 
     rows: Int[Tensor, "rows"]
     inverse: Int[Tensor, "rows"]
-    bounds: Int[Tensor, "sequences+1"]
-    longest: int
-    launches: Sequence[tuple[slice, Tensor, int]] = ()
+    launches: Sequence[tuple[slice, Tensor, int]]
 
 
 def varlen(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
@@ -101,7 +99,7 @@ def pack_cells(patterns: tuple[Pattern, ...], grid: Grid, batch: int, device: to
         launches.append(
             (slice(int(bounds[start]), int(bounds[stop])), ends[start : stop + 1] - ends[start], lengths[start])
         )
-    return Packing(rows, inverse, ends, max(lengths), launches)
+    return Packing(rows, inverse, launches)
 
 
 def _varlen_attention(q: Tensor, k: Tensor, v: Tensor, bounds: Tensor, longest: int) -> Tensor:
