@@ -16,7 +16,7 @@ from typing import Annotated, Any, Literal, NamedTuple, NoReturn, TypeVar, get_a
 
 import yaml
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files import cells
 
 try:  # several times as fast, where PyYAML was built with it
@@ -155,10 +155,8 @@ def read_text(path: Path) -> str:
     Raises:
         UserError: For other encodings, and for files larger than `MAX_BYTES`.
     """
-    try:
+    with prefixed(path):
         return _read_text(path)
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
 
 
 def _read_text(path: Path) -> str:
@@ -330,13 +328,11 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
             data = json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise UserError(f"{path} is not a valid {syntax} file ({' '.join(str(error).split())})") from error
-    try:
+    with prefixed(path):
         if version is not None:
             Field("", data).mapping().get("format", Field("format", None)).require(version)
             del data["format"]
         return parse(Field("", data))
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
 
 
 def _dict_of_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from types import NoneType
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 from oasis import files
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files import cells, records
 from oasis.files.records import TextTable
 
@@ -59,11 +59,9 @@ def parse_rows(path: Path, row_type: type[Row], table: TextTable) -> list[Row]:
     parsers = {name: _cell_parser(name, hint) for name, hint in get_type_hints(row_type).items()}
     rows = []
     for line, texts in zip(table.lines, table.rows, strict=True):
-        try:
+        with prefixed(f"{path}, line {line}"):
             values = {name: parse(text) for (name, parse), text in zip(parsers.items(), texts, strict=True)}
             rows.append(row_type(**values))
-        except ValueError as error:
-            raise UserError(f"{path}, line {line}: {error}") from error
     return rows
 
 

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis import files
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files.records import parse_file
 from oasis.model import tensors
 from oasis.model.configs import OasisConfig
@@ -101,10 +101,8 @@ def read_published(path: Path, names: Naming | None, use: Callable[[dict[str, Te
     UserError names the file where the tensors do not fit.
     """
     state = tensors.read(path)
-    try:
+    with prefixed(path):
         return use(state, names or detect_naming(state))
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
 
 
 def convert_dit_state(dit: DiT, state: Mapping[str, Tensor], names: Naming) -> dict[str, Tensor]:

@@ -16,7 +16,7 @@ import pandas as pd
 from jaxtyping import Float
 
 from oasis import __version__, files
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files import tables
 from oasis.files.tables import Harm, OutputChange, Timing
 from oasis.routing import Kind, Pattern, RoutingTable, rules
@@ -45,10 +45,8 @@ def with_measured_loss(choices: Choices, path: Path, statistic: str) -> Choices:
             )
     clips = sorted({row.clip for row in rows})
     names = [pattern.name for pattern in choices.patterns[1:]]
-    try:
+    with prefixed(path):
         loss = loss_array(rows, statistic, clips, choices.loss.shape[:2], names).mean(axis=0)
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
     source = {"clips": clips, "statistic": statistic, f"{row_type.KIND}_csv_sha256": files.sha256(path)}
     return replace(choices, loss=np.pad(loss, ((0, 0), (0, 0), (1, 0))), record={**choices.record, **source})
 

@@ -10,7 +10,7 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files import records
 from oasis.routing import parse_pattern
 
@@ -53,13 +53,11 @@ def read_heads_by_shape(path: Path) -> dict[str, pd.DataFrame]:
     """Read a heads.csv whose layers may differ in their grid or number of heads; see `split_by_shape`."""
     numbers = {name: _COLUMN_FORMS.get(name, (float,))[0] is not str for name in COLUMNS}
     sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
-    try:
+    with prefixed(path):
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
         columns = {name: _parse_column(name, column, sheet.lines) for name, column in texts}
         _check_columns(list(sheet.header))
         return split_by_shape(pd.DataFrame(columns, columns=sheet.header))
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
 
 
 def split_by_shape(heads: pd.DataFrame) -> dict[str, pd.DataFrame]:

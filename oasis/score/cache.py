@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "5eb562b32300 7a298137fb19 8b43b230ef95 9b4e86d62a1f c263e7cd6501 e2021a246216 f4e8a5a99f76"
+ACCEPTED_CODE = "0661df237fcd 0af8748a718e 2b08f417eca4 2f5ad5acc152 5953addf269d 9644ee6b990c a8ab02c8b1fa"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

@@ -15,7 +15,7 @@ from av.video.reformatter import Colorspace
 from jaxtyping import UInt8, UInt16
 from numpy import ndarray
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.video import containers
 from oasis.video.colour import TRANSPARENCY_MESSAGE, UNSPECIFIED_MATRICES, frame_to_rgb, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
@@ -133,12 +133,10 @@ def decode_heif(path: Path, content: bytes) -> VideoFrame:
         frames: dict[int, Any] = {packet.stream.id: frame for packet in intact for frame in packet.decode()}
     if items.layered or needed_tiles - frames.keys():
         raise UserError(f"{path}: damaged or truncated, or a multi-layer image, which is not supported; save it as PNG")
-    try:
+    with prefixed(path):
         pixels = _item_pixels(items, items.main, frames)
         if alpha is not None and (opacity := _item_pixels(items, alpha, frames)).min() < np.iinfo(opacity.dtype).max:
             raise UserError(TRANSPARENCY_MESSAGE)
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
     image = rgb_frame(pixels)
     if items.colour(b"nclx"):
         image.color_primaries, image.color_trc = struct.unpack_from(">HH", items.colour(b"nclx"))

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import av
 from av.video.frame import VideoFrame
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.video import containers, decoding, folders, stills, timestamps
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import OpenVideo
@@ -325,10 +325,8 @@ def _info_from_first_frame(
     path: Path, images: list[Path], opened: OpenVideo | None, first: VideoFrame, fps: Fraction
 ) -> Info:
     """Return the properties of a clip from its first frame and the file's header."""
-    try:
+    with prefixed(path):
         colour = colour_of_frame(first)
-    except ValueError as error:
-        raise UserError(f"{path}: {error}") from error
     codec = opened[1].codec_context.name if opened else stills.image_codec(images[0])
     version = ".".join(map(str, av.library_versions["libavcodec"]))
     decoder = f"{codec} (PyAV {av.__version__}, FFmpeg libavcodec {version})"

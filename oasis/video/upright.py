@@ -9,7 +9,7 @@ from av.video.frame import VideoFrame
 from jaxtyping import UInt8, UInt16
 from numpy import ndarray
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.video import containers
 from oasis.video.colour import frame_to_rgb
 
@@ -28,10 +28,8 @@ def upright_pixels(path: Path, number: int, frame: VideoFrame, top: int | None =
             f"{path}: frame {number}: its display matrix is skewed, or rotates by an angle that is not a multiple of "
             "90 degrees; re-encode the video upright"
         )
-    try:
+    with prefixed(f"{path}: frame {number}"):
         pixels = frame_to_rgb(frame, top or top_level(sample_bits(frame)))
-    except ValueError as error:
-        raise UserError(f"{path}: frame {number}: {error}") from error
     if right:
         return np.ascontiguousarray(pixels[::down, ::right])
     return np.ascontiguousarray(pixels.swapaxes(0, 1)[::down_right, ::right_down])  # rows are shown as columns

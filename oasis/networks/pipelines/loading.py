@@ -14,7 +14,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis import files
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.files import records
 from oasis.files.records import Field
 from oasis.model import tensors
@@ -100,13 +100,11 @@ def load_pipeline(folder: Path, options: DiffusersOptions, device: str = "cpu") 
         )
     vae = _load_model(vae_class, folder / "vae", torch.float32, options.variant)
     transformer = _load_model(config["_class_name"], part, DTYPES[options.dtype], options.variant)
-    try:
+    with prefixed(folder):
         family = family_class(transformer.to(device), vae.to(device), scheduler)
         family.check_timestep(options.timestep)
         if not options.clean:
             family.add_noise(torch.zeros(1, 1, 1, 1, 1), torch.zeros(1, 1, 1, 1, 1), options.timestep)
-    except ValueError as error:
-        raise UserError(f"{folder}: {error}") from error
     embedding, prompt_source = load_prompt(folder, family, options.prompt_embeds, options.variant)
     return Pipeline(
         name=name,
