@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal
 
 from oasis.runs.precision import exact_float32
-from oasis.runs.timing.rounds import median_bounds
+from oasis.runs.timing.rounds import in_rounds, median_bounds
 
 LOOKS = (8, 16, 32, 64)
 """The numbers of rounds after which timing may stop. They share the 5 % of a confidence interval, so that it holds
@@ -53,11 +53,10 @@ def time_in_turns(calls: Mapping[str, Callable[[], float]], allowance: Callable[
         allowance: Gets the times so far at each of `LOOKS`, and returns how many seconds all rounds may take. Timing
             stops unless the next look fits.
     """
-    names, seconds = list(calls), {name: list[float]() for name in calls}
+    rounds, seconds = in_rounds(calls, rotate=True), {name: list[float]() for name in calls}
     for number in range(LOOKS[-1]):
         if number in LOOKS and 2 * sum(map(sum, seconds.values())) > allowance(seconds):
             break
-        first = number % len(names)
-        for name in names[first:] + names[:first]:
-            seconds[name].append(calls[name]())
+        for name, time in next(rounds).items():
+            seconds[name].append(time)
     return seconds

@@ -4,9 +4,11 @@ import itertools
 import math
 import statistics
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Literal
+from functools import partial
+from typing import Any, Literal, TypeVar
 
 import numpy as np
 import torch
@@ -21,6 +23,7 @@ MIN_ROUNDS = 6
 Clock = Callable[[Callable[[], Any]], dict[str, float]]
 """Calls a function and returns its seconds: `total`, and those of its phases if the clock knows any."""
 Stopped = Literal["rounds", "spread", "seconds"]
+T = TypeVar("T")
 
 
 def wall_clock(device: torch.device | str) -> Clock:
@@ -94,6 +97,21 @@ class Measurement:
     stopped: Stopped
 
 
+def in_rounds(
+    calls: Mapping[str, Callable[[], T]], before_call: Callable[[], None] | None = None, *, rotate: bool = False
+) -> Iterator[dict[str, T]]:
+    """Yield the result of every call by name, round after round. With `rotate`, each round starts one call later."""
+    names = deque(calls)
+    while True:
+        results = {}
+        for name in names:
+            if before_call:
+                before_call()
+            results[name] = calls[name]()
+        yield results
+        names.rotate(-1 if rotate else 0)
+
+
 @exact_float32()
 def measure(
     functions: Mapping[str, Callable[[], Any]],
@@ -111,14 +129,15 @@ def measure(
     TF32 is off, so that a timing in float32 is one.
     """
     clock = clock or device_clock(device)
+    timed_rounds = in_rounds({name: partial(clock, function) for name, function in functions.items()}, before_call)
     seconds_of_calls: dict[str, list[dict[str, float]]] = {name: [] for name in functions}
     stopped: Stopped | None = None
     total = rounds if isinstance(rounds, int) else None
     with tqdm(total=total, desc="timing", unit="round", disable=None, leave=False) as bar:
         for _ in range(warm_up):
-            _time_round(functions, clock, before_call)
+            next(timed_rounds)
         while stopped is None:
-            for name, phases in _time_round(functions, clock, before_call).items():
+            for name, phases in next(timed_rounds).items():
                 seconds_of_calls[name].append(phases)
             bar.update()
             totals = {name: [phases[TOTAL] for phases in calls] for name, calls in seconds_of_calls.items()}
@@ -129,18 +148,6 @@ def measure(
         names_of_phases = dict.fromkeys(itertools.chain(*calls))
         measurements[name] = {phase: _summarise_phase(phase, calls, first, stopped) for phase in names_of_phases}
     return measurements
-
-
-def _time_round(
-    functions: Mapping[str, Callable[[], Any]], clock: Clock, before_call: Callable[[], None] | None
-) -> dict[str, dict[str, float]]:
-    """Call every function once; return the seconds by name and phase."""
-    seconds = {}
-    for name, function in functions.items():
-        if before_call:
-            before_call()
-        seconds[name] = clock(function)
-    return seconds
 
 
 def median_bounds(values: Sequence[float], confidence: float = 0.95) -> tuple[float, float]:
