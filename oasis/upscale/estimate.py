@@ -3,7 +3,7 @@
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -31,6 +31,7 @@ from oasis.upscale.recurrent import feature_bytes
 from oasis.upscale.run import peak_memory_mib
 from oasis.upscale.worker import SegmentWorker, fastest_kernels
 from oasis.video.random_access import read_frames
+from oasis.video.source import Pixels, Source
 
 SAMPLE = 96
 """Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""
@@ -200,13 +201,21 @@ def _write_frames(model: Network, job: Job, sample_frames: int, log: Callable[[s
 
 def _computed_share(model: Network, job: Job, frames: int) -> float:
     """Estimate the fraction of a video that must be computed, from a few sampled positions."""
-    radius = capabilities_of(model).crop_radius()
     source = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * index + 1) // (2 * _POSITIONS) for index in range(_POSITIONS)})
     excerpts = [read_frames(source, number) for number in numbers]
-    shares = [share_to_compute(excerpt, radius) for excerpt in excerpts if len(excerpt) > 1]
     whole = 1 / (CHUNKS_PER_SEGMENT * job.tiling.frames)  # the first frame of each segment
-    return whole + (1 - whole) * fmean(shares or [1.0])
+    return whole + (1 - whole) * computed_share(model, source, excerpts)
+
+
+def computed_share(model: Network, source: Source, previews: Iterable[Sequence[Pixels]]) -> float:
+    """Estimate from preview frames the fraction of a video that a model must compute."""
+    moments = [moment for moment in previews if len(moment) > 1]
+    if not capabilities_of(model).is_frame_wise or not moments:
+        return 1.0
+    receptive_field = capabilities_of(model).crop_radius()
+    preview_field = None if receptive_field is None else -(-receptive_field * moments[0][0].shape[1] // source.width)
+    return fmean(share_to_compute(moment, preview_field) for moment in moments)
 
 
 def _time_calls(call: Callable[[], Tensor], device: torch.device) -> float:

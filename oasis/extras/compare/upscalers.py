@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from statistics import fmean
 from typing import Any
 
 import torch
@@ -11,17 +10,16 @@ import torch
 from oasis.data import weights
 from oasis.extras.compare.excerpt import CLIP, Excerpt
 from oasis.report.board import tables
-from oasis.report.html import file_names
+from oasis.report.html import file_name
 from oasis.runs.timing import TOTAL, wall_clock
 from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
-from oasis.stack.capabilities import capabilities_of
-from oasis.stack.unchanged import share_to_compute
 from oasis.upscale.defaults import REASON, RECOMMENDED
+from oasis.upscale.estimate import computed_share
 from oasis.upscale.network import LoadedNetwork, Network
 from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.video.source import Pixels, Source, describe_source
+from oasis.video.source import Pixels, describe_source
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
@@ -62,19 +60,9 @@ def _processed_pixels(model: Network, frames: int, height: int, width: int) -> i
     return sum(t * h * w * times for (t, h, w), times in calls.items())
 
 
-def computed_share(model: Network, source: Source, previews: Iterable[Sequence[Pixels]]) -> float:
-    """Estimate from preview frames the fraction of a video that a model must compute."""
-    moments = [moment for moment in previews if len(moment) > 1]
-    if not capabilities_of(model).is_frame_wise or not moments:
-        return 1.0
-    receptive_field = capabilities_of(model).crop_radius()
-    preview_field = None if receptive_field is None else -(-receptive_field * moments[0][0].shape[1] // source.width)
-    return fmean(share_to_compute(moment, preview_field) for moment in moments)
-
-
 def output_path(name: str, excerpt: Excerpt) -> Path:
     """Return the path of a model's output."""
-    return excerpt.folder / "outputs" / file_names([name])[name] / CLIP
+    return excerpt.folder / "outputs" / file_name(name) / CLIP
 
 
 def upscale_excerpt(
