@@ -28,7 +28,7 @@ from oasis.networks import loader
 from oasis.networks.key_frames import key_frames_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import Size, count_clip, format_size, works_frame_by_frame
+from oasis.profiling.clips import Size, count_clip, format_size
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
@@ -193,8 +193,8 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
 
 def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
     """Return `timing.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
-    pieces = timing.pieces(model, size)
-    if not flops or works_frame_by_frame(model) or capabilities_of(model).is_oasis or size in pieces:
+    pieces, capabilities = timing.pieces(model, size), capabilities_of(model)
+    if not flops or capabilities.gives_single_frames or capabilities.is_oasis or size in pieces:
         return pieces
     extrapolated_flops = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
     return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}

@@ -18,7 +18,7 @@ from oasis.heads import adapters
 from oasis.heads.description import local_head_patterns
 from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.routing import RoutingTable, decide
-from oasis.routing.rules import Choices, Rule
+from oasis.routing.rules import Choices, Rule, random_like
 from oasis.studies.degraded import degrade
 from oasis.studies.profile import measure as profiling
 
@@ -78,10 +78,8 @@ def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable
     for ratio in RATIOS:
         chosen = decide.route(choices, Rule(name="budget", parameters={"ratio": ratio}))
         yield {"arm": CHOSEN, "control": 0, "seed": None}, chosen
-        counts = {chosen.patterns[letter].name: count for letter, count in chosen.counts().items()}
         for seed in range(SEEDS):
-            rule = Rule(name="random", parameters={"seed": seed, **counts})
-            yield {"arm": RANDOM, "control": 1, "seed": seed}, decide.route(choices, rule)
+            yield {"arm": RANDOM, "control": 1, "seed": seed}, decide.route(choices, random_like(chosen, seed=seed))
 
 
 def _effects(

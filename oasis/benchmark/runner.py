@@ -151,9 +151,7 @@ class Bench:
         self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
         for line in (*self.remarks, *required_weights.describe_skipped_metrics(self.skipped_metrics)):
             self.log(line)
-        steps = [
-            step for prepared in self._with_provisional(self.prepared_datasets) for step in self._steps_of(prepared)
-        ]
+        steps = self._with_provisional(self.prepared_datasets)
         free = limits.free_disk(self.work)
         for line in self.forecast.describe(steps, studies_heads=self.request.studies_heads, free_bytes=free):
             self.log(line)
@@ -166,9 +164,10 @@ class Bench:
             for dataset in self.datasets
         ]
 
-    def _with_provisional(self, unfinished: Sequence[PreparedDataset]) -> list[PreparedDataset]:
-        """Return the first frames of the unfinished datasets, for provisional tables, and then all datasets."""
-        return [*filter(None, (prepared.provisional_subset() for prepared in unfinished)), *self.prepared_datasets]
+    def _with_provisional(self, unfinished: Sequence[PreparedDataset]) -> list[Step]:
+        """Return the steps on the first frames of the unfinished datasets, for provisional tables, then all others."""
+        first_frames = filter(None, (prepared.provisional_subset() for prepared in unfinished))
+        return [step for prepared in (*first_frames, *self.prepared_datasets) for step in self._steps_of(prepared)]
 
     def _steps_of(self, prepared: PreparedDataset) -> list[Step]:
         names = tuple(name for name in self.metrics[prepared.original.name] if name not in self.skipped_metrics)
@@ -184,7 +183,7 @@ class Bench:
             for prepared in self.prepared_datasets
             if not all(map(self._is_published, self._steps_of(prepared)))
         ]
-        return [step for prepared in self._with_provisional(unfinished) for step in self._steps_of(prepared)]
+        return self._with_provisional(unfinished)
 
     def _made_by(self, step: Step) -> str:
         """Return a hash of the method, the metrics and the alignment policy behind a step's scores."""

@@ -27,7 +27,7 @@ from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
 from oasis.networks.key_frames import key_frames_of
-from oasis.profiling.clips import Size, format_size, works_frame_by_frame
+from oasis.profiling.clips import Size, format_size
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import timing
@@ -109,7 +109,7 @@ def pieces(network: Network, size: Size) -> Mapping[Size, float]:
     frames, height, width = size
     if network.device.type != "cpu":
         return {size: 1}
-    if works_frame_by_frame(network):
+    if capabilities_of(network).gives_single_frames:
         return {(FRAME_PIECE, height, width): frames / FRAME_PIECE}
     if capabilities_of(network).is_tiled:
         return network.tiling(height, width).calls(size)

@@ -50,11 +50,6 @@ def random_clip(model: Any, size: Size) -> Tensor:
     return clip.to(model.device, model.dtype)
 
 
-def works_frame_by_frame(model: Any) -> bool:
-    """Return whether every output frame of a model is a separate call of the same cost."""
-    return capabilities_of(model).gives_single_frames
-
-
 def count_clip(model: Any, size: Size) -> ClipCount:
     """Count one call of a model, without computing it wherever possible.
 
@@ -86,7 +81,7 @@ def count_clip(model: Any, size: Size) -> ClipCount:
 
 def _count_shapes(model: Any, size: Size, answers: Answers) -> ClipCount:
     tracer = _Tracer(model, size, answers)
-    if works_frame_by_frame(model):
+    if capabilities_of(model).gives_single_frames:
         count, note = _weighted_sum((size[0], tracer.count(1))), ""
     else:
         count, note = tracer.extrapolated() or (tracer.count(size[0]), "")
