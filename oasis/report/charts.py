@@ -265,19 +265,14 @@ def _write_numbers(axes: Axes, cells: np.ndarray, backgrounds: np.ndarray, form:
 
 
 def pair_matrices(
-    pairs: Mapping[str, pd.DataFrame],
-    names: Sequence[Hashable],
-    *,
-    vmin: float = 0.0,
-    label: str = "",
-    title: str = "",
+    pairs: Mapping[str, pd.DataFrame], names: Sequence[Hashable], *, vmin: float = 0.0, label: str = ""
 ) -> Figure:
     """Draw the `value` of each pair (`a`, `b`) as a symmetric matrix on a scale from `vmin` to 1, per table."""
     matrices = {}
     for panel, rows in pairs.items():
         both = pd.concat([rows, rows.rename(columns={"a": "b", "b": "a"})])
         matrices[panel] = both.pivot(index="a", columns="b", values="value").reindex(index=names, columns=names)
-    return heat_maps(matrices, title=title, label=label, norm=Normalize(vmin, 1), beside=2 if len(names) <= 8 else 1)
+    return heat_maps(matrices, label=label, norm=Normalize(vmin, 1), beside=2 if len(names) <= 8 else 1)
 
 
 def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None:

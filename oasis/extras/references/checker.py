@@ -2,16 +2,15 @@
 
 import time
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from oasis.errors import UserError
-
-if TYPE_CHECKING:
-    from oasis.extras.references.localisation import ChangeLocation
-    from oasis.extras.references.regression import SketchedPrompt
-    from oasis.extras.references.sketch import Sketch
+from oasis.extras.references import faults, figure, regression, runs
+from oasis.extras.references.localisation import ChangeLocation
+from oasis.extras.references.regression import SketchedPrompt
+from oasis.extras.references.sketch import Sketch
 
 
 class References:
@@ -31,16 +30,12 @@ class References:
         "wan-t2v/hiker". The check also fails if there are too few references to decide, unless the video is identical
         to one of them.
         """
-        from oasis.extras.references import faults, regression, runs
-
         parts = PurePosixPath(prompt).parts
         if not parts or ".." in parts or prompt.startswith("/"):
             raise UserError(f"invalid prompt name {prompt!r}; use a name, or a relative path of names separated by '/'")
         paths = runs.runs_in(self.folder / prompt)
         references, new = runs.sketch_together(paths, video)
-        checked = regression.SketchedPrompt(
-            name=prompt, references=references, names=[path.name for path in paths], new=new
-        )
+        checked = SketchedPrompt(name=prompt, references=references, names=[path.name for path in paths], new=new)
         if self.recorded is not None:
             self.recorded.append(self._record(checked))
             return
@@ -59,10 +54,8 @@ class References:
             )
         pytest.fail("\n".join(lines), pytrace=False)
 
-    def _record(self, checked: "SketchedPrompt") -> str:
+    def _record(self, checked: SketchedPrompt) -> str:
         """Add a run to the references, and return a line that says so."""
-        from oasis.extras.references import regression, runs
-
         new = checked.new
         folder = self.folder / checked.name
         for name, reference in zip(checked.names, checked.references, strict=True):
@@ -79,26 +72,20 @@ class References:
         doubt = f"; {finding.why}. Remove it unless you know that the run is good"
         return f"{path}: recorded{doubt if finding.answer == 'changed' else ''}"
 
-    def _others(self, prompt: str) -> "list[SketchedPrompt]":
+    def _others(self, prompt: str) -> list[SketchedPrompt]:
         """Load the other prompts' sketches to estimate variation across prompts; videos are too slow to read."""
-        from oasis.extras.references import regression, runs
-
         groups: dict[Path, list[Sketch]] = {}
         for path in sorted(self.folder.rglob(f"*{runs.SKETCH}")):
             if path.parent != self.folder / prompt:
                 groups.setdefault(path.parent, []).append(runs.read_sketch(path))
         return [
-            regression.SketchedPrompt(
-                name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0]
-            )
+            SketchedPrompt(name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0])
             for folder, group in groups.items()
             if len({sketch.shape for sketch in group}) == 1
         ]
 
-    def _draw(self, video: Any, checked: "SketchedPrompt", reference: Path, location: "ChangeLocation") -> Path:
+    def _draw(self, video: Any, checked: SketchedPrompt, reference: Path, location: ChangeLocation) -> Path:
         """Draw where a change begins, and return the path of the image."""
-        from oasis.extras.references import figure
-
         path = self.figures / "changed.png"
         source = Path(video) if isinstance(video, str | Path) else None
         row = figure.Row(checked.name, location, (reference, checked.references[0]), (source, checked.new))
