@@ -40,7 +40,7 @@ _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "data dataset out references reported source weights": (lambda path: os.fspath(path) is not None, "a path"),
     "baselines rivals": (lambda clips: isinstance(clips, Mapping), "a dictionary by name"),
     "margin": (lambda margin: isinstance(margin, str | Mapping), "a dictionary such as {'psnr': 0.1}"),
-    "device": (_is_device, "a device of this machine, such as 'cpu', as for --device"),
+    "device": (_is_device, "a device of this machine, as in --device cpu"),
     "engine": (lambda word: word in ("local", "ray"), "one of local, ray"),
     "mean": (lambda word: word in ("clips", "frames"), "one of clips, frames"),
     "per": (lambda word: word in ("method", "clip", "frame"), "one of method, clip, frame"),

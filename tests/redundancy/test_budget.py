@@ -71,6 +71,8 @@ def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monk
 def test_a_far_slower_variant_is_left_untimed(slowdown, rounds, tmp_path, monkeypatch):
     timer = timer_of(nn.Upsample(scale_factor=2), tmp_path, (40, 40), budget=1)
     variant = timer.network.copy()
-    monkeypatch.setattr(execution, "seconds_of", lambda function, device: slowdown if function.func is variant else 1)
+    monkeypatch.setattr(
+        execution, "seconds_of", lambda function, device: slowdown if function.args[0] is variant else 1
+    )
     timed = timer.compare_with_both(Runnable(variant, Deployment()), final=False)
     assert timed.get("time_ratio_lossless", []) == [slowdown] * rounds
