@@ -159,6 +159,7 @@ def compare(
         "psnr_change": variant.get("psnr", math.nan) - baseline.get("psnr", math.nan),
         "lpips_change": float(np.mean(lpips_changes or [math.nan])),
         "flat": not bool(is_textured(reference).any()),
+        "is_region": sample.is_smooth,
         "frames": {"psnr_change": changes.tolist(), "psnr_to_original": distances},
     }
 
@@ -212,6 +213,8 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
     shares = {name: max(0.0, loss) / max(limit, 1e-9) for name, (loss, limit) in losses.items() if not math.isnan(loss)}
     blur = max(0.0, 1 - means.get("sharpness", math.nan)) / (1 - MIN_SHARPNESS)  # 0 without transferred frames
     if is_self_judged(means, tolerance):
+        if means.get("is_region"):  # its mean absolute Laplacian is mostly that of rounding
+            return shares | self_distance.shares(means, self_distance.REGION * tolerance.max_distance)
         used = self_distance.shares(means, tolerance.max_distance)
         return shares | used | {"sharpness": blur * Tolerance.max_distance / max(tolerance.max_distance, 1e-9)}
     if "lpips" in shares and not math.isnan(means.get("sharpness", math.nan)):

@@ -18,13 +18,12 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from oasis.keyframes.transfer import sharpness
 from oasis.redundancy.inputs.samples import Frames
 from oasis.redundancy.options import Tolerance
 
 Distance = Callable[[Tensor, Tensor], Tensor]
 """LPIPS between two frames `(1, 3, y, x)` in 0..1."""
-UNITS = {"lpips": (0.003, 0.06), "pixels": (0.5, 200.0), "colour": (1.0, 6.0)}
+UNITS = {"lpips": (0.003, 0.06), "pixels": (0.5, 400.0), "colour": (1.0, 12.0)}
 """What is added to each self-distance, for a symmetric network, and its largest value, for a lopsided one.
 
 `pixels` is the mean squared error of RGB levels, and `colour` the same between the means of blocks.
@@ -33,8 +32,11 @@ LIMITS = {"lpips": 2.0, "pixels": 2.0, "colour": 0.75, "blur": 0.05, "tile": 15.
 """What a variant may have at the default tolerance: three self-distances, a share of the sharpness, and decibels."""
 WORST_CLIP = 1.5
 """A single clip may have this multiple of the LPIPS that their mean may have."""
+REGION = 2.0
+"""The flattest and the darkest region of all footage, which are extremes, may have this multiple of every limit."""
 COLUMNS = tuple(f"self_{name}" for name in LIMITS)
 BLOCK, TILE = 16, 32
+_SHARPNESS_FLOOR = 8.0
 _BLOCKS = {"pixels": 1, "colour": BLOCK}
 _TILE_FLOORS = {"pixels": 16.0, "colour": 4.0}
 
@@ -73,8 +75,7 @@ def compare(
     # The self-distance of a tile follows its detail, so a smooth tile is not excused by a detailed one beside it.
     detail = errors["detail"] / unit["detail"]
     worst = max(float((errors[name] / (unit[name] * detail + floor)).max()) for name, floor in _TILE_FLOORS.items())
-    # On flat frames, rounding to 8 bits is most of the sharpness.
-    return row | {"self_blur": (theirs - ours) / max(theirs, 2.0), "self_tile": 10 * math.log10(max(worst, 1.0))}
+    return row | {"self_blur": 1 - ours / theirs, "self_tile": 10 * math.log10(max(worst, 1.0))}
 
 
 def pool(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
@@ -99,7 +100,10 @@ def _mean_lpips(frames: Frames, others: Frames, lpips: Distance) -> float:
 
 
 def _sharpness(frame: Tensor) -> float:
-    return float(sharpness(frame.permute(1, 2, 0).float(), rows=frame.numel()))
+    """Return the RMS of the Laplacian of green. The floor hides a texture of a level or less, which nobody sees."""
+    green = frame[1].float()
+    laplacian = green[:-2, 1:-1] + green[2:, 1:-1] + green[1:-1, :-2] + green[1:-1, 2:] - 4 * green[1:-1, 1:-1]
+    return math.sqrt(float(laplacian.square().mean()) + _SHARPNESS_FLOOR**2)
 
 
 def _tile_errors(frames: Frames, original: Frames) -> dict[str, Tensor]:

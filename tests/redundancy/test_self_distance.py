@@ -13,6 +13,7 @@ import oasis
 from oasis import video
 from oasis.data import builtin
 from oasis.redundancy import quality, self_distance
+from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import fresh_process
 
@@ -122,3 +123,16 @@ def test_one_video_is_reduced_and_verified_on_its_own_scenes(has_lpips, tmp_path
     verified = report.loss_by_frame.groupby("group")["clip"].unique()
     assert list(verified["held-out"]) == ["long@20", "long@60"] and verified["smooth"][0].startswith("long@")
     assert report.summary["Loss"] == "none"
+
+
+def test_removing_an_invisible_texture_from_a_flat_region_is_no_blur():
+    flat = torch.full((3, 3, 64, 64), 128, dtype=torch.uint8)
+    assert used(flat, noisy(flat, 0.4, 0), noisy(flat, 0.4, 1))["blur"] < 1
+    assert used(flat, noisy(flat, 3, 0), noisy(flat, 3, 1))["blur"] > 1
+
+
+@pytest.mark.parametrize(("units", "passes"), [(3.5, True), (4.5, False)])
+def test_the_flattest_region_of_the_footage_gets_twice_the_limit(units, passes):
+    row = NO_GT | dict.fromkeys(self_distance.COLUMNS, 0.0) | {"clip": "sky", "flat": False, "self_lpips": units}
+    assert quality.is_within(mean_scores([row | {"is_region": True}]), Tolerance()) == passes
+    assert not quality.is_within(mean_scores([row | {"is_region": False}]), Tolerance())

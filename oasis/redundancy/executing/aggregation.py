@@ -57,6 +57,7 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     means |= {"sharpness": float(guards["sharpness"].mean()), "worst_tile": float(guards["worst_tile"].max())}
     textured, pooled = self_distance.pool([row for row in rows if not row["flat"]]), self_distance.pool(rows)
     means |= {name: max(value, textured[name]) for name, value in pooled.items()}  # `max` skips a second NaN
+    means |= {"is_region": True} if all(row.get("is_region") for row in rows) else {}
     # Pool with and without flat clips and take the worse; the interval of the mean in dB is centred on that value.
     distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
     interval = mean_with_interval(distances)

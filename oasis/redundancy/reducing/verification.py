@@ -199,7 +199,6 @@ class Verifier:
             row["sharpness"] = quality.sharpness_ratio(output[transferred], original[transferred])
         height, width = clip.lq.shape[2:]
         is_whole = (height, width) in self.held_out.sizes
-        row |= {"from_footage": clip.is_smooth}
         return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}
 
 
@@ -216,7 +215,7 @@ def tightest_limit(verification: Verification, tolerance: Tolerance) -> tuple[fl
         for group, means in groups.items()
         for limit, share in quality.tolerance_used(means, tolerance).items()
         # The original is nearly exact on generated smooth clips; what enters at their border would exceed this limit.
-        if (group, limit) != (SMOOTH, "tile") or rows_of(verification, SMOOTH)[0].get("from_footage")
+        if (group, limit) != (SMOOTH, "tile") or means.get("is_region")
     ]
     return max(shares, default=(math.inf, f"failed: {verification.get('error')}"))
 

@@ -206,7 +206,7 @@ def _describe_clips(rows: Sequence[Mapping[str, Any]], group: str) -> str:
     lengths = sorted({row["size"][0] for row in rows})
     length = str(lengths[0]) if len(lengths) == 1 else f"{lengths[0]} to {lengths[-1]}"
     _, height, width = max((row["size"] for row in rows), key=lambda size: size[1] * size[2])
-    kind = "held-out" if group == HELD_OUT else "flat or dark" if rows[0]["from_footage"] else "generated"
+    kind = "held-out" if group == HELD_OUT else "flat or dark" if rows[0]["is_region"] else "generated"
     clips = f"{len(rows)} {kind} clip{'s' * (len(rows) > 1)}"
     if group != HELD_OUT:
         return f"{clips} of {length} frames at {height}x{width}"
