@@ -2,8 +2,8 @@
 
     python benchmarks/experiments/redundancy_atlas.py --gt Vid4/GT --animation CLIPS --files craft=CRAFT.pth
 
-An interrupted run resumes, and a finished analysis in --work is taken as it is. Without --gt, the page and the figures
-are made again from the stored rows.
+An interrupted run resumes, and a finished analysis in --work is taken as it is. Without --gt, the page, the figures,
+the leaderboard and the README's tables are made again from the stored rows.
 """
 
 import argparse
@@ -19,13 +19,14 @@ from jinja2 import Environment, StrictUndefined
 from matplotlib.figure import Figure
 
 import oasis
-from oasis import files
+from oasis import cli, files
 from oasis.redundancy.executing import aggregation
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.ranking import temporal
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.reporting import figure, panels
 from oasis.report import charts
+from oasis.report.readme import key_frame_rows
 from oasis.runs.timing.rounds import median_bounds
 
 REPORTS = Path(__file__).parents[2] / "reports"
@@ -69,7 +70,6 @@ CONTENTS = {
     "walk": "fast motion: every fourth frame of `walk`",
 }
 """The kind of content of each test clip."""
-VID4 = ("calendar", "city", "foliage", "walk")
 RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings", "method")
 
 
@@ -138,12 +138,6 @@ def draw_video(stored: Path) -> Figure:
         panels.draw_parts(right, parts[parts["network"] == name])
         left.suptitle(NETWORKS[name].title, fontweight="bold", fontsize=10)
     return page
-
-
-def on_vid4(stored: Path) -> pd.DataFrame:
-    """Return the key-frame rows of all whole clips of Vid4."""
-    clips = pd.read_csv(stored / "key_frames.csv")
-    return clips[clips["clip"].isin(VID4) & (clips["step"] == 1)]
 
 
 def speed_interval(clips: pd.DataFrame) -> tuple[float, float]:
@@ -242,6 +236,7 @@ def page_text(stored: Path) -> str:
         "tensorrt",
     )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
+    vid4, videolq = key_frame_rows(stored)
     speeds = tables["nncf"].pivot(index="network", columns="method", values="speed")
     return environment.from_string(template).render(
         networks={name: table_row(name, rows[rows["network"] == name], records[name]) for name in records},
@@ -250,8 +245,9 @@ def page_text(stored: Path) -> str:
         against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
         contents=CONTENTS,
-        by_content=tables["key_frames"].drop(on_vid4(stored).index),
-        vid4=key_frame_totals(on_vid4(stored)),
+        by_content=tables["key_frames"].drop([*vid4.index, *videolq.index]),
+        vid4=key_frame_totals(vid4),
+        videolq=videolq,
         **tables,
     )
 
@@ -261,7 +257,7 @@ def write_page(reports: Path) -> None:
     stored = reports / "redundancy"
     files.write_text(reports / "redundancy.md", page_text(stored))
     rows, records = read(stored)
-    pages = {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(on_vid4(stored))}
+    pages = {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(key_frame_rows(stored)[0])}
     for name, page in pages.items():
         with files.replacing_file(stored / f"{name}.png") as temporary:
             temporary.write_bytes(figure.render(page, "png"))
@@ -293,6 +289,8 @@ def main() -> None:
             print(f"warning: {name} was skipped: {error}", file=sys.stderr)
     write_page(args.reports)
     print(args.reports / "redundancy.md")
+    if (args.reports / "results").is_dir():  # the README's speeds come from the same rows
+        sys.exit(cli.main(["report", "--folder", str(args.reports)]))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import argparse
 import filecmp
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -24,8 +25,8 @@ def add(commands: Commands) -> None:
         --check [PLACE...]  validate a new CARD.yaml and its SCORES.csv, or the whole folder if no path is given; writes
                             nothing
         --compare A B       compare two methods clip by clip; writes nothing
-        --stale             list generated files in --out that are out of date, and exit with 1 if there are any; writes
-                            nothing
+        --stale             list generated files in --out, and a README's generated tables, that are out of date, and
+                            exit with 1 if there are any; writes nothing
         [other locations]
         --results PLACE     use this folder instead of results/
         --methods PLACE     use this folder instead of methods/
@@ -53,17 +54,28 @@ def _report(args: argparse.Namespace) -> int:
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
+    readme = _outdated_readme(report_rows, folder) if out == folder else {}
     if args.stale:
-        return _print_stale_files(report_rows, out, frames)
+        return _print_stale_files(report_rows, out, frames, readme)
     _check_overwrite(out, frames)
     for problem in report_rows.problems:
         print("note:", problem)
     written = write_leaderboard(report_rows, out, frames)
-    for path in written:
-        if path.parent == out:
-            print(path)
+    for path, text in readme.items():
+        files.write_text(path, text)
+    print(*(path for path in written if path.parent == out), *readme, sep="\n")
     print(f"{len(written)} files in total")
     return 0
+
+
+def _outdated_readme(report_rows: "Rows", folder: Path) -> dict[Path, str]:
+    """Return the README beside `folder` with its new text, if it has generated tables that are out of date."""
+    from oasis.report.readme import with_current_tables
+
+    path = folder.resolve().parent / "README.md"
+    text = records.read_text(path) if path.is_file() and (folder / "redundancy" / "key_frames.csv").is_file() else ""
+    current = with_current_tables(text, report_rows, folder / "redundancy")
+    return {} if current == text else {path: current}
 
 
 def _check_overwrite(out: Path, frames: Path) -> None:
@@ -76,7 +88,7 @@ def _check_overwrite(out: Path, frames: Path) -> None:
     files.check_overwrite([out / name for name in names], may_replace=lambda path: is_ours)
 
 
-def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
+def _print_stale_files(report_rows: "Rows", out: Path, frames: Path, outdated: Iterable[Path]) -> int:
     """Print which files in `out` differ from what the rows give, are missing, or are left over in generated folders.
 
     Without index.html only the tables are compared, because the page was never made there. The SVG version of a PNG
@@ -91,9 +103,10 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
         paths = {path.relative_to(new) for path in written}
         folders = {path.parts[0] for path in paths if len(path.parts) > 1}
         paths |= {path.relative_to(out) for name in folders for path in (out / name).rglob("*") if path.is_file()}
-        problems = {path: problem for path in sorted(paths) if (problem := _compare_files(out / path, new / path))}
+        problems = {out / path: why for path in sorted(paths) if (why := _compare_files(out / path, new / path))}
+    problems |= dict.fromkeys(outdated, "differs")
     for path, problem in problems.items():
-        print(f"{out / path}: {problem}; run `oasis report` to update it")
+        print(f"{path}: {problem}; run `oasis report` to update it")
     return int(bool(problems))
 
 

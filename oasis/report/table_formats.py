@@ -19,6 +19,8 @@ def markdown_board(table: BoardTable, format_title: Callable[[Line], str]) -> Ma
 
 def markdown_cell(cell: Cell) -> Markup:
     """Return a cell in Markdown: the best bold, the second underlined."""
+    if cell.gap:
+        return Markup(f"*{cell.gap}*")
     form = _form_of_rank(cell, best="**{}**", second="<ins>{}</ins>")
     return Markup(form.format(escape_markdown(cell.text)) + cell.sign)
 

@@ -39,6 +39,7 @@ class Cell(NamedTuple):
     """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
     `best` and `second` rank it within its column, by the displayed digits. `sign` is `NOT_SIGNIFICANT`, `BUSY` or "".
+    `gap` says in a few words why there is no text.
     """
 
     text: str = ""
@@ -47,6 +48,7 @@ class Cell(NamedTuple):
     best: bool = False
     second: bool = False
     sign: str = ""
+    gap: str = ""
 
 
 class Line(NamedTuple):
@@ -77,6 +79,8 @@ class BoardTable:
         caveats: Sentences that must accompany the numbers wherever they are shown.
         sorted_by: The key of the column that orders the rows.
         is_partial: Whether the table covers only some clips or frames of its dataset.
+        is_aside: Whether it is a fragment that follows the main tables.
+        remarks: Further sentences for the leaderboard: what it covers, and why scores are missing.
     """
 
     name: str
@@ -87,6 +91,8 @@ class BoardTable:
     caveats: tuple[str, ...] = ()
     sorted_by: str = ""
     is_partial: bool = False
+    is_aside: bool = False
+    remarks: tuple[str, ...] = ()
 
     @property
     def main_indices(self) -> list[int]:

@@ -9,8 +9,8 @@ from functools import lru_cache
 from oasis.data import cards
 from oasis.data.cards import DatasetCard
 
-CORE_DATASETS = ("reds4", "videolq", "udm10")
-"""The datasets that the leaderboard mentions even if nothing was measured on them."""
+CORE_DATASETS = ("videolq", "reds4", "udm10")
+"""The datasets that the leaderboard starts with, and mentions even if nothing was measured on them."""
 PROVISIONAL = "+provisional"
 _INPUTS = {"bi": "bicubic", "bd": "blurred", "real": "real-world", "dove": "DOVE's input", "pfnl": "PFNL's input"}
 

@@ -32,7 +32,6 @@ PARTS = {
 }
 """Groups of transformer components in the FLOPs figure; the remaining components are small."""
 DECODER, OTHER = "decoder", "other"
-MAX_DATASETS = 4
 ROUTINGS_TITLE = "KL-based against random head routing"
 _ARMS = {"chosen by KL": "KL routing", "chosen by chance": "random routing"}  # stored names, and their labels
 _DIRECTIONS = {"higher": "higher", "lower": "lower", "zero": "closer to 0", "one": "closer to 1"}
@@ -43,26 +42,25 @@ PLAIN_NUMBERS = FuncFormatter(lambda value, _: f"{value:g}")
 
 
 class Plot(NamedTuple):
-    """A figure: its file stem, title, caption, drawing function and data."""
+    """A figure: its file stem, title, caption, drawing function and data, and the dataset if it belongs to a table."""
 
     name: str
     title: str
     text: str
     draw: Callable[[pd.DataFrame], Figure]
     rows: pd.DataFrame
+    dataset: str = ""
 
 
 @lru_cache(maxsize=1)
 def find_plots(rows: Rows) -> list[Plot]:
     """Return the figures for which there is data."""
-    plots = [
-        Plot(
-            "quality-time",
-            "Quality against time",
-            "Top left is better. Time is per 320x180 input frame, upscaled 4x; bars span the 20th to 80th percentile.",
-            draw_quality,
-            quality_and_time(rows),
-        ),
+    points, plots = quality_and_time(rows), list[Plot]()
+    for dataset, part in points.groupby("dataset", sort=False, observed=True) if len(points) else ():
+        name = f"quality-time-{len(plots) + 1}" if plots else "quality-time"
+        text = "Top left is better; bars span the 20th to 80th percentile of the time."
+        plots.append(Plot(name, "Quality against time", text, draw_quality, part, str(dataset)))
+    plots += [
         Plot(
             "routings",
             ROUTINGS_TITLE,
@@ -95,23 +93,23 @@ def write_plots(rows: Rows, out: Path) -> list[Path]:
 
 
 def quality_and_time(rows: Rows) -> pd.DataFrame:
-    """Return the mean quality and seconds per frame of every timed method, on the datasets with the fullest tables."""
+    """Return the mean quality and seconds per frame of every timed method, on the datasets of the main tables."""
     parts = []
     for scored in measured.scored_datasets(rows).values():
-        if (column := scored.sort_column) is None:
+        if (column := scored.sort_column) is None or scored.is_aside:
             continue
         means = scored.means[scored.means["complete"] & (scored.means["kind"] == KINDS["measured"])]
         seconds, label = _seconds_as_in_table(scored)
         points = means[means["measure"] == column.key].merge(seconds, on="method")
         if len(points) > 1:
-            panel = f"{textwrap.fill(scored.table.title, 48)}\n{column.name}, {_DIRECTIONS[column.better]} is better"
+            panel = f"{textwrap.fill(scored.table.title, 90)}\n{column.name}, {_DIRECTIONS[column.better]} is better"
             parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()
     short = {name: card.title.partition(" (")[0] for name, card in rows.cards.items()}
     counts = Counter(short.values())
     titles = {name: title if counts[title] == 1 else rows.cards[name].title for name, title in short.items()}
-    both = pd.concat(parts[:MAX_DATASETS], ignore_index=True)
+    both = pd.concat(parts, ignore_index=True)
     return both.assign(title=both["method"].map(titles))
 
 
@@ -125,38 +123,33 @@ def _seconds_as_in_table(scored: measured.ScoredDataset) -> tuple[pd.DataFrame, 
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -> Figure:
-    """Plot quality against time, with a panel per dataset; the y axis is inverted if lower is better."""
-    panels, names = list(dict.fromkeys(table["panel"])), sorted(table["title"].unique())
+    """Plot quality against time on one dataset; the y axis is inverted if lower is better.
+
+    With `size` the figure is for a paper, whose caption replaces the title.
+    """
+    names, (title, _, ylabel) = sorted(table["title"].unique()), table["panel"].iloc[0].rpartition("\n")
     colours = dict(zip(names, charts.palette(len(names)), strict=True))
-    figure = _figure(3.6 * -(-len(panels) // 2), "Quality against time")
-    if size:  # for a paper, whose caption replaces the title
-        figure = Figure(figsize=size, layout="constrained")
-    grid = figure.subplots(-(-len(panels) // 2), min(2, len(panels)), squeeze=False).ravel()
-    for axes, panel in zip(grid, panels, strict=False):
-        part = table[table["panel"] == panel]
-        axes.hlines(part["mean"], part["p20"], part["p80"], color="0.6", linewidth=1)
-        sns.scatterplot(part, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
-        for row in part.sort_values("mean").to_dict("records"):
-            axes.annotate(
-                charts.shorten(row["title"], 26),
-                (row["p50"], row["mean"]),
-                (6, 0),
-                textcoords="offset points",
-                size=7.5,
-                va="center",
-                arrowprops={"arrowstyle": "-", "color": "0.6", "linewidth": 0.5, "shrinkA": 0, "shrinkB": 3},
-            )
-        axes.set(xscale="log", title=panel, xlabel=part["xlabel"].iloc[0], ylabel="")
-        axes.xaxis.set_major_formatter(PLAIN_NUMBERS)
-        axes.margins(x=0.25, y=0.12)
-        _label_log_axis(axes)
-        if size:
-            axes.set(title="", ylabel=panel.rpartition("\n")[2])
-        if panel.endswith("lower is better"):
-            axes.invert_yaxis()
-    for axes in grid[len(panels) :]:
-        axes.remove()
-    _separate_labels(_finish(figure), grid[: len(panels)])
+    figure = Figure(figsize=size, layout="constrained") if size else _figure(2.6, title)
+    axes = figure.subplots()
+    axes.hlines(table["mean"], table["p20"], table["p80"], color="0.6", linewidth=1)
+    sns.scatterplot(table, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
+    for row in table.sort_values("mean").to_dict("records"):
+        axes.annotate(
+            charts.shorten(row["title"], 26 if size else 40),
+            (row["p50"], row["mean"]),
+            (6, 0),
+            textcoords="offset points",
+            size=7.5,
+            va="center",
+            arrowprops={"arrowstyle": "-", "color": "0.6", "linewidth": 0.5, "shrinkA": 0, "shrinkB": 3},
+        )
+    axes.set(xscale="log", xlabel=table["xlabel"].iloc[0], ylabel=ylabel)
+    axes.xaxis.set_major_formatter(PLAIN_NUMBERS)
+    axes.margins(x=0.25, y=0.12)
+    _label_log_axis(axes)
+    if ylabel.endswith("lower is better"):
+        axes.invert_yaxis()
+    _separate_labels(_finish(figure), [axes])
     return figure
 
 
@@ -186,7 +179,7 @@ def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox]) -> Bbox:
         box = Text.get_window_extent(label)  # without its line to the point
         if panel.contains(box.x0, box.y0) and panel.contains(box.x1, box.y1) and not box.count_overlaps(taken):
             break
-    return box
+    return box.expanded(1.2, 1)  # text is wider at the resolution of the saved file
 
 
 @matplotlib.rc_context(charts.STYLE)

@@ -32,6 +32,8 @@ Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
 ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, Cell]]
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
+NOT_SCORED = "not scored"
+GAPS = {"time": "not timed", "flops": "not counted", "parameters": "unknown"}
 DEMONSTRATION = "oasis-tiny"
 """What the names of the packaged demonstration models start with."""
 TUNING_SET = "vid4"
@@ -45,16 +47,25 @@ def measured_tables(rows: Rows) -> list[BoardTable]:
 
 @lru_cache(maxsize=1)
 def scored_datasets(rows: Rows) -> dict[str, "ScoredDataset"]:
-    """Return the datasets by name: complete ones before partial ones, real before built-in, fuller tables first."""
+    """Return the datasets by name: `CORE_DATASETS`, complete ones, and fragments; real and fuller tables first."""
 
-    def sort_key(scored: ScoredDataset) -> tuple[bool, bool, int]:
-        card = datasets.card_of(scored.dataset)
+    def sort_key(scored: ScoredDataset) -> tuple[int, bool, bool, int]:
+        is_built_in, core_rank, *_ = datasets.sort_key(scored.dataset)
         main = [column.key for column in scored.metric_columns if column.main]
         filled = scored.means["complete"] & scored.means["measure"].isin(main)
-        return bool(scored.parts), card is not None and card.task == "built-in", -int(filled.sum())
+        return core_rank, bool(scored.parts), is_built_in, -int(filled.sum())
 
     names = sorted(rows.summary["dataset"].unique(), key=datasets.sort_key)
-    return {scored.dataset: scored for scored in sorted((ScoredDataset(rows, name) for name in names), key=sort_key)}
+    ordered, seen = sorted((ScoredDataset(rows, name) for name in names), key=sort_key), set()
+    for scored in ordered:
+        name = scored.dataset.partition("+")[0]
+        leads = name not in seen and datasets.dataset_name(name) in datasets.CORE_DATASETS
+        scored.is_aside = bool(scored.parts) and not leads
+        seen.add(name)
+    has_main = not all(scored.is_aside for scored in ordered)
+    for scored in ordered:
+        scored.is_aside &= has_main
+    return {scored.dataset: scored for scored in sorted(ordered, key=lambda scored: scored.is_aside)}
 
 
 def sort_column_of(rows: Rows, dataset: str) -> Column | None:
@@ -73,6 +84,7 @@ class ScoredDataset:
 
     rows: Rows
     dataset: str
+    is_aside: bool = False
 
     @cached_property
     def means(self) -> pd.DataFrame:
@@ -117,7 +129,7 @@ class ScoredDataset:
             return distance, self.rows.cards[entry[0]].title
 
         lines = [
-            self._line(entry, tuple(cells.get(entry, Cell()) for _, cells in filled))
+            self._line(entry, tuple(cells.get(entry) or self._gap(entry, column) for column, cells in filled))
             for entry in sorted(self.conditions, key=sort_key)
         ]
         return BoardTable(
@@ -129,7 +141,29 @@ class ScoredDataset:
             caveats=tuple(self._caveats()),
             sorted_by=sorted_by,
             is_partial=bool(self.parts),
+            is_aside=self.is_aside,
+            remarks=tuple(self._remarks([column for column, _ in filled if column.main])),
         )
+
+    def _gap(self, entry: Entry, column: Column) -> Cell:
+        if column.key == "flops" and self.rows.cards[entry[0]].parameters == 0:
+            return Cell(gap="no network")
+        return Cell(gap=GAPS.get(column.key, NOT_SCORED))
+
+    def _remarks(self, shown: list[Column]) -> Iterator[str]:
+        if self.parts and self._frames:
+            clips, frames = sorted(self.scores["clip"].unique()), max(map(sum, self._frames.values()))
+            covered = f"{frames} frame{'s' * (frames != 1)} (clip{'s' * (len(clips) != 1)} {', '.join(clips)})"
+            yield f"Covers only {covered}, so do not compare it with published results"
+        names = {column.key: column.name for column in shown}
+        for (method, _, metric), reason in self._reasons.items():
+            if metric in names:
+                yield f"{names[metric]} of {self.rows.cards[method].title}: {reason.replace('`', '').rstrip('.')}"
+        timed = costs.seconds_per_frame(self.rows)
+        runs = timed[timed.index.isin([method for method, _ in self.conditions])].groupby("baseline").groups
+        if len(runs) > 1 and not self.seconds_with_io:
+            titles = "; ".join(self.rows.cards[method].title for method in min(runs.values(), key=len))
+            yield f"Timed in another run than the other methods: {titles}"
 
     def _line(self, entry: Entry, cells: tuple[Cell, ...]) -> Line:
         method, kind = entry
@@ -165,10 +199,13 @@ class ScoredDataset:
             cells[entry] = _value_cell(row, metric, self._reasons.get((*entry, name), ""))
         ranked = [(row["method"], row["kind"]) for row in records if _is_ranked(row)]
         if len(ranked) > 1:
-            cells |= _marked(
-                {entry: cells[entry] for entry in ranked}, metric, self._has_significant_lead(name, ranked)
-            )
+            is_unmarked = self._has_one_clip or self._has_significant_lead(name, ranked)
+            cells |= _marked({entry: cells[entry] for entry in ranked}, metric, "" if is_unmarked else NOT_SIGNIFICANT)
         return cells
+
+    @cached_property
+    def _has_one_clip(self) -> bool:
+        return self.scores["clip"].nunique() == 1
 
     def _has_significant_lead(self, metric: str, ranked: list[Entry]) -> bool:
         part = self.scores[(self.scores["measure"] == metric) & (self.scores["kind"] == KINDS["measured"])]
@@ -226,6 +263,8 @@ class ScoredDataset:
         yield from self._demonstration_caveat()
         if any(self._was_tuned_here(method) for method, _ in self.conditions):
             yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
+        if self._has_one_clip and len(self.conditions) > 1:
+            yield "With one clip, no difference can be tested for significance"
 
     def _key_frame_caveats(self) -> Iterator[str]:
         """Yield which times depend on the content."""
@@ -234,7 +273,10 @@ class ScoredDataset:
         for backend, methods in timed[timed.index.isin(shown)].groupby("backend").groups.items():
             if dataset := str(backend).partition(KEY_FRAMES_ON)[2]:
                 titles = "; ".join(self.rows.cards[method].title for method in methods)
-                yield f"With key frames ({titles}), time is for the first frames of {dataset}, and FLOPs per key frame"
+                yield (
+                    f"With key frames ({titles}), FLOPs are per key frame, and time is for the first frames of "
+                    f"{dataset}, cropped or mirrored to the timed size; whole clips give other speeds"
+                )
 
     def _demonstration_caveat(self) -> Iterator[str]:
         """Yield what the tiny OASIS is, if it is worse than bicubic by a full-reference metric of single frames."""
@@ -266,7 +308,7 @@ def _is_ranked(mean: Mapping[Any, Any]) -> bool:
     return pd.notna(mean["rank"]) and math.isfinite(mean["mean"]) and mean["kind"] == KINDS["measured"]
 
 
-def _marked(cells: Mapping[Entry, Cell], metric: Metric, is_significant: bool) -> dict[Entry, Cell]:
+def _marked(cells: Mapping[Entry, Cell], metric: Metric, sign: str) -> dict[Entry, Cell]:
     """Return cells with the best and the second marked; those that show the same digits share a rank."""
     decimals = columns.reported_decimals(metric)
     rounded = {entry: metric.badness(round(cell.value, decimals)) for entry, cell in cells.items()}
@@ -274,7 +316,7 @@ def _marked(cells: Mapping[Entry, Cell], metric: Metric, is_significant: bool) -
     marked = {}
     for entry, cell in cells.items():
         if rounded[entry] == best:
-            marked[entry] = cell._replace(best=True, sign="" if is_significant else NOT_SIGNIFICANT)
+            marked[entry] = cell._replace(best=True, sign=sign)
         elif rounded[entry] == others[0]:
             marked[entry] = cell._replace(second=True)
     return marked
@@ -282,7 +324,7 @@ def _marked(cells: Mapping[Entry, Cell], metric: Metric, is_significant: bool) -
 
 def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> Cell:
     if not row["n_ok"] and reason:
-        return Cell("", reason)
+        return Cell("", reason, gap=NOT_SCORED)
     if not row["complete"]:
         return Cell(f"{row['n_ok']} of {row['n_expected']} clips", "no mean is given unless every clip has a score")
     if math.isinf(row["mean"]):

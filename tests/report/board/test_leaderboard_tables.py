@@ -4,6 +4,7 @@ import math
 import re
 import shutil
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -297,24 +298,59 @@ def write_scores(root: Path, method: str, dataset: str, values: dict[str, float]
     board_rows.scores(root, f"{method}-{dataset}.csv", result, fingerprint=fingerprint)
 
 
-def test_the_fullest_complete_table_comes_first_and_partial_datasets_stand_apart(tmp_path: Path) -> None:
+def test_the_core_datasets_come_first_then_the_fullest_complete_table_and_fragments_last(tmp_path: Path) -> None:
     vid4 = cards.load("vid4").clips.names or ()
     for method, psnr in {"bicubic": 26.0, "oasis-tiny-dense": 25.0, "other": 30.0}.items():
         board_rows.card(tmp_path, method)
         write_scores(tmp_path, method, "reds4-bi", {"011": psnr})
+        write_scores(tmp_path, method, "reds4-bi+015", {"015": 52 - psnr})
         write_scores(tmp_path, method, "spmcs", {"car05": 52 - psnr})
         write_scores(tmp_path, method, "vid4-real", dict.fromkeys(vid4, 52 - psnr))
     write_scores(tmp_path, "bicubic", "vid4-bi", dict.fromkeys(vid4, 24.0))
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
     result = list(measured_tables(loaded))
-    assert [table.name for table in result] == ["vid4-real", "vid4-bi", "reds4-bi", "spmcs"]
-    assert [table.is_partial for table in result] == [False, False, True, True]
+    assert [table.name for table in result] == ["reds4-bi", "vid4-real", "vid4-bi", "reds4-bi+015", "spmcs"]
+    assert [table.is_partial for table in result] == [True, False, False, True, True]
+    assert "(clip 011)" in result[0].remarks[0] and not result[1].remarks
     assert [table.name for table in result if "demonstration" in " ".join(table.caveats)] == ["reds4-bi"]
     page = leaderboard.markdown(loaded)
-    assert re.findall(r"^(#+) (\w+)", page, re.MULTILINE)[1:6] == [
-        *(("##", "Vid4"), ("##", "Vid4"), ("##", "Partial"), ("###", "REDS4"), ("###", "SPMCS"))
+    assert re.findall(r"^(#+) (\w+)", page, re.MULTILINE)[1:7] == [
+        *(("##", "REDS4"), ("##", "Vid4"), ("##", "Vid4"), ("##", "Other"), ("###", "REDS4"), ("###", "SPMCS"))
     ]
     assert page.count("47 %") == 1  # agreement with viewers is stated once
+
+
+def test_a_table_of_one_clip_claims_no_significance(tmp_path: Path) -> None:
+    root = board_rows.board(tmp_path, {"one": [30.0], "two": [40.0]})
+    (table,) = measured_tables(rows.load(root / "results", root / "methods"))
+    assert [(line.cells[0].best, line.cells[0].sign) for line in table.lines] == [(True, ""), (False, "")]
+    assert "significance" in table.caveats[-1]
+
+
+def test_every_cell_without_a_value_says_why(tmp_path: Path) -> None:
+    root = board_rows.board(tmp_path, {"one": [30.0, 31.0], "two": [32.0, 33.0], "three": [20.0, 21.0]})
+    board_rows.scores(root, "a.csv", board_rows.of_values("one", [0.1, 0.2], measure="lpips@alex"))
+    board_rows.scores(root, "b.csv", board_rows.of_values("two", [None, None], measure="lpips@alex", reason="crashed"))
+    (root / "results" / "timings").mkdir()
+    write_rows(root / "results" / "timings" / "a.csv", Timing, [board_rows.timing("one", "10x48x80", 7.0)], {})
+    page = leaderboard.markdown(rows.load(root / "results", root / "methods"))
+    assert [cells(page, name)[::2] for name in ("Two", "Three")] == [["*not scored*", "*not timed*"]] * 2
+    assert "LPIPS of Two: crashed" in page
+
+
+def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_path: Path) -> None:
+    for method, psnr in {"one": 30.0, "two": 31.0}.items():
+        board_rows.card(tmp_path, method)
+        for dataset, clip in {"reds4-bi": "011", "videolq": "000", "spmcs": "car05"}.items():
+            write_scores(tmp_path, method, dataset, {clip: psnr})
+    (tmp_path / "results" / "timings").mkdir()
+    timings = [replace(board_rows.timing(method, "10x48x80", 7.0), baseline=method) for method in ("one", "two")]
+    write_rows(tmp_path / "results" / "timings" / "a.csv", Timing, timings, {})
+    sections = leaderboard.markdown(rows.load(tmp_path / "results", tmp_path / "methods")).split("\n## ")[1:4]
+    assert [(section[:5], re.findall(r"pictures/(.*)\.png", section)) for section in sections] == [
+        *(("Video", ["quality-time"]), ("REDS4", ["quality-time-2"]), ("Other", []))
+    ]
+    assert all("another run" in section for section in sections)
 
 
 def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:

@@ -1,0 +1,66 @@
+"""The README's tables follow from the stored rows, and `oasis report` keeps them so."""
+
+import runpy
+import shutil
+from pathlib import Path
+
+import board_rows
+import pandas as pd
+import pytest
+
+from oasis.cli import main
+
+ROOT = Path(__file__).parents[3]
+README = "Before.\n\n<!-- generated: speed -->\nold\n<!-- end -->\n\nAfter.\n"
+KEY_FRAMES = """\
+network,step,clip,frames,computed,original_seconds,key_frames_seconds,original_psnr,key_frames_psnr,original_lpips,key_frames_lpips
+one,1,city,10,0.2,6,1,30,30.5,0.2,0.21
+one,1,walk,30,0.6,6,3,20,19.9,0.3,0.31
+one,4,walk,5,1,1,9,20,20,0.3,0.3
+one,1,011,5,1,1,9,20,20,0.3,0.3
+one,1,035,20,0.5,3,1,,,,
+one,1,044,20,1,3,3,,,,
+other,1,city,10,0.5,4,2,30,30,0.2,0.2
+"""
+
+
+@pytest.fixture
+def reports(tmp_path: Path) -> Path:
+    folder = board_rows.board(tmp_path / "reports", {"one": [30.0, 31.0]})
+    (folder / "redundancy").mkdir()
+    (folder / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES)
+    (tmp_path / "README.md").write_text(README)
+    return folder
+
+
+def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    command, readme = ["report", "--folder", str(reports)], reports.parent / "README.md"
+    assert main([*command, "--out", str(reports.parent / "elsewhere")]) == 0 and readme.read_text() == README
+    assert main(command) == 0
+    text = readme.read_text(encoding="utf-8")
+    assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
+    assert "| One | **3.0x** (20/40) | **1.5x** (30/40) | +0.20 dB | +0.010 |" in text
+    assert "| other | **2.0x** (5/10) | \N{EN DASH} (not measured) |" in text
+    assert main([*command, "--stale"]) == 0
+    (reports / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES.replace("035,20,0.5,3", "035,20,0.5,9"))
+    capsys.readouterr()
+    assert main([*command, "--stale"]) == 1
+    assert [line.partition(":")[0] for line in capsys.readouterr().out.splitlines()] == [str(readme)]
+    assert readme.read_text(encoding="utf-8") == text
+
+
+def test_a_table_without_rows_is_refused(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (reports.parent / "README.md").write_text(README.replace("speed", "udm10"))
+    assert main(["report", "--folder", str(reports)]) == 2 and "udm10" in capsys.readouterr().err
+
+
+def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> None:
+    stored = shutil.copytree(ROOT / "reports" / "redundancy", tmp_path / "stored")
+    clips = pd.read_csv(stored / "key_frames.csv").dropna(subset="original_psnr")
+    row = {"network": "rlfn", "step": 1, "clip": "035", "frames": 20, "computed": 0.5, "sharpness": 0.9}
+    added = pd.DataFrame([row | {"original_seconds": 6, "key_frames_seconds": 4}])
+    pd.concat([clips, added]).to_csv(stored / "key_frames.csv", index=False)
+    page = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))["page_text"](stored)
+    committed = (ROOT / "reports" / "redundancy.md").read_text(encoding="utf-8")
+    assert set(page.splitlines()) - set(committed.splitlines()) >= {"| RLFN | 035 | 20 | 1.50x | 50 % | 90 % |"}
+    assert page.partition("**Vid4 is not")[0] == committed.partition("**Vid4 is not")[0]
