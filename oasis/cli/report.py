@@ -41,6 +41,7 @@ def _report(args: argparse.Namespace) -> int:
     """
     from oasis.report.board import rows, terminal
     from oasis.report.leaderboard import write_leaderboard
+    from oasis.report.readme import outdated_readme
 
     folder = args.folder or Path("reports")
     folders = (args.results or folder / "results", args.methods or folder / "methods")
@@ -54,7 +55,7 @@ def _report(args: argparse.Namespace) -> int:
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
-    readme = _outdated_readme(report_rows, folder) if out == folder else {}
+    readme = outdated_readme(report_rows, folder) if out == folder else {}
     if args.stale:
         return _print_stale_files(report_rows, out, frames, readme)
     _check_overwrite(out, frames)
@@ -66,16 +67,6 @@ def _report(args: argparse.Namespace) -> int:
     print(*(path for path in written if path.parent == out), *readme, sep="\n")
     print(f"{len(written)} files in total")
     return 0
-
-
-def _outdated_readme(report_rows: "Rows", folder: Path) -> dict[Path, str]:
-    """Return the README beside `folder` with its new text, if it has generated tables that are out of date."""
-    from oasis.report.readme import with_current_tables
-
-    path = folder.resolve().parent / "README.md"
-    text = records.read_text(path) if path.is_file() and (folder / "redundancy" / "key_frames.csv").is_file() else ""
-    current = with_current_tables(text, report_rows, folder / "redundancy")
-    return {} if current == text else {path: current}
 
 
 def _check_overwrite(out: Path, frames: Path) -> None:
