@@ -16,6 +16,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes.device import Scalar, pick, plain_float32
+from oasis.keyframes.fences import Fences
 from oasis.keyframes.flow import blur, halve
 from oasis.keyframes.matching import Match, Matcher, active_area, grey_levels
 from oasis.keyframes.settings import KeyFrameSettings
@@ -111,13 +112,15 @@ class _Group:
         is_hard: bool,
     ) -> None:
         self.numbers, self.settings, self.noise, self.is_hard = numbers, settings, settings.denoising * noise, is_hard
-        self.matcher, self.size = Matcher(pick(frames, numbers).float(), area), (frames.shape[2], frames.shape[3])
+        frames = pick(frames, numbers).float()
+        self.matcher, self.size = Matcher(frames, area), (frames.shape[2], frames.shape[3])
         self.finest, self.floor = self.matcher.grey - blur(self.matcher.grey), NOISE_WEIGHT * noise + MIN_DETAIL
         # The edge of a black bar is neither detail that hides a mismatch, nor a drawn outline.
         detail = torch.zeros_like(self.finest)
         detail[..., *area.slices()] = self.finest[..., *area.slices()].square()
         self.detail = _cell_means(detail) + self.floor
         self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area.slices()]) / max(settings.tolerance, 1e-9)
+        self.fences = Fences(frames, self.detail[len(frames) // 2]) if settings.adaptive else None
         self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
 
     def steps(self, first: int, last: int) -> list[Step]:
@@ -149,7 +152,10 @@ class _Group:
         shared = _cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
         # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
         mismatch = self.weight * _cell_means((smooth - blur(smooth)).square_())
-        cells = torch.cat([pick(self.detail, indices), shared, _cell_means(missed.square_()), mismatch], 1)
+        missed = _cell_means(missed.square_())
+        if self.fences:
+            mismatch.masked_fill_(self.fences.failing(indices, missed, self.settings.tolerance), math.inf)
+        cells = torch.cat([pick(self.detail, indices), shared, missed, mismatch], 1)
         self.measured |= zip(wanted, zip(matches, cells.numpy(force=True), strict=True), strict=True)
 
     def _regions(self, measured: Sequence[np.ndarray], max_cost: float) -> list[list[Box]] | None:

@@ -13,14 +13,21 @@ class KeyFrameSettings:
         denoising: How much of a mismatch the network would remove, as a multiple of what it removed from a key frame.
         sharpening: The share of the sharpness that is restored of what blending takes.
         regions: Whether the network takes crops, so that a part of a transferred frame can be computed.
+        adaptive: Whether the transfer fits itself to the video's key frames, and fences get the network. Folders
+            without it keep their output.
     """
 
     tolerance: float = 1.0
     denoising: float = 1.0
     sharpening: float = 1.0
     regions: bool = True
+    adaptive: bool = False
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
             if not (isinstance(value, int | float) and math.isfinite(value) and value >= 0):
                 raise TypeError(f"the {name} of key frames is {value!r}, not a finite number of at least 0")
+
+
+SELF_FITTING = KeyFrameSettings(adaptive=True)
+"""Settings for any network and video, which need no calibration."""

@@ -20,6 +20,11 @@ MAX_GAIN = 1.25
 """The most by which the detail of a blend is amplified."""
 FALLBACK = (0.15, 0.6)
 """Bicubic upscaling takes over where the blend misses between these shares of the local detail: soft beats wrong."""
+INVENTED = 4.0
+"""A network that changes the detail of a key frame by more squared levels than this invents texture. With `adaptive`,
+the transfer then favours the better key frame, as an even blend of two textures is soft, and sharpens the fallback."""
+FALLBACK_DETAIL, FALLBACK_LOSS = 0.5, 0.7
+"""For such a network: the further detail that is added to the fallback, and the share of sharpness it still lacks."""
 _SAMPLED_ROWS = 64
 _MIN_DETAIL = 0.1
 _ROUNDING = 0.5  # squared levels
@@ -45,12 +50,12 @@ class KeyFrame:
     @cached_property
     def noise(self) -> Scalar:
         """The energy of the detail of `removed`, in squared grey levels."""
-        return scalar(_detail(self.removed).square_().mean())
+        return scalar(_detail(grey_levels(self.removed)).square_().mean())
 
     @cached_property
     def sharpness_per_detail(self) -> Float[Tensor, ""]:
         """The sharpness of the output, relative to that of the LQ frame."""
-        return sharpness(self.output) / (_detail(self.lq).abs_().mean() + _MIN_DETAIL)
+        return sharpness(self.output) / (_detail(grey_levels(self.lq)).abs_().mean() + _MIN_DETAIL)
 
 
 def transfer(
@@ -72,35 +77,44 @@ def transfer(
         out: Gets the result.
     """
     scale, size, noise = samplers[0].scale, lq.shape[2:], keys[0].noise
-    steps = _whole_steps(match.flows * (PHASES * scale), match.share[0])
+    share, invents = match.share, settings.adaptive * noise / (noise + INVENTED)
+    if settings.adaptive:
+        share = share.lerp(share.square() / (share.square() + (1 - share).square()), invents)
+    steps = _whole_steps(match.flows * (PHASES * scale), share[0])
     blend = samplers[1].warp(steps[1], out)
-    resampling.mix(blend, samplers[0].warp(steps[0]), match.share)
+    resampling.mix(blend, samplers[0].warp(steps[0]), share)
 
     small = resampling.downscale(blend, scale)
     residual = lq - small
     # A CPU skips steps that are not needed. Other devices give them no weight, and so need not be asked.
     has_removed = ~(keys[0].is_consistent & keys[1].is_consistent)
     if not lq.is_cpu or has_removed:
-        removed = warp(torch.cat([key.removed for key in keys]), match.flows)
-        residual.addcmul_(removed[1:].lerp(removed[:1], match.share), has_removed.float(), value=-1)
-    details = _detail(torch.cat([lq, residual]))
+        mode = "bicubic" if settings.adaptive else "bilinear"
+        removed = warp(torch.cat([key.removed for key in keys]), match.flows, mode)
+        residual.addcmul_(removed[1:].lerp(removed[:1], share), has_removed.float(), value=-1)
+    grey = grey_levels(torch.cat([lq, residual]))
+    grey[1:].lerp_(match.error, invents)  # invented texture is in the residual, and is no reason to fall back
+    details = _detail(grey)
     wanted = (details[0].abs().mean() + _MIN_DETAIL) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
-    lacking = scalar(wanted / sharpness(blend).clamp(min=1e-9)) - 1
-    gain = 1 + settings.sharpening * lacking
-    gain = gain.clamp(1, MAX_GAIN) if isinstance(gain, Tensor) else min(max(1.0, gain), MAX_GAIN)
     detail, missed = window_means(details.square_()).split(1)
+    missed /= detail + (0.1 * detail.mean() + 4 * noise + 1)
+    fallback = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
+    if settings.adaptive:
+        amplitude = detail.sqrt_() + _MIN_DETAIL
+        wanted /= 1 - invents * FALLBACK_LOSS * (fallback * amplitude).sum() / amplitude.sum()
+    gain = 1 + settings.sharpening * (scalar(wanted / sharpness(blend).clamp(min=1e-9)) - 1)
+    gain = gain.clamp(1, MAX_GAIN) if isinstance(gain, Tensor) else min(max(1.0, gain), MAX_GAIN)
     floor = settings.denoising * noise
     if not lq.is_cpu or floor > _MIN_DETAIL:  # add only what exceeds the noise
         energy = window_means(grey_levels(residual).square_())
         residual *= enlarge((energy / (energy + floor * (floor > _MIN_DETAIL))).nan_to_num_(1), size)
     # The gain is only for what the LQ frame does not show.
     residual = residual.addcmul_(small, 1 - gain) if isinstance(gain, Tensor) else residual.add_(small, alpha=1 - gain)
-    resampling.add_upscaled(blend, gain, _sharpened(residual, scale))
+    resampling.add_upscaled(blend, gain, _sharpened(residual, scale, RESIDUAL_DETAIL))
 
-    missed /= detail + (0.1 * detail.mean() + 4 * noise + 1)
-    if not lq.is_cpu or missed.max() > FALLBACK[0]:
-        share = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
-        resampling.mix_upscaled(blend, _sharpened(lq, scale), enlarge(share, size)[0, 0])
+    if not lq.is_cpu or fallback.any():
+        sharpened = _sharpened(lq, scale, RESIDUAL_DETAIL + invents * FALLBACK_DETAIL)
+        resampling.mix_upscaled(blend, sharpened, enlarge(fallback, size)[0, 0])
 
 
 def sharpness(frame: Float[Tensor, "y x 3"], rows: int = _SAMPLED_ROWS) -> Float[Tensor, ""]:
@@ -111,13 +125,12 @@ def sharpness(frame: Float[Tensor, "y x 3"], rows: int = _SAMPLED_ROWS) -> Float
     return neighbours.sub_(centres[:, 1:-1], alpha=4).abs_().mean()
 
 
-def _detail(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
-    grey = grey_levels(frames)
+def _detail(grey: Float[Tensor, "n 1 h w"]) -> Float[Tensor, "n 1 h w"]:
     return grey.sub_(blur(blur(grey)))
 
 
-def _sharpened(frame: Float[Tensor, "1 3 h w"], scale: int) -> Float[Tensor, "1 3 h w"]:
-    return frame.lerp(blur(frame), -RESIDUAL_DETAIL) if scale > 1 else frame
+def _sharpened(frame: Float[Tensor, "1 3 h w"], scale: int, detail: Scalar) -> Float[Tensor, "1 3 h w"]:
+    return frame.lerp(blur(frame), -detail) if scale > 1 else frame
 
 
 def _whole_steps(offsets: Float[Tensor, "2 2 h w"], share: Float[Tensor, "1 h w"]) -> list[Float[Tensor, "2 h w"]]:

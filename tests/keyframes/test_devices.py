@@ -11,8 +11,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from oasis.keyframes import flow, resampling
-from oasis.keyframes.fitting import fit_settings
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.settings import SELF_FITTING
 from oasis.keyframes.stream import KeyFrameStream, peak_bytes
 from oasis.runs.precision import exact_float32
 
@@ -42,7 +41,7 @@ def stream_of(gt, scale=2, device="cpu", hook=lambda output: output, out=None):
     def network(number, crop):
         return hook(gt[number] if crop is None else gt[number, :, *crop.slices(scale)])
 
-    return KeyFrameStream(lq, network, scale, KeyFrameSettings(), out)
+    return KeyFrameStream(lq, network, scale, SELF_FITTING, out)
 
 
 @contextlib.contextmanager
@@ -91,14 +90,6 @@ def test_the_callers_settings_reach_the_network_and_not_the_transfer(name):
         seen.clear()
         assert torch.equal(output.frame, wanted.frame) and output.frame.dtype == torch.float32
         assert not output.frame.requires_grad and not output.frame.is_inference()
-
-
-@pytest.mark.parametrize("name", SETTINGS)
-def test_the_fit_does_not_depend_on_the_callers_settings(name):
-    stream = stream_of(ground_truth(length=3))
-    expected = fit_settings(lambda _: stream.network, [stream.frames], 2)
-    with SETTINGS[name]():
-        assert fit_settings(lambda _: stream.network, [stream.frames], 2) == expected
 
 
 def test_frames_go_into_memory_from_inference_mode():
@@ -162,5 +153,5 @@ def test_a_gpu_decides_as_a_cpu_does_with_one_or_two_reads_per_group(device, eve
         max((one.frame.cpu() - other.frame).square().mean() for one, other in zip(outputs, expected, strict=True))
         < 1e-6
     )
-    assert counter.counts["reads"] <= 3 + 4 * per_group  # per clip: repeated frames, cuts and black bars
-    assert counter.counts["uploads"] <= 1
+    assert counter.counts["reads"] <= 2 + 4 * per_group  # two per clip: repeated frames and black bars
+    assert counter.counts["uploads"] == 0
