@@ -18,7 +18,7 @@ FACTORS = (4, 2, 2)
 """By which each level of the pyramid is smaller than the previous one."""
 FLAT_SHARE = 0.25
 """The noise is measured on this share of the calibration frames, the flattest. At edges it is larger, but masked."""
-MARGIN = 5.0
+MARGIN = 4.0
 """A band keeps half of its amplitude where it has this many times the energy of the noise."""
 GRAINS, NOISY = [step / 40 for step in range(41)], 1.2
 """Where noise makes a frame `NOISY` times as sharp, the least grain that keeps its sharpness is chosen: it flickers."""

@@ -19,6 +19,7 @@ from torch import nn
 
 from oasis import runs
 from oasis.deploy.quantization import always_gains
+from oasis.networks.key_frames import unsuitable_reason
 from oasis.networks.reduced.steps import HALF_TYPES, Step
 from oasis.redundancy import quality
 from oasis.redundancy.cache import Cache
@@ -43,6 +44,9 @@ HALF_TYPE_TIME = 0.4
 """The expected time in a 16-bit type, as a share of the lossless time."""
 TRADED_LEVELS = 3
 """Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
+BESIDE_KEY_FRAMES = (0.1, 0.125)
+"""In self-distances, int8 and key frames need most of the tolerance, and gain more from it than pruning. Beside both,
+pruning must save the first share of the time, with at most the second share of the target."""
 FILTER_FLOPS, CHEAP_FILTER, MIN_FILTER_GAIN = 4000, 0.04, 0.03
 """The noise filter takes about as long as so many FLOPs for each output pixel. Up to this share of the model's, it is
 preferred, because a mean over clips can hide noise in a sky. Otherwise it must be expected to save this share."""
@@ -185,12 +189,16 @@ class Search:
         def fits(precision: Change, pruning: Change) -> bool:
             return combine(precision, pruning).used < target
 
-        first = bisect.bisect_left(levels, True, key=lambda level: fits(level, Change()))
+        first = _count_while(levels, lambda level: not fits(level, Change()))
         if first == len(levels):
             return []
         # For the strongest acceptable precision and the next milder ones, find the strongest pruning that still fits.
         # With distillation, the next three prunings are tried too. Only the fastest mix is returned.
         ladder, mixes = self._pruning_levels(axes), list[Proposal]()
+        if levels[first].steps and self._key_frames_need_room(tolerance):
+            saving, share = BESIDE_KEY_FRAMES
+            ladder = [pruning for pruning in ladder if pruning.time <= 1 - saving]
+            ladder = ladder[: _count_while(ladder, lambda pruning: combine(Change(), pruning).used < share * target)]
         can_prune = bool(ladder) and (finetune > 0 or fits(Change(), ladder[0]))
         for precision in levels[first : first + TRADED_LEVELS] if can_prune else ():
             # Only a pruning that beats the best mix so far is worth evaluating.
@@ -204,6 +212,11 @@ class Search:
                 mixes += itertools.islice((mix for mix in distilled if mix.used < target), 1)
         unpruned = [combine(levels[first], Change())] if levels[first].steps else []
         return unpruned + sorted(mixes, key=lambda mix: mix.expected_time)[:1]
+
+    def _key_frames_need_room(self, tolerance: Tolerance) -> bool:
+        """Against ground truth they gain about as much as they lose, and `min_psnr` rules them out."""
+        is_self_judged = self.held_out.samples[0].gt is None and self.held_out.with_lpips and tolerance.min_psnr is None
+        return is_self_judged and "frames" in self.plans and not unsuitable_reason(self.network.model)
 
     def _int8_levels(self, removals: Sequence[Removal], total_layers: int) -> list[Change]:
         quantized = list(itertools.accumulate(removal.flops for removal in removals))
@@ -284,7 +297,7 @@ class Search:
 
 
 def _count_while(levels: Sequence[Change], passes: Callable[[Change], bool]) -> int:
-    """Return how many of the first levels pass. The mildest is tried first, because often even that one fails."""
+    """Return how many of the first levels pass. The very first is tried before the others: often it decides."""
     if not levels or not passes(levels[0]):
         return 0
     return bisect.bisect_left(levels, True, 1, key=lambda level: not passes(level))
