@@ -18,7 +18,7 @@ FACTORS = (4, 2, 2)
 """By which each level of the pyramid is smaller than the previous one."""
 FLAT_SHARE = 0.25
 """The noise is measured on this share of the calibration frames, the flattest. At edges it is larger, but masked."""
-MARGIN = 4.0
+MARGIN = 3.5
 """A band keeps half of its amplitude where it has this many times the energy of the noise."""
 GRAINS, NOISY = [step / 40 for step in range(41)], 1.2
 """Where noise makes a frame `NOISY` times as sharp, the least grain that keeps its sharpness is chosen: it flickers."""
@@ -70,7 +70,7 @@ class NoiseFilter:
             return image
         band = image - _up(self._filter(_down(image, FACTORS[level]), level + 1), image)
         energy = _energy(band * (1 / self.noise[level]), FACTORS[level]) / MARGIN
-        return image - band * _up(1 / (1 + energy * energy), image)
+        return image - band * _up(1 / (1 + energy.square().square()), image)
 
 
 def filters_of(model: nn.Module) -> dict[int, NoiseFilter]:
