@@ -2,10 +2,12 @@
 
     python benchmarks/experiments/key_frames.py --gt Vid4/GT --reduced runs/atlas/rlfn/reduced
     python benchmarks/experiments/key_frames.py --gt VIDEOS --frames 100:133 --reduced runs/atlas/span-48/reduced
+    python benchmarks/experiments/key_frames.py --lq VideoLQ --frames 17 --rounds 1 --reduced runs/real/reduced
 
-Run it on idle cores. Each folder must be in the result folder of a published single-image network's analysis. Clips are
-downscaled bicubically, and upscaled from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames
-upscale the whole clip. The other models upscale the next part of it, so that they see each frame once.
+Run it on idle cores. Each folder must be in the result folder of a published single-image network's analysis. Ground
+truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
+from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
+models upscale the next part of it, so that they see each frame once.
 
 Each clip's row replaces the stored one, and its worst tile is drawn into --work: the original, every frame, key frames
 and the ground truth, at three consecutive frames.
@@ -31,7 +33,7 @@ from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy import quality
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
-from oasis.redundancy.options import MAX_SIDE
+from oasis.redundancy.options import DEGRADATIONS, MAX_SIDE
 from oasis.redundancy.reducing import tiles
 from oasis.runs.timing.comparison import Seconds
 from oasis.runs.timing.machine import processor_name
@@ -40,6 +42,8 @@ from oasis.upscale.network import Network
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
 MAX_CLIPS, FEW_FRAMES = 30, 3
+SCORED = slice(3, None, 4)
+"""The frames that are scored without ground truth; key frames fall on them least often."""
 REDUCED = ("every_frame", "key_frames")
 Outputs = dict[str, torch.Tensor]
 
@@ -71,7 +75,11 @@ def upscale_in_turns(
     frames, seconds = {name: list[Any]() for name in models}, {name: list[float]() for name in models}
     for number, part in enumerate(clip.lq.tensor_split(rounds)):
         streams["key_frames"], frames["key_frames"] = run(models["key_frames"], clip), []
-        parts = {"key_frames": clip.lq, "original": part[:FEW_FRAMES] if is_unchanged else part}
+        parts = {
+            "key_frames": clip.lq,
+            "lossless": part[:FEW_FRAMES],
+            "original": part[:FEW_FRAMES] if is_unchanged else part,
+        }
         for name in list(models)[:: -1 if number % 2 else 1]:
             count, start = len(parts.get(name, part)), time.perf_counter()
             frames[name] += itertools.islice(streams[name], count)
@@ -86,7 +94,6 @@ def compare(
     models: dict[str, Network], clip: Sample, rounds: int, image: Path, *, is_unchanged: bool
 ) -> dict[str, Any]:
     """Return the row of one clip, and draw its worst tile."""
-    assert clip.gt is not None
     rounds = min(rounds, len(clip.lq))
     outputs, seconds, shares = upscale_in_turns(models, clip, rounds, is_unchanged=is_unchanged)
     row: dict[str, Any] = {"clip": clip.name, "frames": len(clip.lq), "size": "x".join(map(str, clip.lq.shape[2:]))}
@@ -94,13 +101,16 @@ def compare(
     for name, frames in outputs.items():
         scores = quality.scores(frames / 255, clip.gt, "cpu", lpips_frames=8)
         row |= {f"{name}_{metric}": scores.get(metric) for metric in ("psnr", "lpips")}
+        if clip.gt is None:
+            row[f"{name}_niqe"] = oasis.evaluate(frames[SCORED], metrics=["niqe@basicsr"])["mean"].item()
+            row[f"{name}_distance"] = quality.lpips(frames[SCORED] / 255, outputs["original"][SCORED], "cpu")
         row |= {f"{name}_flicker": quality.flicker(frames / 255, clip)}
     row |= {f"{name}_seconds": statistics.fmean(times) for name, times in seconds.items()}
     row |= {f"{name}_rounds": " ".join(f"{value:.4g}" for value in seconds[name]) for name in REDUCED}
     if (transferred := torch.tensor(shares) < 1).any():
         row["sharpness"] = quality.sharpness_ratio(outputs["key_frames"][transferred], outputs["original"][transferred])
     found = tiles.compare_tiles(outputs["key_frames"], outputs["every_frame"], clip)
-    draw_tile([*outputs.values(), clip.gt], found["crops"]["worst"], image)
+    draw_tile([*outputs.values(), *([] if clip.gt is None else [clip.gt])], found["crops"]["worst"], image)
     return row | {"worst_tile": found["worst_tile"]}
 
 
@@ -119,8 +129,12 @@ def frame_range(text: str) -> slice:
 @torch.no_grad()
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gt", type=Path, required=True, help="a folder of clean clips")
-    parser.add_argument("--reduced", type=Path, nargs="+", required=True, help="reduced models with key frames")
+    clips = parser.add_mutually_exclusive_group(required=True)
+    clips.add_argument("--gt", type=Path, help="a folder of clean clips")
+    clips.add_argument("--lq", type=Path, help="a folder of real footage")
+    parser.add_argument("--degradation", choices=DEGRADATIONS, default="bicubic", help="how --gt becomes the input")
+    parser.add_argument("--crop", type=int, nargs=2, default=(MAX_SIDE, MAX_SIDE), help="LQ rows and columns")
+    parser.add_argument("--reduced", type=Path, nargs="+", required=True, help="reduced models")
     parser.add_argument("--frames", type=frame_range, default="50", help="of each clip: [START:]STOP[:STEP]")
     parser.add_argument("--rounds", type=int, default=6, choices=range(1, 9), help="six give a confidence interval")
     parser.add_argument("--lossless", action="store_true", help="also time the original as one graph in OpenVINO")
@@ -131,11 +145,11 @@ def main() -> None:
     for folder in args.reduced:
         network = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))["model"]
         recipe = json.loads((folder / "reduced.json").read_text(encoding="utf-8"))
-        if not recipe.get("key_frames"):
-            parser.error(f"{folder} does not use key frames")
-        size, scale = (MAX_SIDE, MAX_SIDE), oasis.load_model(network).model.scale
-        cropping = Cropping(frames=args.frames.stop, crop=size, scale=scale, max_clips=MAX_CLIPS, degradation="bicubic")
-        for clip in read_samples(None, args.gt, cropping):
+        size, scale = tuple(args.crop), oasis.load_model(network).model.scale
+        cropping = Cropping(
+            frames=args.frames.stop, crop=size, scale=scale, max_clips=MAX_CLIPS, degradation=args.degradation
+        )
+        for clip in read_samples(args.lq, args.gt, cropping):
             row = {"network": network, "start": args.frames.start or 0, "step": args.frames.step or 1}
             image = args.work / f"{network}-{clip.name}-{row['step']}.png"
             models = load_models(network, folder, lossless=args.lossless)
