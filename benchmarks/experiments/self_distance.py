@@ -29,7 +29,7 @@ from torchvision.transforms.functional import gaussian_blur
 
 import oasis
 from oasis.data import clips as clip_files
-from oasis.networks import key_frames
+from oasis.keyframes.settings import SELF_FITTING
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy import quality, self_distance
@@ -103,13 +103,12 @@ def outputs_of(
         return run(apply_steps(network.copy(), [Step(axis, merge_units(removals), plan.settings)], network))
 
     def with_key_frames(tolerance: float) -> Outputs:
-        settings, outputs = replace(fitted(), tolerance=tolerance, regions=False), {}
+        settings, outputs = replace(SELF_FITTING, tolerance=tolerance, regions=False), {}
         for clip in clips:
             upscaled = fresh_process.upscale(model, clip.lq, "cpu", key_frames=settings)
             outputs[clip.name], outputs[f"{clip.name}/computed"] = upscaled
         return outputs
 
-    fitted = functools.cache(lambda: key_frames.fit(model, [clip.input("cpu") for clip in small]))
     yield (
         "original",
         cached(work / "original", lambda: run(model, KEY_FRAME_LENGTH if is_frame_wise(model) else LENGTH)),

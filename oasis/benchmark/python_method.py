@@ -192,7 +192,7 @@ def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[
 
     As in papers, a state is never restarted, and a user's model computes every pixel of the whole clip.
     """
-    capabilities, options = capabilities_of(model), {"restarts": False, "find_cuts": False}
+    capabilities, options = capabilities_of(model), dict[str, Any](restarts=False, find_cuts=False)
     if capabilities.is_user_code and not capabilities.key_frames:
         # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
         outputs = build_stack(model, None, check=False, **options)(numbered(frames.double() / 127.5 - 1))

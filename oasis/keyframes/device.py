@@ -13,10 +13,9 @@ Scalar = float | Tensor
 
 
 @contextlib.contextmanager
-def plain_float32(device: torch.device, out: Tensor | None = None) -> Iterator[None]:
-    """Turn off autocast, TF32, gradients and, unless `out` needs it, inference mode. Never yield inside the block."""
-    mode = torch.inference_mode(out is not None and out.is_inference())
-    with mode, torch.no_grad(), torch.autocast(device.type, enabled=False), exact_float32():
+def plain_float32(device: torch.device) -> Iterator[None]:
+    """Turn off autocast, TF32, gradients and inference mode. Never yield inside the block."""
+    with torch.inference_mode(False), torch.no_grad(), torch.autocast(device.type, enabled=False), exact_float32():
         yield
 
 

@@ -27,7 +27,7 @@ class Output:
 
 
 def peak_bytes(height: int, width: int, scale: int, frames: int) -> int:
-    """Return the most memory that a stream takes for LQ frames of a size, without them, `out` and the network."""
+    """Return the most memory that a stream takes for LQ frames of a size, without them and the network."""
     # Counted bytes per LQ pixel, while a group is matched or a frame is transferred. An output frame has 12 * scale**2.
     group = min(frames, MAX_INTERVAL + 1)
     most = max(130 * group + 160 * scale**2, 60 * group + 190 * scale**2)
@@ -42,18 +42,11 @@ class KeyFrameStream:
         network: Computes single output frames.
         scale: Its upscaling factor.
         settings: The settings.
-        out: Where to put the frames that differ from the previous one; by default each gets new memory.
     """
 
     def __init__(
-        self,
-        frames: Float[Tensor, "t 3 h w"],
-        network: Network,
-        scale: int,
-        settings: KeyFrameSettings,
-        out: Float[Tensor, "t y x 3"] | None = None,
+        self, frames: Float[Tensor, "t 3 h w"], network: Network, scale: int, settings: KeyFrameSettings
     ) -> None:
-        self.out = out
         self.frames, self.network, self.scale, self.settings = frames, network, scale, settings
         self.size = frames.shape[2], frames.shape[3]
         self._keys: dict[int, KeyFrame] = {}
@@ -95,14 +88,14 @@ class KeyFrameStream:
         else:
             self._keys = dict(list(self._keys.items())[-1:])
             output = self.network(number, None)
-            with plain_float32(self.frames.device, self.out):
-                frame = self._memory(number).copy_(output.permute(1, 2, 0))
+            with plain_float32(self.frames.device):
+                frame = self._new_frame().copy_(output.permute(1, 2, 0))
                 self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
         return self._keys[number]
 
-    def _memory(self, number: int) -> Float[Tensor, "y x 3"]:
+    def _new_frame(self) -> Float[Tensor, "y x 3"]:
         shape = self.scale * self.size[0], self.scale * self.size[1], 3
-        return self.frames.new_empty(shape, dtype=torch.float32) if self.out is None else self.out[number]
+        return self.frames.new_empty(shape, dtype=torch.float32)
 
     def _sampler(self, number: int, keys: tuple[int, int]) -> Sampler:
         if number not in self._samplers:
@@ -118,14 +111,14 @@ class KeyFrameStream:
         """Return a frame that is no key frame."""
         before, after = step.keys
         keys = self._key(before), self._key(after)
-        with plain_float32(self.frames.device, self.out):
+        with plain_float32(self.frames.device):
             samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
-            frame, pixels = self._memory(step.number), 0
+            frame, pixels = self._new_frame(), 0
             transfer(self.frames[step.number, None].float(), keys, samplers, step.match, self.settings, frame)
         for region in step.regions:
             context = with_context(region, *self.size)
             part = self.network(step.number, context)
-            with plain_float32(frame.device, self.out):
+            with plain_float32(frame.device):
                 weights = self._fade(region[:2], context[:2])[:, None] * self._fade(region[2:], context[2:])
                 frame[context.slices(self.scale)].lerp_(part.float().permute(1, 2, 0), weights[..., None])
             pixels += context.area

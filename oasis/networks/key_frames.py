@@ -1,16 +1,14 @@
 """Turn key frames on or off for a loaded model. `oasis.stack.key_frames` runs them."""
 
-from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
-from torch import Tensor, nn
+from torch import nn
 
 from oasis import files
 from oasis.errors import UserError
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.networks.loaded import LoadedModel
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.stack.capabilities import capabilities_of
 
 
@@ -18,17 +16,6 @@ def unsuitable_reason(model: nn.Module) -> str | None:
     """Return why a model cannot be asked for single output frames, or None if it can."""
     reasons = {"recurrent": "it keeps state between frames", "clip": "it takes whole clips"}
     return reasons.get(capabilities_of(model).context)
-
-
-def fit(model: Any, clips: Sequence[Tensor] = ()) -> KeyFrameSettings:
-    """Return the settings for a model, which fit themselves to each video. `clips` is accepted for legacy callers.
-
-    Raises:
-        UserError: If the model cannot be asked for single output frames.
-    """
-    if reason := unsuitable_reason(model):
-        raise UserError(f"{model.name} cannot use key frames, because {reason}; run it on every frame")
-    return replace(SELF_FITTING, regions=bool(capabilities_of(model).takes_crops()))
 
 
 def key_frames_of(model: nn.Module) -> KeyFrameSettings | None:
@@ -47,8 +34,9 @@ def with_key_frames(loaded: LoadedModel, wanted: bool | None) -> LoadedModel:
     """Return a model that uses key frames, or does not; None leaves it as it is. See `oasis.load_model`."""
     if wanted is None or wanted == bool(key_frames_of(loaded.model)):
         return loaded
-    with seeded():
-        settings = fit(loaded.model) if wanted else None
+    if reason := unsuitable_reason(loaded.model):
+        raise UserError(f"{loaded.model.name} cannot use key frames, because {reason}; run it on every frame")
+    settings = SELF_FITTING if wanted else None
     model = copy_module(loaded.model)
     use_key_frames(model, settings)
     digest = files.sha256_of_text(f"{loaded.weights_sha256} {settings}")  # the output changes as with other weights

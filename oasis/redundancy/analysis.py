@@ -57,7 +57,6 @@ class Analysis:
     failures: Sequence[tuple[Variant, str]]
     parts: Sequence[Mapping[str, Any]]
     reducer: Reducer
-    calibration: Sequence[Sample] = ()
 
 
 @dataclass(frozen=True)
@@ -145,7 +144,6 @@ def run_analysis(
         failures=[(variant, result["error"]) for variant, result in results if "error" in result],
         parts=stored["parts"],
         reducer=Reducer(loaded, network, folds, plans, evaluator, timer, verifier, cache),
-        calibration=calibration,
     )
 
 

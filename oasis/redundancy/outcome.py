@@ -60,7 +60,7 @@ def reduce_within(analysis: Analysis, tolerance: Tolerance, finetune: int = 0) -
     flops = [reducer.flops_as_timed(variant, result) for variant, result in analysis.executed]
     reduction, key_frames = reducer.search(tolerance, finetune), KeyFrameOutcome()
     if "frames" in analysis.plans:
-        key_frames = KeyFrameSearch(reducer, analysis.calibration).run(reduction.best, tolerance)
+        key_frames = KeyFrameSearch(reducer).run(reduction.best, tolerance)
     file = tensorrt.make_file(reducer, reduction.best, tolerance)
     outcome = Outcome(executed=(), reduction=reduction, key_frames=key_frames, tensorrt=file, problems=())
 

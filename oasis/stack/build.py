@@ -52,23 +52,22 @@ def build_stack(
     key_frames = key_frames or capabilities.key_frames
     if tiling is not None:
         stream = in_tiles(cached(network(model)), model, tiling, log)
+        if capabilities.is_frame_wise:
+            stream = skipping_unchanged(stream, capabilities, tiling)
     elif capabilities.is_resumable:
         stream = recurrent(model)
     else:
         stream = network(model, piecewise=capabilities.is_user_code and not (restarts or key_frames))
-    if tiling is not None and capabilities.is_frame_wise:
-        stream = skipping_unchanged(stream, capabilities, tiling)
     if restarts and capabilities.may_drift:
         stream = with_restarts(stream, isolated(stream, model), name)
     if check:
         stream = checked(stream, name)
     if key_frames:
         stream = on_key_frames(stream, capabilities, key_frames)
-    has_chunks = tiling is not None and bool(key_frames or not capabilities.is_frame_wise)
-    if tiling is not None and has_chunks:
-        stream = in_chunks(stream, tiling, is_frame_wise=capabilities.is_frame_wise)
-    stream = _on_device(stream, model)
-    return in_scenes(stream, find_cuts=find_cuts) if has_chunks or key_frames else stream
+    if tiling is None or (capabilities.is_frame_wise and not key_frames):  # nothing needs a scene or a chunk
+        return _on_device(stream, model)
+    stream = in_chunks(stream, tiling, is_frame_wise=capabilities.is_frame_wise)
+    return in_scenes(_on_device(stream, model), find_cuts=find_cuts)
 
 
 def upscale_frames(model: Any, frames: Shaped[Tensor, "t 3 h w"], **options: Any) -> Iterator[Output]:

@@ -10,7 +10,7 @@ from oasis.model.oasis import Oasis
 
 @dataclass(frozen=True, kw_only=True)
 class Capabilities:
-    """What the loader declares about a model. The three callables run a trial, once, when they are first needed.
+    """What the loader declares about a model. Each callable runs a trial once, and gives None if that fails.
 
     Attributes:
         scale: The upscaling factor.
@@ -38,8 +38,8 @@ class Capabilities:
     is_user_code: bool = False
     key_frames: KeyFrameSettings | None = None
     crop_radius: Callable[[], int | None] = field(default=lambda: None, compare=False, repr=False)
-    takes_crops: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
-    is_deterministic: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
+    takes_crops: Callable[[], bool | None] = field(default=lambda: False, compare=False, repr=False)
+    is_deterministic: Callable[[], bool | None] = field(default=lambda: False, compare=False, repr=False)
 
     @property
     def is_frame_wise(self) -> bool:

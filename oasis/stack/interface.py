@@ -63,6 +63,11 @@ def numbered(frames: Iterable[Shaped[Tensor, "3 h w"]]) -> Iterator[Frame]:
     return (Frame(pixels, number) for number, pixels in enumerate(frames))
 
 
+def clips_of(frames: Iterable[Frame], *, one_by_one: bool) -> Iterator[list[Frame]]:
+    """Return each frame as a clip, or all as one."""
+    return ([frame] for frame in frames) if one_by_one else filter(None, [list(frames)])
+
+
 def as_clip(frames: Sequence[Frame]) -> Float[Tensor, "1 3 t h w"]:
     """Return frames in the layout that models take."""
     pixels = frames[0].pixels[None] if len(frames) == 1 else torch.stack([frame.pixels for frame in frames])

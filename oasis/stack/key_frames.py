@@ -25,7 +25,8 @@ def on_key_frames(inner: Stream, capabilities: Capabilities, settings: KeyFrameS
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
         clip = list(frames)
         lq = torch.stack([frame.pixels for frame in clip])
-        usable = replace(settings, regions=settings.regions and len(clip) > 2 and capabilities.takes_crops())
+        has_regions = settings.regions and capabilities.gives_single_frames and len(clip) > 2
+        usable = replace(settings, regions=has_regions and bool(capabilities.takes_crops()))
         if capabilities.gives_single_frames:
             network, steps = single_frames(inner, clip, capabilities), None
         else:

@@ -1,13 +1,13 @@
 """The bottom of every stack: a model as a stream."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
 from oasis.stack.capabilities import capabilities_of
-from oasis.stack.interface import Frame, Output, Stream, as_clip, twice
+from oasis.stack.interface import Frame, Output, Stream, as_clip, clips_of, twice
 
 
 def network(model: Any, *, piecewise: bool = False) -> Stream:
@@ -18,15 +18,16 @@ def network(model: Any, *, piecewise: bool = False) -> Stream:
     capabilities = capabilities_of(model)
     call = model.forward if capabilities.key_frames else model  # whose hooks have seen the whole clip already
 
+    def upscale(clip: Sequence[Frame]) -> Iterable[Tensor]:
+        if not all(frame.is_needed for frame in clip):
+            pixels = [frame.pixels for frame in clip]
+            return [model.upscale_window(pixels, index) for index, frame in enumerate(clip) if frame.is_needed]
+        return model.pieces(as_clip(clip)) if piecewise else call(as_clip(clip))[0].unbind(1)
+
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        for clip in ([frame] for frame in frames) if capabilities.is_frame_wise and not piecewise else [list(frames)]:
-            needed = [index for index, frame in enumerate(clip) if frame.is_needed]
-            if len(needed) < len(clip):
-                outputs = (model.upscale_window([frame.pixels for frame in clip], index) for index in needed)
-            elif clip:
-                outputs = model.pieces(as_clip(clip)) if piecewise else call(as_clip(clip))[0].unbind(1)
-            for index, pixels in zip(needed, outputs if needed else (), strict=True):
-                yield Output(clip[index], _promoted(pixels))
+        for clip in clips_of(frames, one_by_one=capabilities.is_frame_wise and not piecewise):
+            for frame, pixels in zip((frame for frame in clip if frame.is_needed), upscale(clip), strict=True):
+                yield Output(frame, _promoted(pixels))
 
     return stream
 

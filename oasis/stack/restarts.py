@@ -29,13 +29,13 @@ def with_restarts(inner: Stream, afresh: Stream, name: object, tolerance: float 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
         frames = iter(frames)
         first = list(itertools.islice(frames, drift.SAFE_LENGTH + 1))
-        state = first[0].state if first else None
+        state = (first and first[0].state) or {}
         if len(first) <= drift.SAFE_LENGTH and not state:
             yield from inner(first)
             return
         inputs, ahead = twice(itertools.chain(iter(first), frames))
         del first
-        tail = [state[key] for key in sorted(state or ()) if key.startswith("tail")]
+        tail = [state[key] for key in sorted(state) if key.startswith("tail")]
         restarter, outputs = _Restarter(afresh, name, tolerance, tail, is_first=not state), inner(inputs)
         for window in chunks(((frame, False) for frame in ahead), _WINDOWS):
             yield from restarter.corrected(window, _collect(itertools.islice(outputs, window.final_count), window))

@@ -14,7 +14,7 @@ from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.runs.failures import is_out_of_memory
 from oasis.stack.capabilities import capabilities_of
-from oasis.stack.interface import Frame, Output, Stream, as_clip
+from oasis.stack.interface import Frame, Output, Stream, as_clip, clips_of
 
 _Result = TypeVar("_Result")
 
@@ -48,7 +48,7 @@ def in_tiles(inner: Stream, model: Any, tiling: Tiling, log: Callable[[str], Any
         return outputs
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        for clip in ([frame] for frame in frames) if capabilities.is_frame_wise else [list(frames)]:
+        for clip in clips_of(frames, one_by_one=capabilities.is_frame_wise):
             yield from retrying(clip)
 
     return stream

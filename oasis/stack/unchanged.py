@@ -5,7 +5,9 @@ from dataclasses import replace
 from itertools import pairwise
 from statistics import fmean
 
+from jaxtyping import Bool
 from numpy import ndarray
+from torch import Tensor
 
 from oasis.deploy.runtime import running_crops
 from oasis.model.tiling import Tiling
@@ -20,39 +22,48 @@ def skipping_unchanged(inner: Stream, capabilities: Capabilities, tiling: Tiling
     Crops are used only if they give the pixels of the whole frame, up to rounding, and a frame is a single tile.
     """
 
-    def reuse(previous: Output, frame: Frame) -> Output | None:
-        changed = (frame.pixels != previous.source.pixels).any(dim=0)
-        if not (count := int(changed.count_nonzero())):
-            return Output(frame, previous.pixels, "repeated", 0.0) if capabilities.is_deterministic() else None
-        is_whole = tiling.height >= changed.shape[0] and tiling.width >= changed.shape[1]
-        # With camera motion, skip even the trial of the radius.
-        if not is_whole or count > WORTHWHILE / 2 * changed.numel() or (radius := capabilities.crop_radius()) is None:
-            return None
-        boxes = boxes_to_compute(changed.cpu().numpy(), radius)
-        return None if boxes is None else recompute(previous, frame, boxes, radius)
-
-    def recompute(previous: Output, frame: Frame, boxes: Sequence[Box], radius: int) -> Output:
-        pixels, size, scale, area = previous.pixels.clone(), frame.pixels.shape[1:], capabilities.scale, 0
-        for box in boxes:
-            affected = box.grown(radius, *size)
-            top, _, left, _ = context = affected.grown(radius, *size)
-            with running_crops():
-                (part,) = inner([replace(frame, pixels=frame.pixels[:, *context.slices()])])
-            inside = Box(affected.top - top, affected.bottom - top, affected.left - left, affected.right - left)
-            pixels[:, *affected.slices(scale)] = part.pixels[:, *inside.slices(scale)]
-            area += context.area
-        return Output(frame, pixels, computed=area / size.numel())
-
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
         output = None
         for frame in frames:
-            is_comparable = output is not None and output.source.pixels.shape == frame.pixels.shape
-            output = reuse(output, frame) if output and is_comparable else None  # which also frees its memory
-            if output is None:
+            if (output := _reused(inner, capabilities, tiling, output, frame)) is None:
                 (output,) = inner([frame])
             yield output
 
     return stream
+
+
+def _reused(
+    inner: Stream, capabilities: Capabilities, tiling: Tiling, previous: Output | None, frame: Frame
+) -> Output | None:
+    if previous is None or previous.source.pixels.shape != frame.pixels.shape:
+        return None
+    changed = (frame.pixels != previous.source.pixels).any(dim=0)
+    if not (count := int(changed.count_nonzero())):
+        return Output(frame, previous.pixels, "repeated", 0.0) if capabilities.is_deterministic() else None
+    is_one_tile = changed.shape[0] <= tiling.height and changed.shape[1] <= tiling.width
+    # With camera motion, skip even the trial of the radius.
+    if count > WORTHWHILE / 2 * changed.numel() or not is_one_tile:
+        return None
+    return _recomputed(inner, capabilities, previous, frame, changed)
+
+
+def _recomputed(
+    inner: Stream, capabilities: Capabilities, previous: Output, frame: Frame, changed: Bool[Tensor, "h w"]
+) -> Output | None:
+    """Return the previous output with the receptive field of each change computed again, if that saves work."""
+    radius = capabilities.crop_radius()
+    if radius is None or (boxes := boxes_to_compute(changed.cpu().numpy(), radius)) is None:
+        return None
+    pixels, scale, area = previous.pixels.clone(), capabilities.scale, 0
+    for box in boxes:
+        affected = box.grown(radius, *changed.shape)
+        top, _, left, _ = context = affected.grown(radius, *changed.shape)
+        with running_crops():
+            (part,) = inner([replace(frame, pixels=frame.pixels[:, *context.slices()])])
+        inside = Box(affected.top - top, affected.bottom - top, affected.left - left, affected.right - left)
+        pixels[:, *affected.slices(scale)] = part.pixels[:, *inside.slices(scale)]
+        area += context.area
+    return Output(frame, pixels, computed=area / changed.numel())
 
 
 def share_to_compute(frames: Sequence[ndarray], radius: int | None) -> float:

@@ -110,29 +110,39 @@ class SegmentWorker:
         def images() -> Iterator[Pixels]:
             nonlocal state
             last = None
-            for output in self._outputs(segment):
-                frame = output.source.number
-                if frame >= span.start:
-                    if last is None or output.pixels is not last:
-                        last, image = output.pixels, self._levels(output)
-                    shares.append(output.computed)
-                    restarted.extend([range(frame, frame + 1)] * (output.made == "restarted"))
-                    state = (frame + 1, output.state) if output.state else state
-                    yield image
-                    self.finished_frames += 1
-                    self.progress(1)
-                if frame + 1 == span.stop:
-                    return
-            raise UserError(f"{self.job.source.path}: the video has lost frames since the run started; run again")
+            for output in self._within(self._outputs(segment), span):
+                if output.pixels is not last:
+                    last, image = output.pixels, self._levels(output)
+                shares.append(output.computed)
+                following = output.source.number + 1
+                if output.made == "restarted":
+                    restarted.append(range(following - 1, following))
+                if output.state:
+                    state = following, output.state
+                yield image
+                self.finished_frames += 1
+                self.progress(1)
 
         if self.process.is_first or not self.process.shares_segments:
             notes: dict[str, Any] = {"computed_share": lambda: fmean(shares), "restarted": restarted}
             self.store.add(number, images(), self.job.target, frames=span, tile=str(tiling), **notes)
         else:
             deque(images(), maxlen=0)  # shares the work on frames; the first process writes them
-        if self.job.whole_clip and state is not self.state and span.stop < len(self.job.times):
+        self.finished_frames = 0
+        self._continue_from(state)
+
+    def _continue_from(self, state: tuple[int, Any]) -> None:
+        if self.job.whole_clip and self.state[0] < state[0] < len(self.job.times):
             recurrent.save_checkpoint(self.store.folder, *state)
-        self.finished_frames, self.state = 0, state
+        self.state = state
+
+    def _within(self, outputs: Iterator[Output], span: range) -> Iterator[Output]:
+        for output in outputs:
+            if output.source.number in span:
+                yield output
+            if output.source.number == span[-1]:
+                return
+        raise UserError(f"{self.job.source.path}: the video has lost frames since the run started; run again")
 
     def _levels(self, output: Output) -> Pixels:
         frame = downscale(output.pixels[None], self.model.scale // self.job.scale)

@@ -33,7 +33,7 @@ def ground_truth(events="", length=9, scale=2, size=(48, 64)):
     return gt
 
 
-def stream_of(gt, scale=2, device="cpu", hook=lambda output: output, out=None):
+def stream_of(gt, scale=2, device="cpu", hook=lambda output: output):
     lq = F.interpolate(gt, scale_factor=1 / scale, mode="bicubic", antialias=True)
     lq = (lq + 0.01 * torch.randn(lq.shape, generator=torch.Generator().manual_seed(1))).to(device)
     gt = gt.to(device)
@@ -41,7 +41,7 @@ def stream_of(gt, scale=2, device="cpu", hook=lambda output: output, out=None):
     def network(number, crop):
         return hook(gt[number] if crop is None else gt[number, :, *crop.slices(scale)])
 
-    return KeyFrameStream(lq, network, scale, SELF_FITTING, out)
+    return KeyFrameStream(lq, network, scale, SELF_FITTING)
 
 
 @contextlib.contextmanager
@@ -90,14 +90,6 @@ def test_the_callers_settings_reach_the_network_and_not_the_transfer(name):
         seen.clear()
         assert torch.equal(output.frame, wanted.frame) and output.frame.dtype == torch.float32
         assert not output.frame.requires_grad and not output.frame.is_inference()
-
-
-def test_frames_go_into_memory_from_inference_mode():
-    gt = ground_truth()
-    with torch.inference_mode():
-        out = torch.empty(9, 96, 128, 3)
-    list(stream_of(gt, out=out).outputs())
-    assert torch.equal(out, torch.stack([output.frame for output in stream_of(gt).outputs()]))
 
 
 class Counter(TorchDispatchMode):

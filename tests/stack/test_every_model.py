@@ -192,6 +192,7 @@ class Stop(Exception):
     pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "settings"),
     [(kind, None) for kind in KINDS] + [(kind, KEYS) for kind in KINDS if KINDS[kind][0] in ("none", "window")],

@@ -19,7 +19,7 @@ from torch import Tensor
 from oasis import video
 from oasis.errors import UserError
 from oasis.keyframes.selection import MIN_SIDE
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.networks import key_frames
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.steps import Step
@@ -72,11 +72,9 @@ class KeyFrameSearch:
 
     Attributes:
         reducer: Has made the reduced model.
-        calibration: Clips of several frames, to which the transfer is fitted.
     """
 
     reducer: Reducer
-    calibration: Sequence[Sample]
 
     def run(self, best: Candidate | None, tolerance: Tolerance) -> KeyFrameOutcome:
         """Return the variants, and `best` with key frames; that needs a folder, so a model with a `spec`."""
@@ -100,18 +98,6 @@ class KeyFrameSearch:
     @cached_property
     def _clips(self) -> list[Sample]:
         return self.reducer.verifier.usable(HELD_OUT)
-
-    @cached_property
-    def _settings(self) -> KeyFrameSettings:
-        if self._unsuitable:
-            return KeyFrameSettings(regions=False)
-        clips = [clip.with_length(3) for clip in self.calibration]
-        network = self.reducer.network
-
-        def fit() -> dict[str, Any]:
-            return asdict(key_frames.fit(network.model, [clip.input(network.options.device) for clip in clips]))
-
-        return KeyFrameSettings(**self.reducer.cache.record("key-frames", fit, clips=[clip.digest for clip in clips]))
 
     def _advice(self, tolerance: Tolerance, *, passed: bool) -> str:
         verifier = self.reducer.verifier
@@ -144,7 +130,7 @@ class KeyFrameSearch:
         return variants, levels
 
     def _variant(self, level: float, selection: str, scored: Sequence[Any] = ()) -> tuple[Variant, Result]:
-        settings, reducer = replace(self._settings, tolerance=level), self.reducer
+        settings, reducer = replace(SELF_FITTING, tolerance=level), self.reducer
 
         def upscale(clip: Sample) -> Upscaled:
             if selection == IMPORTANCE:
@@ -192,7 +178,7 @@ class KeyFrameSearch:
     ) -> tuple[Candidate | None, list[tuple[Candidate, str]]]:
         base, rejected = best or self.reducer.saved(UNCHANGED.variant, 0), list[tuple[Candidate, str]]()
         for level in levels:
-            candidate = self._verified(base, replace(self._settings, tolerance=level))
+            candidate = self._verified(base, replace(SELF_FITTING, tolerance=level))
             used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED and computed_share(candidate.result["clips"]) <= MAX_COMPUTED:
                 timing = self._timing(base.variant, base.finetune, candidate.variant.steps[-1], final=True)
