@@ -234,6 +234,7 @@ def page_text(stored: Path) -> str:
         "branches",
         "key_frames",
         "tensorrt",
+        "self_distance_verdicts",
     )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
     vid4, videolq = key_frame_rows(stored)

@@ -43,7 +43,7 @@ from oasis.redundancy.ranking.planning import plan_axes
 from oasis.redundancy.reducing import fresh_process
 from oasis.score.metrics.perceptual import lpips_network
 
-STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "self_distance.csv"
+STORED = Path(__file__).parents[2] / "reports" / "redundancy"
 SETUPS = (
     ("realesr-general-x4v3", "standard"),
     ("rlfn", "standard"),
@@ -216,12 +216,20 @@ def summary(rows: pd.DataFrame, clips: int, rule: str = "self") -> pd.DataFrame:
     return pd.concat([by_network, by_network.sum().to_frame("all").T])
 
 
+def summaries(rows: pd.DataFrame) -> pd.DataFrame:
+    """Return the counts on the judging clips: four at a time, as an analysis judges them, and one at a time."""
+    judging, cases = rows[rows["split"] == "judging"], [("self", 4), ("self", 1), ("45 dB", 4)]
+    tables = {(rule, clips): summary(judging, clips, rule) for rule, clips in cases}
+    return pd.concat(tables, names=["rule", "clips", "network"]).reset_index()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--work", type=Path, required=True)
     parser.add_argument("--tuning", type=Path, nargs="+", required=True)
     parser.add_argument("--judging", type=Path, nargs="+", required=True)
-    parser.add_argument("--out", type=Path, default=STORED)
+    parser.add_argument("--only", nargs="+", default=[name for name, _ in SETUPS], help="these networks")
+    parser.add_argument("--out", type=Path, default=STORED, help="folder for the rows and the verdicts")
     arguments = parser.parse_args()
     paths = [
         [path for source in sources for path in clip_files.find_clips(source).values()]
@@ -229,17 +237,17 @@ def main() -> None:
     ]
     arguments.work.mkdir(parents=True, exist_ok=True)
     rows = []
-    for name, degradation in SETUPS:
+    for name, degradation in (setup for setup in SETUPS if setup[0] in arguments.only):
         tuning, judging = ([read(path, degradation, arguments.work) for path in split] for split in paths)
         outputs = dict(outputs_of(name, tuning[:2], tuning[2:] + judging, arguments.work / f"{name}-{degradation}"))
         with shelve.open(str(arguments.work / "lpips")) as store:
             for split, clips in {"tuning": tuning[2:], "judging": judging}.items():
                 labels = {"split": split, "network": f"{name}, {degradation}"}
                 rows += [labels | row for clip in clips for row in rows_of(clip, outputs, stored_lpips(store))]
-    table = pd.DataFrame(rows)
-    table.to_csv(arguments.out, index=False, float_format="%.4g")
-    for (split, part), clips in itertools.product(table.groupby("split", sort=False), (4, 1)):
-        print(f"\n{split} clips, {clips} at a time:\n{summary(part, clips).to_string()}")
+    pd.DataFrame(rows).to_csv(arguments.out / "self_distance.csv", index=False, float_format="%.4g")
+    table = summaries(pd.read_csv(arguments.out / "self_distance.csv"))
+    table.to_csv(arguments.out / "self_distance_verdicts.csv", index=False)
+    print(table.to_string())
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 import torch
+from PIL import Image
 
 from oasis import video
 from oasis.errors import UserError
@@ -71,3 +72,10 @@ def test_a_short_video_is_held_out_whole_with_a_warning():
     data = Data(footage(2))
     with pytest.warns(UserWarning, match="2 frames"):
         assert data.divided(Options()) is data
+
+
+def test_a_folder_of_photographs_is_divided_by_image(tmp_path):
+    for number in range(6):
+        pixels = footage(1, (24 + number, 32), seed=number)[0].permute(1, 2, 0).numpy()
+        Image.fromarray(pixels).save(tmp_path / f"{'abcdef'[number]}.png")
+    assert [[*found.frames] for found in Data(tmp_path).divided(Options()).scenes] == [[*"ace"], [*"bdf"]]

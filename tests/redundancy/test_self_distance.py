@@ -4,6 +4,7 @@ import math
 import runpy
 from pathlib import Path
 
+import pandas as pd
 import planted
 import pytest
 import torch
@@ -122,7 +123,7 @@ def test_one_video_is_reduced_and_verified_on_its_own_scenes(has_lpips, tmp_path
     assert any("oasis fetch alexnet" in str(warning.message) for warning in recwarn) != has_lpips
     verified = report.loss_by_frame.groupby("group")["clip"].unique()
     assert list(verified["held-out"]) == ["long@20", "long@60"] and verified["smooth"][0].startswith("long@")
-    assert report.summary["Loss"] == "none"
+    assert "self-distances" in report.summary["Loss"] if has_lpips else report.summary["Loss"] == "none"
 
 
 def test_removing_an_invisible_texture_from_a_flat_region_is_no_blur():
@@ -136,3 +137,14 @@ def test_the_flattest_region_of_the_footage_gets_twice_the_limit(units, passes):
     row = NO_GT | dict.fromkeys(self_distance.COLUMNS, 0.0) | {"clip": "sky", "flat": False, "self_lpips": units}
     assert quality.is_within(mean_scores([row | {"is_region": True}]), Tolerance()) == passes
     assert not quality.is_within(mean_scores([row | {"is_region": False}]), Tolerance())
+
+
+@pytest.mark.slow
+def test_on_the_stored_rows_the_limits_reject_every_fault_and_accept_few_large_losses(experiment):
+    stored = ROOT / "reports" / "redundancy"
+    table = experiment["summaries"](pd.read_csv(stored / "self_distance.csv"))
+    assert table.equals(pd.read_csv(stored / "self_distance_verdicts.csv"))
+    total = table.query("rule == 'self' and clips == 4 and network == 'all'").iloc[0]
+    assert (
+        total["beyond twice"] <= 0.05 * total["accepted"] and not table.query("rule == 'self'")["faults accepted"].any()
+    )

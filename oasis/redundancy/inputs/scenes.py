@@ -79,13 +79,7 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
     clips = dict(itertools.islice(samples.by_name(lq).items(), kinds * count))
     totals = {name: _length(name, clip) for name, clip in clips.items()}
     if sum(totals.values()) < FRAMES and len(clips) < samples.MIN_CLIPS_TO_SPLIT:
-        _check_textured({name: samples.first_frames(name, clip, FRAMES) for name, clip in clips.items()})
-        if len(clips) == 1:
-            warnings.warn(
-                f"{next(iter(clips))} has {sum(totals.values())} frames, too few to calibrate on some and to verify "
-                f"motion on others; the result holds for these frames only, so pass a video of at least {2 * FRAMES}",
-                stacklevel=2,
-            )
+        _check_short({name: samples.first_frames(name, clip, FRAMES) for name, clip in clips.items()})
         return None
     calibration, held_out = Scenes(), Scenes()
     turns = itertools.cycle([calibration, held_out][-kinds:])
@@ -97,10 +91,12 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
         starts = [size * ((2 * number + 1) * available // (2 * wanted)) for number in range(wanted)]
         chosen = dict(zip(starts, itertools.cycle(owners), strict=False))
         for start, frames in _windows(name, clip, size):
-            owner, label = chosen.get(start, owners[-1]), name if available == 1 else f"{name}@{start}"
+            owner, label = chosen.get(start, owners[-1]), f"{name}@{start}" if available > 1 else name
             owner.search(label, frames)
-            if start in chosen and (owner is held_out or is_textured(frames).any()):
+            if start in chosen:
                 owner.add(label, frames)
+    for name in [name for name, frames in calibration.frames.items() if _is_flat(frames)]:
+        del calibration.frames[name]  # it leaves most channels silent
     _check_textured(held_out.frames)
     return calibration, held_out
 
@@ -120,8 +116,22 @@ def _windows(name: str, clip: Any, size: int) -> Iterator[tuple[int, Frames]]:
         yield start, torch.stack(window)
 
 
+def _is_flat(frames: Any) -> bool:
+    return not is_textured(torch.as_tensor(frames)).any()
+
+
+def _check_short(clips: Mapping[str, Frames]) -> None:
+    _check_textured(clips)
+    for name, frames in clips.items() if len(clips) == 1 else ():
+        warnings.warn(
+            f"{name} is too short ({len(frames)} frames) to calibrate on some scenes and verify others, so the result "
+            f"holds for these frames only; pass a video of at least {2 * FRAMES} frames",
+            stacklevel=3,
+        )
+
+
 def _check_textured(scenes: Mapping[str, Any]) -> None:
-    if not any(is_textured(torch.as_tensor(frames)).any() for frames in scenes.values()):
+    if all(map(_is_flat, scenes.values())):
         raise UserError(
             f"the frames of {', '.join(list(scenes)[:6])} are flat, and any model upscales those alike, so nothing can "
             "be verified; pass footage with detail as --data"

@@ -191,9 +191,7 @@ def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
     if not math.isnan(means["lpips_change"]):
         parts.append(f"LPIPS {means['lpips_change']:+.3f}")
     if not math.isnan(means["self_lpips"]):
-        parts.append(
-            f"LPIPS at {means['self_lpips']:.1f} self-distances, worst tile {means['self_tile']:.0f} dB above one"
-        )
+        parts.append(f"LPIPS at {means['self_lpips']:.1f} self-distances, worst tile at {means['self_tile']:+.0f} dB")
     if not math.isnan(means["flicker_change"]):
         parts.append(f"flicker {100 * means['flicker_change']:+.1f} %")
     if not math.isnan(means["sharpness"]):
