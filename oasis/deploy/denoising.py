@@ -1,7 +1,7 @@
 """Remove the rounding noise of int8 from the flat regions of an output, where nothing masks it.
 
 It is a local Wiener filter on an image pyramid: a band fades out where it has hardly more energy than the noise has.
-Edges and textures pass unchanged, and flat regions keep as much of the finest grain as the float network gives them.
+Edges and textures pass unchanged, and flat regions keep most of the finest grain that the float network gives them.
 """
 
 import bisect
@@ -20,8 +20,8 @@ FLAT_SHARE = 0.25
 """The noise is measured on this share of the calibration frames, the flattest. At edges it is larger, but masked."""
 MARGIN = 3.5
 """A band keeps half of its amplitude where it has this many times the energy of the noise."""
-GRAINS, NOISY = [step / 40 for step in range(41)], 1.2
-"""Where noise makes a frame `NOISY` times as sharp, the least grain that keeps its sharpness is chosen: it flickers."""
+GRAINS, NOISY, KEPT = [step / 40 for step in range(41)], 1.2, 0.75
+"""Where noise makes a frame `NOISY` times as sharp, the least grain that leaves `KEPT` is chosen: more would flicker."""
 Image = Float[Tensor, "n 3 y x"]
 
 
@@ -47,7 +47,7 @@ class NoiseFilter:
 
         def is_sharp(grain: float) -> bool:
             for output, target in zip(outputs, map(_sharpness, exact), strict=True):
-                surplus = _sharpness(replace(fitted, grain=grain).apply(output)) - target
+                surplus = _sharpness(replace(fitted, grain=grain).apply(output)) - KEPT * target
                 if surplus[_sharpness(output) > NOISY * target].sum() < 0:
                     return False
             return True

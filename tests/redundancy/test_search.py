@@ -61,6 +61,13 @@ def test_a_rejection_without_the_filter_leaves_the_filter_to_try():
     assert filtered.precision.is_filtered and proposed(search) == [milder]
 
 
+def test_a_rejected_mix_leaves_its_precision_to_try():
+    search = search_with({"int8 0.5": 0.3, "int8 0.6": 0.2, "pruned 0.95": 0.1}, filter_cost=0.1)
+    unpruned, mix = proposed(search)
+    search.reject(mix, 0.55)
+    assert proposed(search) == [unpruned]
+
+
 @pytest.mark.parametrize(
     ("axes", "cost", "expected"), [((), 0.2, [1, 0.85]), (("frames",), 0.2, [1]), (("frames",), 0.05, [1, 0.85])]
 )

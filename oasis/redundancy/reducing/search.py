@@ -168,6 +168,8 @@ class Search:
 
     def reject(self, proposal: Proposal, time: float) -> None:
         """Propose only what is expected to take longer. A failure without the noise filter says nothing with it."""
+        if proposal.pruning.steps and proposal.precision.steps:  # the same precision may pass without the pruning
+            time = min(time, math.nextafter(proposal.precision.time, 0))
         for suffix in {"", FILTERED * proposal.precision.is_filtered}:
             self.rejected_times[proposal.family + suffix] = time
 
