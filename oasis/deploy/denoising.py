@@ -21,7 +21,7 @@ FLAT_SHARE = 0.25
 MARGIN = 3.5
 """A band keeps half of its amplitude where it has this many times the energy of the noise."""
 GRAINS, NOISY, KEPT = [step / 40 for step in range(41)], 1.2, 0.75
-"""Where noise makes a frame `NOISY` times as sharp, the least grain that leaves `KEPT` is chosen: more would flicker."""
+"""Where noise makes a frame `NOISY` times as sharp, the least grain that leaves `KEPT` is chosen: more flickers."""
 Image = Float[Tensor, "n 3 y x"]
 
 
