@@ -60,4 +60,4 @@ def _self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
         last = perf_counter()
         forward_clip(network.model, lq)
         switch("")
-    return seconds  # type: ignore[no-any-return]
+    return seconds

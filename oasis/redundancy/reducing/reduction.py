@@ -209,7 +209,7 @@ class Reducer:
 
         if self.timer.baseline["mode"] == OPENVINO:
             return {}
-        return self.cache.record("module-times", lambda: {"shares": measure()}, **self.timer.key)["shares"]  # type: ignore[no-any-return]
+        return self.cache.record("module-times", lambda: {"shares": measure()}, **self.timer.key)["shares"]
 
     def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
         try:
