@@ -1,16 +1,11 @@
 """Where the FLOPs and the time of a model go, and what can be removed, by part."""
 
-import contextlib
-import functools
-import time
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import pandas as pd
 import torch
 
-from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.stand_ins import is_inside, outermost
 from oasis.networks.reduced.steps import Step
@@ -18,6 +13,7 @@ from oasis.redundancy.executing.aggregation import strongest_within_tolerance
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.ranking.axis import Variant
+from oasis.redundancy.ranking.module_times import time_shares
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3
@@ -35,12 +31,12 @@ def cost_by_part(network: OriginalModel) -> list[dict[str, Any]]:
     is_scripted = any(isinstance(module, torch.jit.ScriptModule) for module in network.root.modules())  # takes no hooks
     if is_scripted or not network.count.total:
         return []
-    seconds, whole = _self_seconds(network)
+    shares = time_shares(network, network.example)
     rows: list[dict[str, Any]] = [
         {
             "part": name,
             "flops_share": network.flops[name] / network.count.total,
-            "time_share": sum(time for inner, time in seconds.items() if f"{inner}.".startswith(f"{name}.")) / whole,
+            "time_share": shares[name],
         }
         for name in _parts(network)
     ]
@@ -128,27 +124,3 @@ def _parts(network: OriginalModel) -> list[str]:
         if name is None:
             return [part for part in parts if part in sorted(parts, key=flops.__getitem__)[-MAX_PARTS:]]
         parts[parts.index(name) : parts.index(name) + 1] = children(name)
-
-
-def _self_seconds(network: OriginalModel) -> tuple[dict[str, float], float]:
-    """Return the time spent in each module outside its children during one pass, and that of the whole pass."""
-    seconds: Any = Counter()
-    stack, last = [""], time.perf_counter()
-
-    def switch(name: str | None, *_: Any) -> None:
-        nonlocal last
-        if network.example.is_cuda:
-            torch.cuda.synchronize()
-        now = time.perf_counter()
-        seconds[stack[-1]] += now - last
-        last = now
-        stack[:] = stack[:-1] if name is None else [*stack, name]
-
-    with contextlib.ExitStack() as hooks:
-        for name, module in network.root.named_modules():
-            hooks.enter_context(module.register_forward_pre_hook(functools.partial(switch, name)))
-            hooks.enter_context(module.register_forward_hook(functools.partial(switch, None)))
-        last = time.perf_counter()
-        forward_clip(network.model, network.example)
-        switch("")
-    return dict(seconds), sum(seconds.values())
