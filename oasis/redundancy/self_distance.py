@@ -50,9 +50,8 @@ def measure(original: Frames, flipped: Frames, lpips: Distance) -> dict[str, flo
     """Return the self-distances, from a few frames of a clip's output and the same frames of `flipped_output`."""
     errors = _tile_errors(flipped, original)
     unit = {"lpips": _mean_lpips(flipped, original, lpips), **{name: float(errors[name].mean()) for name in _BLOCKS}}
-    return {name: min(value, UNITS[name][1]) for name, value in unit.items()} | {
-        "detail": float(errors["detail"].mean())
-    }
+    capped = {name: min(value, UNITS[name][1]) for name, value in unit.items()}
+    return capped | {"detail": float(errors["detail"].mean())}
 
 
 def compare(
@@ -60,12 +59,7 @@ def compare(
 ) -> dict[str, float]:
     """Return the `COLUMNS` of a variant's output for one clip.
 
-    Args:
-        variant: Its output.
-        original: The original's output.
-        unit: What `measure` gave.
-        some: The frames that `measure` saw. LPIPS and sharpness are scored on these, and the rest on all frames.
-        lpips: The same function as for `measure`.
+    LPIPS and sharpness are scored on `some`, the frames from which `measure` took `unit`; the rest on all frames.
     """
     errors, few = _tile_errors(variant, original), list(some)
     distances = {name: float(errors[name].mean()) for name in _BLOCKS}

@@ -64,16 +64,8 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
     """Return scenes to calibrate on and held-out ones; None if the footage is too short to be divided.
 
     Of several clips, every second one calibrates. In one video, the evenly spaced scenes of both kinds alternate, and
-    all of it but the calibration scenes is searched for the held-out smooth regions. Every clip is decoded once.
-
-    Args:
-        lq: The footage.
-        count: The largest number of scenes of each kind.
-        length: Frames that a scene must have, if the footage allows it.
-        calibrates: If false, everything is held out.
-
-    Raises:
-        UserError: If the held-out scenes are blank.
+    all of it but the calibration scenes is searched for the held-out smooth regions. Clips are decoded once.
+    Each kind gets at most `count` scenes of at least `length` frames. Blank held-out scenes raise UserError.
     """
     kinds, length = 1 + calibrates, max(FRAMES, length or 0)
     clips = dict(itertools.islice(samples.by_name(lq).items(), kinds * count))
