@@ -33,7 +33,6 @@ def build_stack(
     key_frames: KeyFrameSettings | None = None,
     name: object = "the video",
     log: Callable[[str], Any] | None = None,
-    cached: Callable[[Stream], Stream] = lambda stream: stream,
 ) -> Stream:
     """Return a model as a stream, inside every wrapper that its capabilities and the options allow.
 
@@ -46,12 +45,11 @@ def build_stack(
         key_frames: Settings for key frames, instead of those of the model, if it has any.
         name: What messages call the video.
         log: If given, a lack of memory is reported there, and the stream continues in smaller tiles.
-        cached: Wraps the model itself, to look up outputs that are known already.
     """
     capabilities = capabilities_of(model)
     key_frames = key_frames or capabilities.key_frames
     if tiling is not None:
-        stream = in_tiles(cached(network(model)), model, tiling, log)
+        stream = in_tiles(network(model), model, tiling, log)
         if capabilities.is_frame_wise:
             stream = skipping_unchanged(stream, capabilities, tiling)
     elif capabilities.is_resumable:

@@ -7,7 +7,7 @@ import functools
 import itertools
 import math
 import statistics
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from typing import Any
@@ -37,7 +37,6 @@ from oasis.redundancy.reducing.reduction import ACCEPTED, Candidate, Reducer, de
 from oasis.redundancy.reducing.search import UNCHANGED, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT
 from oasis.runs.user_code import describe_error
-from oasis.stack.interface import Frame, Output, Stream
 
 NAME = "key frames"
 LEVELS = (1.0, 0.5, 0.2)
@@ -158,20 +157,9 @@ class KeyFrameSearch:
         return variant, {"flops_ratio": share, "clips": clips}
 
     def _upscale(self, clip: Sample, settings: KeyFrameSettings) -> Upscaled:
-        """Return what the original gives with key frames. Its outputs for whole frames are known from verification."""
-        network, known = self.reducer.network, self.reducer.verifier.original_frames(clip)
-
-        def cached(inner: Stream) -> Stream:
-            def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-                frames = list(frames)
-                if self._unsuitable or frames[0].pixels.shape != clip.lq.shape[1:]:
-                    return inner(frames)
-                needed = (frame for frame in frames if frame.is_needed)
-                return (Output(one, video.to_network(known[one.number]).to(one.pixels.device)) for one in needed)
-
-            return stream
-
-        return fresh_process.upscale(network.model, clip.lq, network.options.device, key_frames=settings, cached=cached)
+        network = self.reducer.network
+        with network.scoring_deployment.installed(network.model):
+            return fresh_process.upscale(network.model, clip.lq, network.options.device, key_frames=settings)
 
     def _search(
         self, best: Candidate | None, levels: Sequence[float], tolerance: Tolerance
