@@ -43,7 +43,7 @@ def answer(outcome: Outcome, reducer: Reducer, folder: Path | None) -> dict[str,
     hardware = "this CPU" if reducer.network.options.device == "cpu" else "this GPU"
     steps = _steps(final, outcome.reduction.best, reducer)
     return {
-        "Speed": f"{_speed(final):.1f}x as fast as {reference} on {hardware}, by {steps}{warning}",
+        "Speed": f"{_speed(final):.1f}x as fast as {reference} on {hardware}, by {steps}{_crops(final)}{warning}",
         "Loss": _loss(final),
         "Use": _use(outcome, reducer, folder),
     }
@@ -53,6 +53,14 @@ def _warning(outcome: Outcome, reducer: Reducer) -> str:
     if set(outcome.problems) - set(describe_noise(reducer.timer.unclear)):
         return "; see the warning below"
     return "; timing noise may hide a faster model" * bool(outcome.problems)
+
+
+def _crops(model: Candidate) -> str:
+    """Say so if key frames were timed on crops, on which a runtime and regions can gain less than on whole frames."""
+    timing = model.result["timing"]
+    if "whole" not in timing or (timing["whole"] and all(row["whole"] for row in model.result["clips"])):
+        return ""
+    return f"; timed on crops of {timing['size'][1]}x{timing['size'][2]}"
 
 
 def _speed(model: Candidate) -> float:
