@@ -235,6 +235,7 @@ def page_text(stored: Path) -> str:
         "key_frames",
         "tensorrt",
         "self_distance_verdicts",
+        "degraded",
     )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
     vid4, videolq = key_frame_rows(stored)
