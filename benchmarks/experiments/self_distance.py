@@ -77,9 +77,11 @@ def read(path: Path, degradation: str, work: Path) -> Sample:
             frames = F.avg_pool2d(frames.float(), 2).round().byte()
         cropping = Cropping(frames=KEY_FRAME_LENGTH, crop=CROP, scale=4, max_clips=1, degradation=degradation)
         sample = read_samples(None, {path.stem: frames}, cropping)[0]
+        assert sample.gt is not None
         return {"lq": sample.lq, "gt": sample.gt}
 
-    return Sample(path.stem, **cached(work / degradation / path.stem, crop))
+    stored = cached(work / degradation / path.stem, crop)
+    return Sample(path.stem, stored["lq"], stored["gt"])
 
 
 def outputs_of(
@@ -91,7 +93,7 @@ def outputs_of(
     network = OriginalModel(model, small, Options(degradation="standard", runtime="openvino"))
     plans = functools.cache(lambda: plan_axes(network, list(SHARES)))
 
-    def run(variant: torch.nn.Module, length: int = LENGTH, flip: Sequence[int] = ()) -> Outputs:
+    def run(variant: torch.nn.Module, length: int = LENGTH, flip: tuple[int, ...] = ()) -> Outputs:
         with network.scoring_deployment.installed(variant):
             inputs = {clip.name: clip.lq[:length].flip(flip) for clip in clips}
             return {clip: fresh_process.upscale(variant, lq, "cpu").frames.flip(flip) for clip, lq in inputs.items()}
@@ -113,7 +115,7 @@ def outputs_of(
         "original",
         cached(work / "original", lambda: run(model, KEY_FRAME_LENGTH if is_frame_wise(model) else LENGTH)),
     )
-    yield "flipped", cached(work / "flipped", lambda: run(model, flip=[3]))
+    yield "flipped", cached(work / "flipped", lambda: run(model, flip=(3,)))
     for tolerance in KEY_FRAME_TOLERANCES if is_frame_wise(model) else ():
         yield (
             f"frames {tolerance:g}",
