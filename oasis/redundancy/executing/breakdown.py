@@ -13,7 +13,7 @@ from oasis.redundancy.executing.aggregation import strongest_within_tolerance
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.ranking.axis import Variant
-from oasis.redundancy.ranking.module_times import time_shares
+from oasis.redundancy.ranking.module_times import self_seconds
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3
@@ -31,12 +31,13 @@ def cost_by_part(network: OriginalModel) -> list[dict[str, Any]]:
     is_scripted = any(isinstance(module, torch.jit.ScriptModule) for module in network.root.modules())  # takes no hooks
     if is_scripted or not network.count.total:
         return []
-    shares = time_shares(network, network.example)
+    seconds = self_seconds(network, network.example)
+    whole = sum(seconds.values())
     rows: list[dict[str, Any]] = [
         {
             "part": name,
             "flops_share": network.flops[name] / network.count.total,
-            "time_share": shares[name],
+            "time_share": sum(time for inner, time in seconds.items() if f"{inner}.".startswith(f"{name}.")) / whole,
         }
         for name in _parts(network)
     ]

@@ -21,7 +21,7 @@ PASSES = 3
 def time_shares(network: OriginalModel, lq: Tensor) -> dict[str, float]:
     """Return each module's share of the time for a clip, children included. Its fastest pass counts for each."""
     parents = {name: name.rpartition(".")[0] for name, _ in network.root.named_modules()}
-    passes, shares = [_self_seconds(network, lq) for _ in range(PASSES)], dict.fromkeys(parents, 0.0)
+    passes, shares = [self_seconds(network, lq) for _ in range(PASSES)], dict.fromkeys(parents, 0.0)
     for name in reversed(parents):
         shares[name] += min(seconds[name] for seconds in passes)
         if name:
@@ -38,7 +38,7 @@ def priced_by_time(removal: Removal, shares: Mapping[str, float], flops: Mapping
     return replace(removal, flops=removal.flops * factor, error_per_flop=removal.error_per_flop / factor)
 
 
-def _self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
+def self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
     """Return the time spent in each module outside its children during one pass."""
     seconds: Any = Counter()
     stack, last = [""], perf_counter()
