@@ -57,10 +57,14 @@ def test_a_table_without_rows_is_refused(reports: Path, capsys: pytest.CaptureFi
 def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> None:
     stored = shutil.copytree(ROOT / "reports" / "redundancy", tmp_path / "stored")
     clips = pd.read_csv(stored / "key_frames.csv").dropna(subset="original_psnr")
-    row = {"network": "rlfn", "step": 1, "clip": "035", "frames": 20, "computed": 0.5, "sharpness": 0.9}
-    added = pd.DataFrame([row | {"original_seconds": 6, "key_frames_seconds": 4}])
+    row = {"network": "rlfn", "step": 1, "clip": "035", "frames": 20, "size": "48x64", "computed": 0.5}
+    row |= {"original_seconds": 6, "lossless_seconds": 5, "every_frame_seconds": 4.4, "key_frames_seconds": 4}
+    added = pd.DataFrame(
+        [row | {"original_niqe": 5, "key_frames_niqe": 5.1, "key_frames_distance": 0.06, "sharpness": 0.9}]
+    )
     pd.concat([clips, added]).to_csv(stored / "key_frames.csv", index=False)
     page = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))["page_text"](stored)
     committed = (ROOT / "reports" / "redundancy.md").read_text(encoding="utf-8")
-    assert set(page.splitlines()) - set(committed.splitlines()) >= {"| RLFN | 035 | 20 | 1.50x | 50 % | 90 % |"}
+    (line,) = (line for line in page.splitlines() if "| 035 | 20, 48x64 |" in line)
+    assert line.endswith("| 1.50x | 1.25x | 1.10x | 50 % | +2.0 % | 0.060 | 90 % |")
     assert page.partition("**Vid4 is not")[0] == committed.partition("**Vid4 is not")[0]
