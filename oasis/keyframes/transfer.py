@@ -25,6 +25,9 @@ INVENTED = 4.0
 the transfer then favours the better key frame, as an even blend of two textures is soft, and sharpens the fallback."""
 FALLBACK_DETAIL, FALLBACK_LOSS = 0.5, 0.7
 """For such a network: the further detail that is added to the fallback, and the share of sharpness it still lacks."""
+GRAIN = 2.0
+"""Sensor noise is new in every frame, so the blend misses it everywhere. With `adaptive`, this multiple of the median
+mismatch is not corrected, as far as the network removes that much."""
 _SAMPLED_ROWS = 64
 _MIN_DETAIL = 0.1
 _ROUNDING = 0.5  # squared levels
@@ -97,7 +100,8 @@ def transfer(
     details = _detail(grey)
     wanted = (details[0].abs().mean() + _MIN_DETAIL) * (keys[0].sharpness_per_detail + keys[1].sharpness_per_detail) / 2
     detail, missed = window_means(details.square_()).split(1)
-    missed /= detail + (0.1 * detail.mean() + 4 * noise + 1)
+    grain = settings.adaptive * GRAIN * missed[..., ::2, ::2].median().clamp(max=noise)
+    missed /= detail + (0.1 * detail.mean() + 4 * (noise + grain) + 1)
     fallback = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
     if settings.adaptive:
         amplitude = detail.sqrt_() + _MIN_DETAIL
@@ -106,7 +110,7 @@ def transfer(
     gain = gain.clamp(1, MAX_GAIN) if isinstance(gain, Tensor) else min(max(1.0, gain), MAX_GAIN)
     floor = settings.denoising * noise
     if not lq.is_cpu or floor > _MIN_DETAIL:  # add only what exceeds the noise
-        energy = window_means(grey_levels(residual).square_())
+        energy = window_means(grey_levels(residual).square_()).sub_(grain).relu_()
         residual *= enlarge((energy / (energy + floor * (floor > _MIN_DETAIL))).nan_to_num_(1), size)
     # The gain is only for what the LQ frame does not show.
     residual = residual.addcmul_(small, 1 - gain) if isinstance(gain, Tensor) else residual.add_(small, alpha=1 - gain)

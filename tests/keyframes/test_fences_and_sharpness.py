@@ -88,3 +88,17 @@ def test_real_esrgan_stays_sharp_on_real_footage(shared, published, monkeypatch)
         frames, computed = run(lq, known, KeyFrameSettings(tolerance=2, adaptive=adaptive))
         ratios.append(sharpness_ratio(*(video.from_network(clip[computed < 1]) for clip in (frames, known))))
     assert ratios[0] + 0.02 < ratios[1] and 0.95 < ratios[1] < 1.05
+
+
+@pytest.mark.parametrize("channels", [1, 3])
+@pytest.mark.parametrize("levels", [3, 8])
+def test_noise_that_the_network_removes_does_not_return_between_key_frames(levels, channels):
+    gt = pan(0)
+    noise = levels / 127.5 * torch.randn(9, channels, 64, 80, generator=torch.Generator().manual_seed(0))
+    gt[..., :192, :] = 0.1
+    errors = []
+    for adaptive in (False, True):
+        frames, computed = run(downscaled(gt) + noise, gt, KeyFrameSettings(tolerance=20, adaptive=adaptive))
+        assert computed.sum() == 2
+        errors.append(127.5 * (frames - gt)[1:-1, :, :160].square().mean().sqrt())
+    assert errors[1] < 0.25 * levels and errors[0] > 0.5 * levels
