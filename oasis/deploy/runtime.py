@@ -77,6 +77,16 @@ def output_types(model: bytes) -> list[tuple[np.dtype[Any], tuple[int, ...]]]:
     return [(np.dtype(port.element_type.to_dtype()), tuple(port.shape)) for port in _core().read_model(model).outputs]
 
 
+def kernel_seconds(model: bytes, example: Tensor) -> dict[str, float]:
+    """Return the time of each kernel in one warm call of a graph, by the name of the node that it was made from."""
+    request = _CompiledGraphs(model, torch.get_num_threads(), True)._compile((tuple(example.shape),), PERF_COUNT=True)
+    means = []
+    for _ in range(2):  # OpenVINO reports the mean of all calls
+        _infer(request, [example.numpy()])
+        means.append({kernel.node_name: kernel.real_time.total_seconds() for kernel in request.profiling_info})
+    return {name: max(0.0, 2 * mean - means[0][name]) for name, mean in means[1].items()}
+
+
 @contextlib.contextmanager
 def running_crops() -> Iterator[None]:
     """Let the calls in a block share one graph for all sizes.
@@ -187,13 +197,13 @@ class _CompiledGraphs:
                 self.flexible = {common: self._compile(common)}
         return self.flexible.get(common)
 
-    def _compile(self, shapes: Shapes | None) -> Any:
+    def _compile(self, shapes: Shapes | None, **settings: Any) -> Any:
         graph = _core().read_model(self.model)
         if shapes is not None:
             if len(shapes) != len(graph.inputs):
                 raise RuntimeError(f"it has {len(graph.inputs)} inputs, but got {len(shapes)}")
             graph.reshape({index: list(shape) for index, shape in enumerate(shapes)})
-        settings = {
+        settings |= {
             "PERFORMANCE_HINT": "LATENCY",
             "INFERENCE_PRECISION_HINT": "f32",  # the default is bfloat16 where the CPU has it
             "DYNAMIC_QUANTIZATION_GROUP_SIZE": "0",

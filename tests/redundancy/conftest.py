@@ -31,7 +31,7 @@ def counted_time():
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(execution, "seconds_of", seconds_of)
-        patch.setattr(module_times, "time_shares", lambda network, lq: {})
+        patch.setattr(module_times, "time_shares", lambda *_: {})
         patch.setattr(quality, "lpips_function", lambda device: None)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "FRAMES", 5)

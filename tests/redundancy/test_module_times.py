@@ -1,11 +1,18 @@
 """Removals are ranked by the time that they save, which need not follow their FLOPs."""
 
+import re
+from types import SimpleNamespace
+
 import planted
 import pytest
+import torch
 from torch import nn
 
 import oasis
+from oasis.deploy.runtime import kernel_seconds
+from oasis.networks.inference import root_of
 from oasis.redundancy.executing import execution
+from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.ranking import module_times
 from oasis.redundancy.ranking.axis import Removal
 
@@ -56,3 +63,30 @@ def test_channels_are_priced_by_the_layers_that_write_and_read_them():
     priced = module_times.priced_by_time(removal, {"a": 0.3, "b": 0.1}, flops)
     assert (priced.flops, priced.error_per_flop) == pytest.approx((20, 1.5))
     assert module_times.priced_by_time(removal, {}, flops) == removal
+
+
+def test_kernels_of_openvino_count_for_their_modules(monkeypatch):
+    class Net(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.stages = nn.ModuleList([nn.Sequential(nn.Conv2d(3, 8, 3, 1, 1), nn.ReLU(), nn.Conv2d(8, 3, 1))])
+            self.twice, self.last_1 = nn.Conv2d(3, 3, 3, 1, 1), nn.Conv2d(3, 12, 3, 1, 1)
+
+        def forward(self, x):
+            detail = self.last_1(self.twice(self.twice(self.stages[0](x)).relu()))
+            return nn.functional.pixel_shuffle(x.repeat_interleave(4, 1) + 0.01 * detail.tanh(), 2)
+
+    def one_second_per_convolution(graph, lq):
+        measured = kernel_seconds(graph, lq)
+        assert min(measured.values()) >= 0 and sum(measured.values()) > 0
+        return {
+            name: 1.0 for name in measured if re.fullmatch(r"(/[\w.]+)+/Conv/WithoutBiases", name) and "_/" not in name
+        }
+
+    monkeypatch.setattr(module_times, "kernel_seconds", one_second_per_convolution)
+    model = oasis.load_model(Net(), layout="bchw", value_range="0..1").model
+    shares = module_times.time_shares(
+        SimpleNamespace(root=root_of(model)), torch.rand(1, 3, 64, 64), export_frame(model)
+    )
+    expected = {"stages": 0.4, "stages.0.0": 0.2, "stages.0.2": 0.2, "twice": 0.4, "last_1": 0.2}
+    assert {name: shares[name] for name in expected} == pytest.approx(expected)

@@ -1,7 +1,8 @@
-"""Price removals by the time that their modules take in PyTorch, where FLOPs miss copies, masks and small kernels."""
+"""Price removals by the time that their modules take, because FLOPs miss copies, masks and small kernels."""
 
 import contextlib
 import functools
+import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
@@ -11,6 +12,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from oasis.deploy.runtime import kernel_seconds
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axis import Removal
@@ -18,15 +20,19 @@ from oasis.redundancy.ranking.axis import Removal
 PASSES = 3
 
 
-def time_shares(network: OriginalModel, lq: Tensor) -> dict[str, float]:
-    """Return each module's share of the time for a clip, children included. Its fastest pass counts for each."""
+def time_shares(network: OriginalModel, lq: Tensor, graph: bytes | None = None) -> dict[str, float]:
+    """Return each module's share of the time for a clip, children included. Its fastest pass counts for each.
+
+    With `graph`, the export of the whole model, the times are those of OpenVINO, and `lq` is the graph's input.
+    """
     parents = {name: name.rpartition(".")[0] for name, _ in network.root.named_modules()}
-    passes, shares = [self_seconds(network, lq) for _ in range(PASSES)], dict.fromkeys(parents, 0.0)
+    passes = [_seconds_in_graph(network, lq, graph) if graph else self_seconds(network, lq) for _ in range(PASSES)]
+    shares = dict.fromkeys(parents, 0.0)
     for name in reversed(parents):
         shares[name] += min(seconds[name] for seconds in passes)
         if name:
             shares[parents[name]] += shares[name]
-    return {name: seconds / shares[""] for name, seconds in shares.items()}
+    return {name: seconds / (shares[""] or 1) for name, seconds in shares.items()}
 
 
 def priced_by_time(removal: Removal, shares: Mapping[str, float], flops: Mapping[str, int]) -> Removal:
@@ -36,6 +42,19 @@ def priced_by_time(removal: Removal, shares: Mapping[str, float], flops: Mapping
     measured = sum(shares.get(name, 0) for name in modules)
     factor = measured / expected if measured and expected else 1.0
     return replace(removal, flops=removal.flops * factor, error_per_flop=removal.error_per_flop / factor)
+
+
+def _seconds_in_graph(network: OriginalModel, lq: Tensor, graph: bytes) -> Mapping[str, float]:
+    """Add up kernels by module. The exporter names a node like /network/body/body.0/conv_1/Conv in its second call."""
+    names = dict(network.root.named_modules())
+    seconds: Any = Counter()
+    for node, time in kernel_seconds(graph, lq).items():
+        module = ""
+        for scope in re.sub(r"/([^/]+)(?=/\1\.)", "", node).split("/"):
+            children = (f"{module}.{child}".strip(".") for child in (scope, re.sub(r"_\d+$", "", scope)))
+            module = next((child for child in children if child in names), module)
+        seconds[module] += time
+    return seconds
 
 
 def self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:

@@ -201,14 +201,16 @@ class Reducer:
         return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn, self._time_shares)
 
     def _time_shares(self) -> Mapping[str, float]:
-        """Time the modules at the size of the choice, unless they run in graphs, which fuse what PyTorch calls."""
+        """Time the modules at the size of the choice: in the lossless baseline, or in PyTorch if that has parts."""
 
         def measure() -> dict[str, float]:
-            with self.timer.lossless.installed(self.network.model):
-                return module_times.time_shares(self.network, clip_of_size(self.network.example, self.timer.size))
+            network, lossless, size = self.network, self.timer.lossless, self.timer.size
+            if self._is_one_graph(lossless.mode):
+                (frames,), _ = exporting.frame_call(network, network.model, size)
+                return module_times.time_shares(network, frames, lossless.graphs[0].content)
+            with Deployment(lossless.mode).installed(network.model):
+                return module_times.time_shares(network, clip_of_size(network.example, size))
 
-        if self.timer.baseline["mode"] == OPENVINO:
-            return {}
         return self.cache.record("module-times", lambda: {"shares": measure()}, **self.timer.key)["shares"]
 
     def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
