@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import combinations, product
+from itertools import combinations, pairwise, product
 from typing import TypeAlias, TypeVar
 
 import numpy as np
@@ -61,12 +61,21 @@ def mark_scene_cuts(
 
 
 def _thumbnail(rgb: UInt8[ndarray, "h w 3"]) -> Float[ndarray, "y x"]:
-    small = np.rint(pixels.shrink_by_area(pixels.rgb_to_grey(rgb), max(1, round(32 * rgb.shape[0] / rgb.shape[1])), 32))
+    rows = _row_means(pixels.rgb_to_grey(rgb), max(1, round(32 * rgb.shape[0] / rgb.shape[1])))
+    small = np.rint(_row_means(rows.T, 32).T)
     for _ in range(2):  # with weights of 1, 2, 1, so that sharp and soft images become alike
         wide = np.pad(small, 1, mode="edge")
         rows = wide[:-2] + 2 * wide[1:-1] + wide[2:]
         small = (rows[:, :-2] + 2 * rows[:, 1:-1] + rows[:, 2:]) / 16
     return small + _BLACK
+
+
+def _row_means(image: ndarray, count: int) -> Float[ndarray, "count w"]:
+    """Average equal bands of rows. `shrink_by_area` would wake the threads of BLAS, which then slow the network."""
+    edges = np.linspace(0, len(image), count + 1)
+    starts = np.minimum(edges.astype(int), len(image) - 1)
+    sums = np.stack([image[start:stop].sum(0, np.float32) for start, stop in pairwise(starts)])
+    return (sums + np.diff((edges - starts)[:, None] * image[starts], axis=0)) * (count / len(image))
 
 
 def _is_scene_cut(before: list[Thumbnail], after: list[Thumbnail]) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from oasis.data import opencv
 from oasis.data.degrade import stages
 from oasis.score.metrics import flow
-from oasis.video import pixels
+from oasis.video import cuts, pixels
 
 
 @pytest.fixture(scope="module")
@@ -68,3 +68,9 @@ def test_what_needs_opencv_says_what_to_install(monkeypatch, image):
     monkeypatch.setitem(sys.modules, "cv2", None)
     with pytest.raises(opencv.OpenCVMissing, match=r"libgl1.*opencv-python-headless"):
         flow.dis_flow(image[..., 0], image[..., 1])
+
+
+@pytest.mark.parametrize(("rows", "count"), [(1, 1), (5, 32), (32, 32), (144, 26), (1080, 18)])
+def test_the_thumbnails_of_scene_cuts_are_area_means(rows, count):
+    image = np.random.default_rng(0).integers(0, 256, (rows, 7), np.uint8)
+    np.testing.assert_allclose(cuts._row_means(image, count), pixels.shrink_by_area(image, count, 7), atol=1e-3)
