@@ -12,8 +12,8 @@ from pathlib import Path
 from oasis import runs, video
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_hashes import hashes_of_named_files
-from oasis.benchmark.method_types import UserCodeMethod
-from oasis.benchmark.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.method_types import UserCodeMethod, Written
+from oasis.benchmark.stopwatch import Stopwatch
 from oasis.data import clips
 from oasis.errors import UserError
 
@@ -34,7 +34,7 @@ class CommandMethod(UserCodeMethod):
         """A hash of the command, and of the scripts, settings and weights that it names."""
         return runs.hash_of_values(words=self.arguments, files=hashes_of_named_files(self.arguments))
 
-    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
+    def write_output(self, clip: Clip) -> Written:
         """Run the command on a copy of the input, and return the clip that it wrote (frames or a video)."""
         scratch = (clip.work / ".oasis-script").absolute()  # without the clip's name, which a shell might read
         shutil.rmtree(scratch, ignore_errors=True)
@@ -59,7 +59,7 @@ class CommandMethod(UserCodeMethod):
         shutil.rmtree(out, ignore_errors=True)
         output_dir.rename(out)
         shutil.rmtree(scratch)
-        return out / written[0].relative_to(output_dir), elapsed
+        return out / written[0].relative_to(output_dir), elapsed, None
 
 
 def _split_command(command: str) -> list[str]:

@@ -15,7 +15,6 @@ import oasis
 from oasis import runs
 from oasis.benchmark import isolation, timing
 from oasis.benchmark.fvcore_count import count_with_fvcore
-from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_types import Method, NetworkMethod
 from oasis.benchmark.output_folder import ResultsFolder
 from oasis.benchmark.request import BenchRequest
@@ -25,7 +24,6 @@ from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.networks.key_frames import key_frames_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import Size, count_clip, format_size
@@ -44,33 +42,27 @@ _TOLERANCE = 0.1
 
 @dataclass(kw_only=True)
 class _Costs:
-    """The cached costs of one method. `machine` describes where `timings` were measured, and `timed_on` on what."""
+    """The cached costs of one method. `machine` describes where `timings` were measured."""
 
     parameters: int | None = None
     flops: int | None = None
     remark: str = ""
     timings: list[timing.TimedCall] = field(default_factory=list)
     machine: dict[str, Any] = field(default_factory=dict)
-    timed_on: str = ""
     failures: list[str] = field(default_factory=list)
 
     @classmethod
     def from_record(cls, record: dict[str, Any]) -> "_Costs":
-        timings = []
-        for fields in record.get("timings", ()):
+        timings, had_key_frames = [], record.pop("timed_on", "")  # legacy records timed them on another dataset
+        for fields in () if had_key_frames else record.get("timings", ()):
+            fields.pop("backend", None)
             if "extra_info" in fields:  # a legacy record, in pytest-benchmark's format
                 fields = fields["extra_info"] | {"seconds": fields["stats"]["median"]}
             timings.append(timing.TimedCall(**fields))
         return cls(**record | {"timings": timings})
 
 
-def profile_methods(
-    methods: Sequence[Method],
-    request: BenchRequest,
-    results: ResultsFolder,
-    work: Path,
-    dataset: PreparedDataset | None = None,
-) -> None:
+def profile_methods(methods: Sequence[Method], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
     """Count all methods, time the user's own, and add the rows to the results.
 
     A method that cannot be counted or timed keeps empty cells, and the user is told why.
@@ -80,7 +72,6 @@ def profile_methods(
         request: The settings of the run.
         results: The output folder.
         work: The work folder, in which the numbers are cached.
-        dataset: The dataset on which models with key frames are timed.
     """
     # A command can only be timed from file to file, and then the table shows that time for every method.
     has_command = any(method.gets_input and method.profiled is None for method in methods)
@@ -94,7 +85,7 @@ def profile_methods(
     for method in methods:
         if method in ours or method.profiled is None:
             continue
-        costs = _cached_costs(method, request, results, work, dataset, timed=is_timed and method.name in custom_names)
+        costs = _cached_costs(method, request, results, work, timed=is_timed and method.name in custom_names)
         if costs.flops is not None:
             counts.append(_total_row(method.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
         _put_costs(method, costs, results, request.device)
@@ -113,15 +104,7 @@ def _put_costs(method: Method, costs: _Costs, results: ResultsFolder, device: st
         results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [method.name])
 
 
-def _cached_costs(
-    method: Method,
-    request: BenchRequest,
-    results: ResultsFolder,
-    work: Path,
-    dataset: PreparedDataset | None,
-    *,
-    timed: bool,
-) -> _Costs:
+def _cached_costs(method: Method, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool) -> _Costs:
     turns = timing.TURNS if timed else 0
     machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
     model = method.profiled
@@ -131,12 +114,11 @@ def _cached_costs(
     if request.cache and (record := store.get(key)):
         costs = _Costs.from_record(record)
         was_busy = bool(costs.timings) and all(call.busy for call in costs.timings)
-        is_current = costs.timed_on in ("", dataset and dataset.content)
-        if is_current and not (was_busy and machine_is_idle()):
+        if not (was_busy and machine_is_idle()):
             return costs
     action, advice = ("counting and timing", timing.HOW_TO_SKIP) if timed else ("counting", "")
     results.log(f"{action} {method.title} for a clip of {timing.describe_size()}{advice}")
-    arguments = (model, method.name, request.device, timing.SIZE, turns, dataset)
+    arguments = (model, method.name, request.device, timing.SIZE, turns)
     try:
         is_path = isinstance(model, ModelSpec)
         costs = isolation.call_isolated(method.title, _measure, *arguments) if is_path else _measure(*arguments)
@@ -149,30 +131,20 @@ def _cached_costs(
     return costs
 
 
-def _measure(
-    model: ModelSpec | LoadedModel | None,
-    name: str,
-    device: str,
-    size: Size,
-    turns: int,
-    dataset: PreparedDataset | None,
-) -> _Costs:
-    """Count a model's FLOPs on the timed clip, and time it unless `turns` is 0."""
+def _measure(model: ModelSpec | LoadedModel | None, name: str, device: str, size: Size, turns: int) -> _Costs:
+    """Count a model's FLOPs on the timed clip, and time it unless `turns` is 0 or it uses key frames."""
     assert model is not None
     loaded = loader.load(model, device=device) if isinstance(model, ModelSpec) else model
     try:
         costs = _count(loaded, size)
     except ValueError as error:
         costs = _Costs(failures=[f"could not be counted: {describe_error(error)}"])
-    if not turns:
+    if not turns or loaded.capabilities.key_frames:
         return costs
     try:
         with reporting_errors("could not be timed in memory"):
-            calls = timing.model_calls(
-                name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops), dataset
-            )
+            calls = timing.model_calls(name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops))
             costs.timings = timing.time_calls(calls, turns, device)
-            costs.timed_on = dataset.content if dataset and key_frames_of(loaded.model) else ""
     except ValueError as error:
         costs.failures.append(str(error))
     return costs

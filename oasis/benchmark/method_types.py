@@ -26,12 +26,20 @@ from oasis.video import folders
 
 
 class Output(NamedTuple):
-    """A clip's output: its path (None if missing), its run time if known, whether it was cached, and any error."""
+    """A clip's output: its path (None if missing), its run time if known, whether it was cached, and any error.
+
+    With key frames, `computed` is the share of its pixels that went through the network.
+    """
 
     path: Path | None
     elapsed: Elapsed | None = None
     cached: bool = False
     error: str = ""
+    computed: float | None = None
+
+
+Written = tuple[Path, Elapsed, float | None]
+"""The `path`, `elapsed` and `computed` of a new `Output`."""
 
 
 class Method(ABC):
@@ -155,7 +163,8 @@ class NetworkMethod(Method):
             times.put(clip.stem, {"lap": None if was_begun else stopwatch.elapsed()})
         record_drift(network.model, clip, out)
         elapsed = (times.get(clip.stem) or {}).get("lap")
-        return Output(out, Elapsed(*elapsed) if elapsed else None, cached=not result.new)
+        computed = result.record.get("computed") if network.capabilities.key_frames else None
+        return Output(out, Elapsed(*elapsed) if elapsed else None, cached=not result.new, computed=computed)
 
 
 class OutputsMethod(Method):
@@ -232,8 +241,8 @@ class UserCodeMethod(Method):
     """User code, whose outputs are cached until its `identity` or its input changes."""
 
     @abstractmethod
-    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
-        """Produce the output for a clip; return its path and how long that took."""
+    def write_output(self, clip: Clip) -> Written:
+        """Produce the output for a clip."""
 
     def output(self, clip: Clip, log: Log) -> Output:
         """Return the cached output, or compute a new one."""
@@ -245,12 +254,12 @@ class UserCodeMethod(Method):
             nonlocal is_cached
             is_cached = False
             folder.mkdir(parents=True, exist_ok=True)
-            path, elapsed = self.write_output(clip)
-            return {"path": str(path.relative_to(folder)), "lap": elapsed}
+            path, elapsed, computed = self.write_output(clip)
+            return {"path": str(path.relative_to(folder)), "lap": elapsed, "computed": computed}
 
         def fingerprint(record: Mapping[str, Any]) -> dict[str, Any]:
             path = record.get("path")  # missing if a built-in network had this name before
             return {"of": input_hashes, "made": path and hash_if_readable(folder / path)}
 
         record = runs.Store(folder / "checked").refresh(clip.stem, run, fingerprint, force=not self.uses_cache)
-        return Output(folder / record["path"], Elapsed(*record["lap"]), cached=is_cached)
+        return Output(folder / record["path"], Elapsed(*record["lap"]), is_cached, computed=record.get("computed"))

@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
 import torch
@@ -18,8 +19,8 @@ from oasis.benchmark import isolation, method_hashes
 from oasis.benchmark.datasets import Dataset
 from oasis.benchmark.drift_check import record_drift
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.method_types import UserCodeMethod
-from oasis.benchmark.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.method_types import UserCodeMethod, Written
+from oasis.benchmark.stopwatch import Stopwatch
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
@@ -85,7 +86,7 @@ class FunctionMethod(_ModelMethod):
         convention = convention_of(self.loaded.model)
         self.summary = _summarize(self.loaded, runs.hash_of_values(version=key, weights=weights, convention=convention))
 
-    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
+    def write_output(self, clip: Clip) -> Written:
         """Upscale a clip in this process."""
         return _write_output(self.loaded, clip, clip.output_path(self.name), self.title)
 
@@ -100,7 +101,7 @@ class IsolatedMethod(_ModelMethod):
         self.summary = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device)
         self.profiled = self.summary.spec
 
-    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
+    def write_output(self, clip: Clip) -> Written:
         """Upscale a clip in another process; the time excludes loading."""
         arguments = (self.summary.spec, self.device, clip, clip.output_path(self.name), self.title)
         keep = (self.name, self.identity) if self.stays_loaded else None
@@ -155,7 +156,7 @@ def _sample_output(model: Oasis | PublishedNetwork) -> str:
     """Hash the output for a tiny clip, which also reflects environment variables and installed packages."""
     frames = (255 * detection.trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit), torch.no_grad(), seeded():
-        output = _to_8_bits(torch.stack(list(_unrounded_output(model, frames))))
+        output = _to_8_bits(torch.stack([frame for frame, _ in _unrounded_output(model, frames)]))
         return hashlib.sha256(output.numpy().tobytes()).hexdigest()
     return ""
 
@@ -165,17 +166,20 @@ def _load_once(spec: ModelSpec, title: str, device: str) -> LoadedModel:
     return loader.load(spec, device=device, name=title)
 
 
-def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: str) -> tuple[Path, Elapsed]:
+def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: str) -> Written:
     return _write_output(_load_once(spec, title, device), clip, out, title)
 
 
 @exact_float32()
-def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tuple[Path, Elapsed]:
+def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> Written:
     _check_memory(loaded.model, clip, title)
+    shares = []
 
     def frames(lq: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
         with user_code.reporting_errors(f"{title} failed on {clip.name}"):
-            yield from (_to_8_bits(_checked(frame)) for frame in _unrounded_output(loaded.model, lq))
+            for frame, computed in _unrounded_output(loaded.model, lq):
+                shares.append(computed)
+                yield _to_8_bits(_checked(frame))
 
     with torch.no_grad(), seeded():
         stopwatch = Stopwatch()
@@ -184,11 +188,11 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
             video.write_clip(out, outputs, lq.fps)
         elapsed = stopwatch.elapsed()
     record_drift(loaded.model, clip, out)
-    return out, elapsed
+    return out, elapsed, fmean(shares) if loaded.capabilities.key_frames else None
 
 
-def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
-    """Yield the output frames in 0..1, not clamped, so that a wrong value range can be reported.
+def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[tuple[Float[Tensor, "3 y x"], float]]:
+    """Yield each output frame in 0..1, not clamped, so that a wrong value range shows, with its computed share.
 
     As in papers, a state is never restarted, and a user's model computes every pixel of the whole clip.
     """
@@ -197,9 +201,9 @@ def _unrounded_output(model: Any, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[
         # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
         outputs = build_stack(model, None, check=False, **options)(numbered(frames.double() / 127.5 - 1))
         with preserved_state(model.network):  # also state that the trial did not reveal
-            yield from (output.pixels.add_(1).float().div_(2) for output in outputs)  # no wrapper shares them
+            yield from ((output.pixels.add_(1).float().div_(2), 1.0) for output in outputs)  # no wrapper shares them
     else:
-        yield from ((output.pixels + 1) / 2 for output in upscale_frames(model, frames, **options))
+        yield from (((output.pixels + 1) / 2, output.computed) for output in upscale_frames(model, frames, **options))
 
 
 def _checked(frame: Float[Tensor, "3 y x"]) -> Float[Tensor, "3 y x"]:

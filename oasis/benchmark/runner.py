@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
+from statistics import fmean
 
 from tqdm import tqdm
 
@@ -33,7 +34,6 @@ from oasis.benchmark.stopwatch import Elapsed
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError, one_line
 from oasis.files import tables
-from oasis.networks.key_frames import key_frames_of
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.datasets import input_name, title
@@ -198,19 +198,14 @@ class Bench:
 
     def _time_networks(self) -> None:
         """Time the networks. If a network's routing comes from a head profile, that is computed first."""
-        if not self.networks:
-            return
         if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
             self._profile_heads()
-        if not self.request.timed:
+        networks = [one for one in self.networks if self.request.timed and not one.loaded.capabilities.key_frames]
+        if not networks:
             return
-        names = ", ".join(network.name for network in self.networks)
+        names = ", ".join(network.name for network in networks)
         self.log(f"timing {names} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
-        has_key_frames = any(key_frames_of(network.loaded.model) for network in self.networks)
-        dataset = self.prepared_datasets[0] if has_key_frames else None
-        path = timing.time_networks(
-            self.networks, self.request.device, self.work, attention=self.request.studies_heads, dataset=dataset
-        )
+        path = timing.time_networks(networks, self.request.device, self.work, attention=self.request.studies_heads)
         rows, fingerprint = tables.read_rows(path, tables.Timing)
         self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
         self.forecast.measured |= timing.seconds_per_frame(rows)
@@ -284,6 +279,7 @@ class Bench:
             ),
             seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
             busy=elapsed is not None and elapsed.busy,
+            computed=_computed_share(prepared, outputs),
             material=prepared.content,
             made_by=self._made_by(step),
         )
@@ -328,7 +324,7 @@ class Bench:
     def _profile_methods(self) -> None:
         from oasis.benchmark import method_profiling
 
-        method_profiling.profile_methods(self.methods, self.request, self.results, self.work, self.prepared_datasets[0])
+        method_profiling.profile_methods(self.methods, self.request, self.results, self.work)
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark import routing_fidelity
@@ -353,6 +349,13 @@ def _describe(prepared: PreparedDataset) -> str:
     name = ", ".join(filter(None, (dataset.card.title, input_name(dataset.name))))
     count = f"{len(dataset.clips)} of {dataset.card.clips.count} clips"
     return f"{name}: {' '.join(filter(None, (count, dataset.description)))}; {prepared.frames} frames"
+
+
+def _computed_share(prepared: PreparedDataset, outputs: Sequence[Output]) -> float | None:
+    """Return the share of all input pixels that key frames left to the network, or None without key frames."""
+    shares = [output.computed for output in outputs if output.computed is not None]
+    pixels = [clip.size.frames * clip.size.height * clip.size.width for clip in prepared.clips]
+    return round(fmean(shares, pixels), 4) if len(shares) == len(outputs) else None
 
 
 def _total_time(outputs: Sequence[Output]) -> Elapsed | None:

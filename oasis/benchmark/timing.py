@@ -4,7 +4,7 @@ Every model upscales the same random clip from 8-bit frames in memory to 8-bit f
 in `TURNS` interleaved rounds. On a CPU the whole clip would take minutes, so each distinct piece of it is timed and
 counted as often as it occurs. Rounds during which other processes loaded the machine are left out.
 
-What key frames save depends on the content, so a model that uses them gets the dataset's clips at the same frame size.
+What key frames save depends on the content, so a table with such a model shows the times on its dataset instead.
 """
 
 import statistics
@@ -19,14 +19,12 @@ import numpy as np
 import torch
 
 import oasis
-from oasis import runs, upscale, video
-from oasis.benchmark.inputs import PreparedDataset
+from oasis import runs, upscale
 from oasis.benchmark.method_types import NetworkMethod
 from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
-from oasis.networks.key_frames import key_frames_of
 from oasis.profiling.clips import Size, format_size
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
@@ -41,8 +39,6 @@ SIZE = (32, 180, 320)
 """Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
-KEY_FRAME_CLIPS, KEY_FRAME_PIECE = 4, 17
-"""A model with key frames is timed on so many clips of the dataset, and on so many frames of each."""
 TURNS = MIN_ROUNDS
 HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
@@ -66,7 +62,6 @@ class TimedCall:
         what: Which of the two it is.
         case: The size of the whole clip, or the token grid.
         dtype: The precision.
-        backend: With key frames, `tables.KEY_FRAMES_ON` and the title of the timed dataset.
         count: How often the call occurs in the whole clip.
         turn: The round in which it was timed.
         seconds: Its wall-clock time.
@@ -77,7 +72,6 @@ class TimedCall:
     what: Literal["model", "attention"]
     case: Sequence[int]
     dtype: str
-    backend: str = ""
     count: float = 1
     turn: int = 0
     seconds: float = 0.0
@@ -86,17 +80,6 @@ class TimedCall:
 
 Calls = dict[Callable[[], Any], TimedCall]
 """Functions to time, with their descriptions."""
-
-
-def timed_clips(dataset: PreparedDataset, height: int, width: int) -> list[torch.Tensor]:
-    """Return the first LQ frames of a dataset's first clips, cropped at the centre or extended by mirroring."""
-
-    def indices(length: int, wanted: int) -> torch.Tensor:
-        positions = (torch.arange(wanted) + (length - wanted) // 2) % (2 * length)
-        return torch.minimum(positions, 2 * length - 1 - positions)
-
-    clips = (video.read_clip(clip.lq, KEY_FRAME_PIECE).frames for clip in dataset.clips[:KEY_FRAME_CLIPS])
-    return [clip[:, :, indices(clip.shape[2], height)][..., indices(clip.shape[3], width)] for clip in clips]
 
 
 def describe_size() -> str:
@@ -117,10 +100,8 @@ def pieces(network: Network, size: Size) -> Mapping[Size, float]:
     return {(length, height, width): network.padded(size)[0] / length} if length < frames else {size: 1}
 
 
-def model_calls(
-    name: str, network: Network, size: Size, piece_counts: Mapping[Size, float], dataset: PreparedDataset | None = None
-) -> Calls:
-    """Return a call for each piece of a clip of `size`; with key frames, for each timed clip of `dataset`."""
+def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[Size, float]) -> Calls:
+    """Return a call for each piece of a clip of `size`."""
     call = TimedCall(subject=name, what="model", case=size, dtype=str(network.dtype).removeprefix("torch."))
 
     @torch.no_grad()
@@ -132,12 +113,7 @@ def model_calls(
         generator = torch.Generator().manual_seed(0)
         return torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
 
-    if dataset and key_frames_of(network):
-        call = replace(call, backend=tables.KEY_FRAMES_ON + dataset.original.card.title)
-        clips = timed_clips(dataset, *size[1:])
-        counted = [(frames, size[0] / sum(map(len, clips))) for frames in clips]
-    else:
-        counted = [(random_frames(*piece), count) for piece, count in piece_counts.items()]
+    counted = [(random_frames(*piece), count) for piece, count in piece_counts.items()]
     return {partial(upscale_piece, frames): replace(call, count=count) for frames, count in counted}
 
 
@@ -202,7 +178,7 @@ def timing_rows(timed_calls: Sequence[TimedCall], device: str) -> tuple[list[tab
                 what=calls[0].what,
                 phase="total",
                 case=case,
-                backend=calls[0].backend,
+                backend="",
                 dtype=calls[0].dtype,
                 device="cpu" if device == "cpu" else "cuda",
                 cache="warm",
@@ -237,25 +213,17 @@ def describe_machine(device: str, before: MachineState | None = None) -> dict[st
     return record | {"measured_with": "time.perf_counter", "size": describe_size()}
 
 
-def time_networks(
-    networks: Sequence[NetworkMethod],
-    device: str,
-    work: Path,
-    *,
-    attention: bool,
-    dataset: PreparedDataset | None = None,
-) -> Path:
+def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *, attention: bool) -> Path:
     """Time built-in networks against each other, or reuse cached timings, and return the file of rows.
 
-    `attention` also times one attention layer by pattern and clip length, and `dataset` is for networks with key
-    frames. Raises UserError if a network fails.
+    `attention` also times one attention layer by pattern and clip length. Raises UserError if a network fails.
     """
     networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
 
     def write_rows(path: Path) -> None:
         calls: Calls = {}
         for network in networks:
-            calls |= model_calls(network.name, network.loaded.model, SIZE, pieces(network.loaded.model, SIZE), dataset)
+            calls |= model_calls(network.name, network.loaded.model, SIZE, pieces(network.loaded.model, SIZE))
         before = machine_state(device)
         with reporting_errors(f"{', '.join(network.name for network in networks)} could not be timed{HOW_TO_SKIP}"):
             timed_calls = time_calls(calls, TURNS, device)
@@ -265,8 +233,7 @@ def time_networks(
         tables.write_rows(path, tables.Timing, rows, describe_machine(device, before) | {"busy": busy})
 
     store = runs.Store(work / "times")
-    key = _cache_key(networks, device, attention=attention)[:16]
-    path = store.folder / (f"{key}-{dataset.content[:8]}.csv" if dataset else f"{key}.csv")
+    path = store.folder / f"{_cache_key(networks, device, attention=attention)[:16]}.csv"
     if path.exists() and (_was_busy(path) or not all(network.uses_cache for network in networks)):
         path.unlink()
     return store.file(path.name, write_rows)

@@ -10,8 +10,6 @@ import torch.nn.functional as F
 import oasis
 from oasis import video
 from oasis.benchmark import timing
-from oasis.benchmark.datasets import find_datasets
-from oasis.benchmark.inputs import PreparedDataset
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.networks.inference import forward_clip
@@ -97,14 +95,6 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
             assert all("key frames" in (tmp_path / out / page).read_text() for page in ("table.md", "leaderboard.md"))
         output = video.read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
         assert quality.psnr_between(output / 255, expected / 255) > 52
-
-        dataset = PreparedDataset(find_datasets(workspace / "gt")[0], None, tmp_path / "work")
-        calls = timing.model_calls("fast", loaded.model, timing.SIZE, {timing.SIZE: 1}, dataset)
-        sizes = []
-        loaded.model.network.register_forward_pre_hook(lambda _, inputs: sizes.append(inputs[0].shape[2:]))
-        for call in calls:
-            call()
-        assert [call.count for call in calls.values()] == [1, 1] and 4 <= sizes.count((48, 32)) < 12
 
 
 @pytest.mark.slow

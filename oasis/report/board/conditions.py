@@ -18,6 +18,7 @@ class Conditions:
         caveats: Sentences that must accompany the numbers.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         busy: Whether other programs were running during the timing.
+        computed: The share of the pixels that key frames left to the network; None without key frames.
         material: A hash of the clips, with which `oasis bench` recognises its cached rows.
         made_by: A hash of the method and metrics, for the same purpose.
     """
@@ -26,6 +27,7 @@ class Conditions:
     caveats: tuple[str, ...] = ()
     seconds: float | None = None
     busy: bool = False
+    computed: float | None = None
     material: str = ""
     made_by: str = ""
 
@@ -39,6 +41,7 @@ class Conditions:
                 caveats=tuple(map(str, stated.get("caveats", ()))),
                 seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
                 busy=bool(stated.get("busy")),
+                computed=None if stated.get("computed") is None else float(stated["computed"]),
                 material=str(stated.get("material", "")),
                 made_by=str(stated.get("made_by", "")),
             )

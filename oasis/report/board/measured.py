@@ -161,7 +161,9 @@ class ScoredDataset:
                 yield f"{names[metric]} of {self.rows.cards[method].title}: {reason.replace('`', '').rstrip('.')}"
         timed = costs.seconds_per_frame(self.rows)
         runs = timed[timed.index.isin([method for method, _ in self.conditions])].groupby("baseline").groups
-        if len(runs) > 1 and not self.seconds_with_io:
+        if self.seconds_with_io:
+            yield "Time is per frame of these clips, from file to file"
+        elif len(runs) > 1:
             titles = "; ".join(self.rows.cards[method].title for method in min(runs.values(), key=len))
             yield f"Timed in another run than the other methods: {titles}"
 
@@ -221,10 +223,14 @@ class ScoredDataset:
 
     @cached_property
     def seconds_with_io(self) -> dict[Entry, float]:
-        """Seconds per frame on this dataset if a method (a script) is missing from the timing run; otherwise empty."""
+        """Seconds per frame on this dataset if a method has key frames or was not timed apart; otherwise empty."""
         timed = costs.seconds_per_frame(self.rows)
         seconds = {entry: stated.seconds for entry, stated in self.conditions.items() if stated.seconds is not None}
-        return seconds if any(method not in timed.index for method, _ in seconds) else {}
+        return seconds if self._computed or any(method not in timed.index for method, _ in seconds) else {}
+
+    @cached_property
+    def _computed(self) -> dict[Entry, float]:
+        return {entry: stated.computed for entry, stated in self.conditions.items() if stated.computed is not None}
 
     def _times(self) -> ColumnWithCells:
         if with_io := self.seconds_with_io:
@@ -241,6 +247,7 @@ class ScoredDataset:
     def _flops(self) -> ColumnWithCells:
         flops = costs.flops_per_frame(self.rows.costs)
         counts = {entry: float(flops[entry[0]]) for entry in self.conditions if entry[0] in flops.index}
+        counts = {entry: count * self._computed.get(entry, 1) for entry, count in counts.items()}
         cells = {entry: Cell(with_unit_prefix(count, "kMGT"), f"{count:.4g}", count) for entry, count in counts.items()}
         return Column("FLOPs", "flops", "lower", FLOPS_NOTE), cells
 
@@ -267,7 +274,11 @@ class ScoredDataset:
             yield "With one clip, no difference can be tested for significance"
 
     def _key_frame_caveats(self) -> Iterator[str]:
-        """Yield which times depend on the content."""
+        """Yield which costs depend on the content. Rows of earlier versions have no computed share."""
+        if shares := [
+            f"{100 * share:.0f} % ({self.rows.cards[name].title})" for (name, _), share in self._computed.items()
+        ]:
+            yield f"With key frames, FLOPs count the network on the pixels that it computed: {', '.join(shares)}"
         timed = costs.seconds_per_frame(self.rows)
         shown = [] if self.seconds_with_io else [method for method, _ in self.conditions]
         for backend, methods in timed[timed.index.isin(shown)].groupby("backend").groups.items():
