@@ -202,3 +202,12 @@ def test_names_that_were_used_in_two_ways_serve_both() -> None:
     assert adapter.about == adapter.description and adapter.frame_of(1, 9) == adapter.first_frame_of_token(1, 9)
     with pytest.raises(FileNotFoundError, match="nowhere"):
         oasis.adapters.load("diffusers:nowhere", oasis.adapters.Asked(timestep=1))
+
+
+@pytest.mark.parametrize("name", ["masked", "folded"])
+def test_an_attention_backend_can_be_called_as_its_package_offered_it(name):
+    attention, routing = importlib.import_module("oasis.attention"), importlib.import_module("oasis.routing")
+    q, k, v = torch.randn(3, 1, 1, 8, 4, generator=torch.Generator().manual_seed(0))
+    output = getattr(attention, name)(q, k, v, [routing.GLOBAL], grid=attention.Grid(2, 2, 2))
+    torch.testing.assert_close(output, torch.nn.functional.scaled_dot_product_attention(q, k, v))
+    assert callable(attention.flex) and callable(attention.varlen)

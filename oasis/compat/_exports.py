@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from pkgutil import resolve_name
+from types import ModuleType
 from typing import Any, Literal, NoReturn
 
 from oasis.errors import UserError
@@ -219,6 +220,13 @@ def _convert(convert: Callable[..., Any], request: Any, out: Path, preset: str |
     return convert(request, out)
 
 
+class _Backend(ModuleType):
+    """The module of an attention backend, whose package once offered the function of the same name instead."""
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return getattr(self, self.__name__.rpartition(".")[2])(*args, **options)
+
+
 def _wrapping(wrapper: Callable[..., Any]) -> Callable[[Any], Any]:
     return lambda function: functools.wraps(function)(lambda *args, **options: wrapper(function, *args, **options))
 
@@ -228,6 +236,7 @@ PATCHES: dict[str, dict[str, Callable[[Any], Any]]] = {
         "Recipe.to_json": lambda _: lambda self: json.dumps(self._asdict()),
         "Recipe.from_json": lambda _: classmethod(lambda cls, text: cls(**json.loads(text))),
     },
+    **{f"model.attention.{name}": {"__class__": lambda _: _Backend} for name in ("flex", "folded", "masked", "varlen")},
     "networks": {"load": _wrapping(_load)},
     "routing": {"Pattern.from_json": lambda _: classmethod(lambda c, data: c.read(_get("routing:Field")("", data)))},
     "runs.timing": {"measure": _wrapping(_measure)},
