@@ -76,7 +76,6 @@ class RedundancyReport:
         self._frozen = {name for name, weight in weights if not weight.requires_grad}
         self.tolerance = tolerance
         self._folder: Path | None = None
-        self._has_copy = False
         self._outcome = outcome or reduce_within(analysis, tolerance, finetune)
         best, self._executed = self._outcome.final, self._outcome.executed
         rows = [aggregation.summary_row(variant, result, tolerance) for variant, result in self._executed]
@@ -276,10 +275,6 @@ class RedundancyReport:
         has_int8 = best is not None and best.variant.has_int8
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
             return best
-        if best is not None and not self._has_copy:  # a search deletes the folders of the models that it rejects
-            best = replace(best, folder=self._analysis.reducer.saver.extend(best.folder, lambda _: None))
-            self._outcome = replace(self._outcome, reduction=replace(self._outcome.reduction, best=best))
-            self._has_copy = True
         with torch.inference_mode(False), exact_float32():
             reduction = self._analysis.reducer.search(tolerance, finetune, as_module=as_module)
         for problem in (*reduction.problems, *describe_noise(self._analysis.reducer.timer.unclear)):

@@ -270,8 +270,11 @@ class Reducer:
 
     def _finish(self, best: Candidate | None, rejected: Sequence[tuple[Candidate, str]]) -> Reduction:
         self.release()
+        if best is not None:  # a report may still need its folder after a stricter search has rejected it
+            self.cache.record("accepted", dict, files=best.folder.hashes)
         for candidate, _ in rejected:
-            shutil.rmtree(candidate.folder.path, ignore_errors=True)
+            if self.cache.get("accepted", files=candidate.folder.hashes) is None:
+                shutil.rmtree(candidate.folder.path, ignore_errors=True)
         problems = [f"{what} could not be scored ({why})" for what, why in self.proposals.failures.items()]
         return Reduction(best, rejected, problems)
 
