@@ -1,9 +1,10 @@
 """The int8 file for TensorRT, which needs zero points of 0. Its quality is verified on the CPU, and it is not timed."""
 
+import functools
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from torch import nn
 
@@ -64,7 +65,7 @@ def make_file(reducer: Reducer, best: Candidate | None, tolerance: Tolerance) ->
     reason = "int8 is not within the tolerance"
     for level in levels[first::STEP_BACK][:2]:
         try:
-            file = _verified(reducer, best, level)
+            file = _verified(reducer, best, level, tolerance)
         except (RuntimeError, MemoryError) as error:
             return TensorRTFile(reason=f"it failed ({one_line(error, 200)})")
         finally:
@@ -85,7 +86,7 @@ def export_file(model: nn.Module) -> bytes:
     return bytes(onnx.version_converter.convert_version(graph, OPSET).SerializeToString())
 
 
-def _verified(reducer: Reducer, best: Candidate, level: Change) -> TensorRTFile:
+def _verified(reducer: Reducer, best: Candidate, level: Change, tolerance: Tolerance) -> TensorRTFile:
     pruned = replace(best.variant, steps=tuple(step for step in best.variant.steps if step.axis != "precision"))
     network, layers = reducer.network, sorted(level.steps[0].units)
 
@@ -103,10 +104,14 @@ def _verified(reducer: Reducer, best: Candidate, level: Change) -> TensorRTFile:
         with Deployment(OPENVINO, [frame_graph(model, path.read_bytes())]).installed(model):
             yield from (fresh_process.upscale(model, lq, "cpu") for lq in clips)
 
-    def verify() -> dict[str, Any]:
-        return {**reducer.verifier.verify(upscale), "sha256": digest}
+    def verify(*groups: str) -> Verification:
+        compute = functools.partial(reducer.verifier.verify, upscale, groups)
+        return reducer.cache.record("verified", compute, groups=groups, **key) | {"sha256": digest}
 
     path = reducer.cache.file("tensorrt", write, model=key_of(pruned, best.finetune), layers=layers, opset=OPSET)
     digest = files.sha256(path)
     key = {"files": digest, "clips": reducer.verifier.key, "openvino": reducer.timer.openvino}
-    return TensorRTFile(path, level.description, reducer.cache.record("verified", verify, **key))
+    record = verify(verification.SMOOTH)  # these clips are short, and rounding fails on them first
+    if not ACCEPTED < verification.largest_share_used(record, tolerance) < math.inf:
+        record = verify()
+    return TensorRTFile(path, level.description, record)

@@ -134,9 +134,11 @@ class Verifier:
         progress = tqdm(self.groups[group], "original", unit="clip", leave=False)
         return [clip for clip in progress if "error" not in self._original(clip)]
 
-    def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Upscaled]]) -> Verification:
-        """Score the outputs of a model; `upscale` yields one for each LQ clip."""
-        clips = [(group, clip) for group in self.groups for clip in self.usable(group)]
+    def verify(
+        self, upscale: Callable[[Sequence[Frames]], Iterable[Upscaled]], groups: Sequence[str] = ()
+    ) -> Verification:
+        """Score the outputs of a model on some groups, or on all; `upscale` yields one for each LQ clip."""
+        clips = [(group, clip) for group in groups or self.groups for clip in self.usable(group)]
         all_clips = itertools.chain(*self.groups.values())
         skipped = {clip.name: error for clip in all_clips if (error := self._original(clip).get("error"))}
         failed = [clip.name for clip in self.groups[HELD_OUT] if clip.name in skipped]
