@@ -74,6 +74,10 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
     assert share == pytest.approx(report.loss_by_frame.query("group == 'held-out'")["computed"].mean())
     assert share <= ratio < 0.7 and report.variants.iloc[-1]["within_tolerance"]
     assert f"{100 * share:.0f} %" in report.summary["Speed"] and "out/reduced" in report.summary["Use"]
+    if model == "net.py:Net":
+        assert float(report.summary["Use"].rpartition("(")[2][:-2]) == pytest.approx(
+            ratio / reduced["measured"]["time_ratio"], abs=0.1
+        )
     assert (tmp_path / "out/index.html").read_text().count("data:image/png") == 6
 
     gt = video.read_clip(workspace / "gt/chelsea-zoom.mkv").frames

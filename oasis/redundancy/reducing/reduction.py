@@ -28,7 +28,7 @@ from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import exporting
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.execution import Evaluator, Result
-from oasis.redundancy.executing.timing import BASELINE, Runnable, Timer, Timing, clip_of_size
+from oasis.redundancy.executing.timing import BASELINE, Runnable, Timer, Timing, clip_of_size, shrunk
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within
@@ -53,7 +53,7 @@ NEAR_MISS = 2.0
 MIN_TARGET = 0.001
 """Below this share, scores on crops cannot tell two proposals apart."""
 MAX_ATTEMPTS = 4
-MIN_TIMED_VARIANTS = 2
+MAX_PROFILED_PIXELS = 180 * 320
 _LOSSLESS = Tolerance(max_drop=0.01, max_lpips=0.002, min_psnr=55, max_flicker=0.02)
 """What the unchanged model must keep to in another runtime, whatever the user tolerates."""
 _FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)
@@ -113,7 +113,7 @@ class Reducer:
         def time_within_budget() -> dict[str, Any]:
             deadline, keys = time.monotonic() + self.timer.workload.budget / 10, list[str]()
             for key, variant in tqdm(variants.items(), desc="timing", unit="variant", leave=False):
-                if len(keys) >= MIN_TIMED_VARIANTS and time.monotonic() > deadline:
+                if keys and time.monotonic() > deadline:
                     break
                 self._timing(variant, 0, final=False)
                 keys.append(key)
@@ -201,10 +201,11 @@ class Reducer:
         return Search(self.network, self.plans, self.held_out, self.cache, self._build_or_warn, self._time_shares)
 
     def _time_shares(self) -> Mapping[str, float]:
-        """Time the modules at the size of the choice: in the lossless baseline, or in PyTorch if that has parts."""
+        """Time the modules in the lossless baseline, or in PyTorch if that has parts."""
 
         def measure() -> dict[str, float]:
-            network, lossless, size = self.network, self.timer.lossless, self.timer.size
+            network, lossless = self.network, self.timer.lossless
+            size = self.timer.size[0], *shrunk(self.timer.size[1:], MAX_PROFILED_PIXELS)
             if self._is_one_graph(lossless.mode):
                 (frames,), _ = exporting.frame_call(network, network.model, size)
                 return module_times.time_shares(network, frames, lossless.graphs[0].content)

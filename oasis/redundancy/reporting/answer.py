@@ -119,10 +119,10 @@ def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
     if folder is None:
         return 'report.save("results"), then: oasis upscale video.mp4 --model results/reduced'
     file = f"  # other programs take its {MODEL_FILE}"
-    if outcome.key_frames.accepted:
-        file += ", which computes every frame"
-        if (per_frame := outcome.reduction.best) and "time_ratio" in per_frame.result["timing"]:
-            file += f" ({_speed(per_frame):.1f}x)"
+    if accepted := outcome.key_frames.accepted:
+        timing = accepted.result["timing"]  # the rounds and the frame size of the Speed line
+        speed = statistics.median(ratios_of(timing["time_ratio_every_frame"], timing["time_ratio"]))
+        file += f", which computes every frame ({speed:.1f}x)"
     return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
 
 
