@@ -39,8 +39,8 @@ def test_the_section_is_what_its_rows_give(tmp_path):
 
 def test_reduced_copies_of_a_network_do_not_count_as_other_methods():
     methods = {method for scores in by_clip.read_measured(REPORTS / "results") for method in scores.values}
-    assert read("results/measured/rlfn-reduced-vid4-bi.csv")
-    assert methods & {"rlfn", "rlfn-reduced"} == {"rlfn"}
+    assert read("results/measured/basicvsr-reds4-reduced-vid4-bi.csv")
+    assert methods & {"basicvsr-reds4", "basicvsr-reds4-reduced"} == {"basicvsr-reds4"}
 
 
 def test_plans_take_the_spreads_of_the_section():

@@ -10,6 +10,7 @@ import argparse
 import json
 import statistics
 import sys
+from itertools import cycle, product
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -188,6 +189,35 @@ def draw_speed(clips: pd.DataFrame) -> Figure:
     return page
 
 
+def variant_means(stored: Path) -> pd.DataFrame:
+    """Return the means over clips of `smaller_networks.py`. An original gets its fastest lossless time."""
+    rows = pd.read_csv(stored / "smaller_networks.csv")
+    means = rows.groupby(["input", "network", "variant"], as_index=False)[["seconds", "psnr", "lpips"]].mean()
+    fastest = means.replace({"variant": {"lossless": "original"}}).sort_values("seconds")
+    return fastest.groupby(["input", "network", "variant"]).first()
+
+
+@matplotlib.rc_context(charts.STYLE)
+def draw_smaller(means: pd.DataFrame) -> Figure:
+    """Draw quality against time for each input and metric, with a line from each network to its reduced copy."""
+    names = [name for name in NETWORKS if name in means.index.unique("network")]
+    page = Figure(figsize=(charts.WIDTH, 6.8), layout="constrained")
+    inputs, metrics = {"bicubic": "Bicubic", "standard": "Degraded"}, {"lpips": "LPIPS", "psnr": "PSNR-Y (dB)"}
+    for axes, (metric, kind) in zip(page.subplots(2, 2, sharex=True).flat, product(metrics, inputs), strict=True):
+        for name, colour, marker in zip(names, charts.palette(len(names)), cycle("osD^v")):
+            pair = means.loc[kind].loc[name]
+            x, y = 1000 * pair["seconds"], pair[metric]
+            axes.plot(x, y, color=colour, marker=marker, linewidth=1, label=NETWORKS[name].title)
+            axes.plot(x["original"], y["original"], color=colour, marker=marker, markerfacecolor="white")
+        axes.set(xscale="log", ylabel=metrics[metric], title=f"{inputs[kind]} input" * (metric == "lpips"))
+        axes.set_xlabel("milliseconds per frame" * (metric == "psnr"))
+        axes.xaxis.set_major_formatter("{x:g}")
+        axes.yaxis.set_inverted(metric == "lpips")
+    title = "Hollow: original. Filled: reduced copy. Top left is better."
+    page.legend(*axes.get_legend_handles_labels(), title=title, loc="outside lower center", ncols=4, frameon=False)
+    return page
+
+
 def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
     """Return what one network can lose along each curve; None where nothing can go, no key where it does not apply."""
     best = {row["variant"]: row for row in aggregation.strongest_within_tolerance(rows).to_dict("records")}
@@ -250,6 +280,7 @@ def page_text(stored: Path) -> str:
         by_content=tables["key_frames"].drop([*vid4.index, *videolq.index]),
         vid4=key_frame_totals(vid4),
         videolq=videolq,
+        smaller=variant_means(stored).to_dict("index"),
         **tables,
     )
 
@@ -260,6 +291,7 @@ def write_page(reports: Path) -> None:
     files.write_text(reports / "redundancy.md", page_text(stored))
     rows, records = read(stored)
     pages = {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(key_frame_rows(stored)[0])}
+    pages["smaller"] = draw_smaller(variant_means(stored))
     for name, page in pages.items():
         with files.replacing_file(stored / f"{name}.png") as temporary:
             temporary.write_bytes(figure.render(page, "png"))

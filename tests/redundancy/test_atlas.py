@@ -18,3 +18,14 @@ def test_all_networks_of_the_atlas_were_measured_alike():
     script = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))
     records = script["read"](ROOT / "reports" / "redundancy")[1].values()
     assert len({(record["processor"], record["torch"], record["method"]) for record in records}) == 1
+
+
+def test_a_smaller_network_competes_at_its_fastest_lossless_time(tmp_path):
+    rows = ["input,clip,network,variant,seconds,psnr,lpips"]
+    for network, times in {"rlfn": (4, 3, 1), "imdn": (5, 6, 2)}.items():
+        for variant, seconds in zip(("original", "lossless", "reduced"), times, strict=True):
+            rows += [f"bicubic,{clip},{network},{variant},{clip * seconds},30,0.2" for clip in (1, 3)]
+    (tmp_path / "smaller_networks.csv").write_text("\n".join(rows))
+    script = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))
+    seconds = script["variant_means"](tmp_path).loc["bicubic", "seconds"].unstack()
+    assert seconds.to_dict() == {"original": {"rlfn": 6, "imdn": 10}, "reduced": {"rlfn": 2, "imdn": 4}}
