@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "0661df237fcd 0af8748a718e 2b08f417eca4 2f5ad5acc152 5953addf269d 9644ee6b990c a8ab02c8b1fa"
+ACCEPTED_CODE = "0ea5f495fdd2 1c169119b880 53a9a818cdf3 a88fc21e2676 b08b180f8c0c ba61408c0427 eaa283ebfce1"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
