@@ -30,8 +30,8 @@ layouts:
     lq: ["lq/{clip}"]
 lq_recipe: >-
   MATLAB's bicubic imresize x4 of uint8 images (BIx4, here bi-uint8), 8-bit PNG, as the dataset's authors release it (train_sharp_bicubic). Real-world methods have
-  no common LQ here; make one with a seeded recipe and publish its hash.
-recipes: {bi: bi-uint8}
+  no common LQ here; the input named real is realbasicvsr with seed 0.
+recipes: {bi: bi-uint8, real: realbasicvsr}
 source: REDS dataset page of Seungjun Nah (seungjunnah.github.io/Datasets/reds)
 downloads:
   REDS (train_sharp, train_sharp_bicubic): https://seungjunnah.github.io/Datasets/reds.html

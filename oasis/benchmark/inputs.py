@@ -91,7 +91,8 @@ class PreparedDataset:
     def provisional_subset(self) -> "PreparedDataset | None":
         """Return the first frames for a provisional table, or None if that would save little time."""
         first = replace(self, limit=FIRST_FRAMES, provisional=True)
-        return first if self.original.name != BUILTIN and 3 * first.frames <= 2 * self.frames else None
+        is_short = self.original.name == BUILTIN or (self.limit is not None and self.limit <= 3 * FIRST_FRAMES)
+        return first if not is_short and 3 * first.frames <= 2 * self.frames else None
 
     @property
     def part(self) -> str:
@@ -153,7 +154,10 @@ class PreparedDataset:
             if dataset.name == BUILTIN:
                 lq, gt = _rendered(name, full_length_folder)
             else:
-                lq, gt = self._degraded(dataset.gt_paths[name], stem, full_length_folder / "made")
+                gt = dataset.gt_paths[name]
+                if matrix := self.matrix.reference:
+                    gt = first_frames(gt, dataset.sizes[name].frames, full_length_folder / "gt-rgb" / stem, matrix)
+                lq, gt = self._degraded(gt, stem, full_length_folder / "made")
             lq, gt = truncated(lq, "lq"), truncated(gt, "gt")
         return Clip(
             name=name,

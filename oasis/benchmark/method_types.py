@@ -154,7 +154,7 @@ class NetworkMethod(Method):
         if not self.uses_cache:
             out.unlink(missing_ok=True)
             shutil.rmtree(FinishedSegments.beside(out).folder, ignore_errors=True)
-        was_begun = FinishedSegments.beside(out).folder.exists()
+        was_begun = bool(FinishedSegments.beside(out).notes())
         options = UpscaleOptions(scale=min(clip.size.scale, network.model.scale), streams="none", restarts=False)
         stopwatch = Stopwatch()
         result = upscale_file(network, clip.lq, out, options, log=log)

@@ -1,0 +1,52 @@
+"""The clips that the benchmark prepares, and the time of a clip after an interruption."""
+
+import subprocess
+
+import imageio_ffmpeg
+import numpy as np
+import pytest
+from mini_models import moving
+
+from oasis import video
+from oasis.benchmark.datasets import find_datasets
+from oasis.benchmark.inputs import PreparedDataset
+from oasis.benchmark.method_types import NetworkMethod
+from oasis.benchmark.network_choices import choose_networks
+from oasis.score.align.policy import MATRICES, parse_policy
+from oasis.upscale.job import FinishedSegments
+
+
+def reds4(folder, frames, inputs="bi"):
+    """Return REDS4 with one clip, a video that names no colour matrix."""
+    (folder / "data/REDS4/GT").mkdir(parents=True)
+    pixels = moving(frames, 64, 80).permute(0, 2, 3, 1).numpy().tobytes()
+    options = "-v error -f rawvideo -pix_fmt rgb24 -s 80x64 -i - -pix_fmt yuv420p data/REDS4/GT/011.mp4"
+    subprocess.run([imageio_ffmpeg.get_ffmpeg_exe(), *options.split()], input=pixels, cwd=folder, check=True)
+    return find_datasets(folder / "data", inputs=inputs)[0]
+
+
+@pytest.mark.parametrize("matrix", [601, 709])
+@pytest.mark.parametrize("limit", [None, 2])
+@pytest.mark.parametrize("inputs", ["bi", "real"])
+def test_generated_input_follows_the_stated_colour_matrix(inputs, limit, matrix, tmp_path):
+    untagged = reds4(tmp_path, 3, inputs)
+    frames = video.frame_arrays(untagged.gt_paths["011"], untagged=MATRICES[matrix])
+    (tmp_path / "rgb/REDS4/GT").mkdir(parents=True)
+    video.write_clip(tmp_path / "rgb/REDS4/GT/011.mkv", map(video.frames_to_tensor, frames), 25)
+    (expected,) = PreparedDataset(find_datasets(tmp_path / "rgb", inputs=inputs)[0], limit, tmp_path / "a").clips
+    (clip,) = PreparedDataset(untagged, limit, tmp_path / "b", parse_policy(f"matrix:reference={matrix}").matrix).clips
+    for path, expected_path in ((clip.gt, expected.gt), (clip.lq, expected.lq)):
+        assert np.array_equal(list(video.frame_arrays(path)), list(video.frame_arrays(expected_path)))
+
+
+def test_a_short_limit_gets_no_provisional_table(tmp_path):
+    dataset = reds4(tmp_path, 32)
+    subsets = [PreparedDataset(dataset, limit, tmp_path).provisional_subset() for limit in (None, 31, 30)]
+    assert [subset and subset.frames for subset in subsets] == [10, 10, None]
+
+
+def test_a_clip_that_was_killed_before_its_first_segment_is_timed(tmp_path):
+    (clip,) = PreparedDataset(reds4(tmp_path, 2), None, tmp_path / "work").clips
+    method = NetworkMethod(choose_networks(["bicubic"], "tiny", tmp_path)[0], "cpu")
+    FinishedSegments.beside(clip.output_path(method.name)).folder.mkdir(parents=True)
+    assert method.output(clip, print).elapsed.seconds > 0
