@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 from unittest import mock
 
 import numpy as np
@@ -156,8 +156,18 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
         from pyiqa.archs import clip_model, clipiqa_arch
     with naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]):
         network = clip_model.build_model(load_tensors(path)).float()
+        network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
         with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
             return clipiqa_arch.CLIPIQA().eval().to(device)
+
+
+def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) -> Float[Tensor, "b e"]:
+    """Return CLIP's attention pooling without positions. pyiqa's takes quadratic time, for queries that it discards."""
+    tokens = rearrange(features, "b c h w -> b (h w) c")
+    tokens = torch.cat([tokens.mean(dim=1, keepdim=True), tokens], dim=1)
+    projected = pool.q_proj(tokens[:, :1]), pool.k_proj(tokens), pool.v_proj(tokens)
+    query, key, value = (rearrange(x, "b n (heads d) -> b heads n d", heads=pool.num_heads) for x in projected)
+    return pool.c_proj(nn.functional.scaled_dot_product_attention(query, key, value).flatten(1))
 
 
 @functools.cache

@@ -249,6 +249,16 @@ class Nest(nn.Module):
 
 
 @pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")
+@pytest.mark.parametrize("size", [(1, 1, 1), (1, 7, 9), (2, 3, 2)])
+def test_attention_pooling_of_clip_iqa_equals_pyiqas(size) -> None:
+    with loading.clip_importable():
+        from pyiqa.archs.clip_model import AttentionPool2d
+    torch.manual_seed(0)
+    pool, features = AttentionPool2d(7, 32, 4, 16).eval(), 3 * torch.randn(size[0], 32, *size[1:])
+    torch.testing.assert_close(perceptual._pool_by_attention(pool, features), pool(features))
+
+
+@pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")
 @pytest.mark.parametrize("file", ["clip-rn50-openai.safetensors", "RN50.pt"])
 def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.MonkeyPatch, file: str) -> None:
     from torch.jit._serialization import save as save_archive  # torch 2.16 has taken both out of torch.jit
