@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "0ea5f495fdd2 1c169119b880 53a9a818cdf3 556b35e5cfe6 a88fc21e2676 ba61408c0427 eaa283ebfce1"
+ACCEPTED_CODE = "361e3977b6f2 38bb72f422c9 62032919e8d6 8c857054e810 984a5a99c640 ce78a228e9d1 fa4d95aab080"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

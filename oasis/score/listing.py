@@ -32,6 +32,7 @@ def list_metrics() -> list[str]:
         "suffixes, in this order: -cropN crops N pixels from every border (psnr, ssim); -pooled is the PSNR of the "
         "mean squared error;",
         "-everyN scores every Nth frame, -firstN the first N, -skipN all but N at each end, -3f frames 0, 50 and 99;",
+        "warping errors take only -everyN, which scores every Nth pair of neighbouring frames;",
         "boundary@chunk-N and boundary@tile-HxW take the chunk or tile size that the method was run with",
         "",
         "profiles:",

@@ -15,6 +15,7 @@ from torch.nn import functional
 
 from oasis.score.metrics import flow
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
+from oasis.score.registry import split_frames
 from oasis.video.warp import sample_along_flow
 
 
@@ -103,9 +104,10 @@ def make(names: Sequence[str], setting: Setting) -> Pairwise:
     clips.
     """
     scores: dict[str, PairScore] = {}
-    for key in {name.partition("@")[2] for name in names}:
+    stems = {name: split_frames(name)[0] for name in names}
+    for key in {stem.partition("@")[2] for stem in stems.values()}:
         scores |= _make_scores(PROTOCOLS[key], key, setting)
-    return Pairwise({name: scores[name] for name in names}, setting)
+    return Pairwise({name: scores[stem] for name, stem in stems.items()}, setting)
 
 
 def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, PairScore]:

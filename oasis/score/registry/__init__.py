@@ -244,7 +244,8 @@ def find(name: str) -> Metric:
     `-cropN` cuts N pixels off every border (PSNR, SSIM), `-pooled` is the PSNR of the mean squared error, not the mean
     PSNR of frames. `-everyN` takes one frame in N, from the first, `-firstN` the first N, `-skipN` leaves out N at each
     end, `-3f` takes frames 0, 50 and 99 (RealBasicVSR's rule for VideoLQ). `boundary@chunk-N` and `boundary@tile-HxW`
-    take any sizes. Raises ValueError for an unknown name.
+    take any sizes. Warping errors take `-everyN`, for the pairs that end at frames N, 2N and so on. Raises ValueError
+    for an unknown name.
     """
     if custom := find_custom(name):
         return custom
@@ -260,7 +261,9 @@ def find(name: str) -> Metric:
             raise UserError(f"{name}: -pooled applies only to PSNR (psnr@...)")
         what = f"{metric.what}; computed from the mean squared error of all frames"
         metric = dataclasses.replace(metric, what=what, most=math.inf)
-    if frames != ALL_FRAMES:
+    if metric.module == "warping" and isinstance(frames, slice) and frames.step:
+        metric = dataclasses.replace(metric, what=f"{metric.what}; one pair of frames in {frames.step} only")
+    elif frames != ALL_FRAMES:
         _check_frame_selection(name, metric)
         metric = dataclasses.replace(metric, what=f"{metric.what}; {_describe_frames(frames)} only")
     return dataclasses.replace(metric, name=name)
@@ -273,6 +276,7 @@ def _check_frame_selection(name: str, metric: Metric) -> None:
         raise UserError(f"{name}: TecoGAN's protocol selects its own frames; remove {suffix}")
     if not metric.single_frames:
         allowed = ", ".join(sorted({other.name.partition("@")[0] for other in METRICS.values() if other.single_frames}))
+        allowed += ", and to warping errors" * suffix.startswith("-every")
         raise UserError(f"{name}: this metric needs consecutive frames; {suffix} applies only to {allowed}")
 
 

@@ -14,7 +14,7 @@ from safetensors.numpy import load_file
 from oasis.data import builtin, weights
 from oasis.score.metrics import flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
-from oasis.score.registry import metrics_of_family
+from oasis.score.registry import find, metrics_of_family
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
@@ -219,6 +219,18 @@ def test_exact_motion_leaves_out_cuts_and_dis_does_not():
     assert result[names[1]].numbers == (1, 2, 3, 4, 5)
     with raises_about("occluded"):
         measured(names[:1], list(clip.hr[2:4]), true_flow=lambda t: (clip.flow[2], clip.occluded[2]))
+
+
+@pytest.mark.parametrize("name", ["ewarp@dis-output-full-occ-x1000", "ewarp_excess@dis-full-occ-x1000"])
+def test_every_nth_pair_has_the_value_that_it_has_among_all_pairs(name):
+    clip, sampled = moving(8, 2, 0), f"{name}-every3"
+    output = [frame // (1 + number % 3) for number, frame in enumerate(clip)]
+    complete, result = (measured([one], output, clip)[one] for one in (name, sampled))
+    assert result.numbers == (3, 6) and result.series == complete.series[2::3]
+    assert result.value == pytest.approx(np.mean(result.series)) and result.value != complete.value
+    assert find(sampled).better == find(name).better
+    with raises_about("consecutive 3"):
+        measured([sampled], output[:3], clip[:3])
 
 
 def test_flow_of_the_output_and_of_the_reference_differ():
