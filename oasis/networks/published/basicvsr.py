@@ -164,4 +164,4 @@ def _to_unit_range(frames: Tensor) -> Tensor:
 
 def build(name: str) -> Recurrent:
     """Build the network with random weights."""
-    return Recurrent(name, SCALE, BasicVSR())
+    return Recurrent(name, SCALE, BasicVSR().to(memory_format=torch.channels_last))  # faster on a CPU
