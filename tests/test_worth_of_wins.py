@@ -4,6 +4,7 @@ import csv
 import itertools
 import json
 import math
+import shutil
 import statistics
 from pathlib import Path
 
@@ -37,10 +38,13 @@ def test_the_section_is_what_its_rows_give(tmp_path):
     assert (tmp_path / "wins" / "leads.png").stat().st_size > 10_000
 
 
-def test_reduced_copies_of_a_network_do_not_count_as_other_methods():
-    methods = {method for scores in by_clip.read_measured(REPORTS / "results") for method in scores.values}
-    assert read("results/measured/basicvsr-reds4-reduced-vid4-bi.csv")
-    assert methods & {"basicvsr-reds4", "basicvsr-reds4-reduced"} == {"basicvsr-reds4"}
+def test_reduced_copies_of_a_network_do_not_count_as_other_methods(tmp_path):
+    shutil.copy(REPORTS / "results" / "films.csv", tmp_path)
+    measured = shutil.copytree(REPORTS / "results" / "measured", tmp_path / "measured")
+    for name in ("rlfn-reduced", "rlfn-other"):
+        files.read_csv(measured / "rlfn-vid4-bi.csv").assign(method=name).to_csv(measured / f"{name}.csv", index=False)
+    methods = {method for scores in by_clip.read_measured(tmp_path) for method in scores.values}
+    assert methods & {"rlfn", "rlfn-reduced", "rlfn-other"} == {"rlfn", "rlfn-other"}
 
 
 def test_plans_take_the_spreads_of_the_section():

@@ -1,12 +1,13 @@
-"""Add parts of REDS4, UDM10, VideoLQ and SPMCS to the leaderboard, with outputs that their authors published.
+"""Benchmark parts of VideoLQ, REDS4, UDM10 and SPMCS for the leaderboard.
 
-No complete copy of these datasets was available. Each part gets its own table, which says how much of the dataset it
-covers and which files are lossy. An interrupted run resumes.
+No complete copy of these datasets was available. Each part is one run of `oasis bench` and gets its own table, which
+says how much of the dataset it covers and which files are lossy. `oasis redundancy` first makes the reduced copies on
+testsets/vid4. Use idle cores. An interrupted run resumes.
 
 Arguments:
-    parts [NAME...]  the parts to add (default: all)
-    --work WORK=runs/parts  folder for outputs and scores
-    --out OUT=reports  folder in which results/measured/ and methods/ are written
+    parts [NAME...]  the parts to add (default: all of PARTS, which takes hours)
+    --work WORK=runs/parts  folder for reduced models, outputs and scores
+    --out OUT=reports  folder in which results/ and methods/ are written
     [required]
     --data FOLDER  folder with testsets/ and peers/, which contain the files listed in PARTS
 """
@@ -15,15 +16,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from scripts import run_script
+from scripts import run_commands, run_script
 
 from oasis.benchmark.output_folder import ResultsFolder
-from oasis.benchmark.request import BenchRequest
-from oasis.benchmark.runner import Bench
 from oasis.benchmark.scores import Scored
 from oasis.data.cards.methods import MethodCard
+from oasis.errors import UserError
 from oasis.files import tables
+from oasis.report.board import rows
 from oasis.report.board.conditions import Conditions
+from oasis.report.board.measured import REDUCED
 
 TITLES = {
     "basicvsr-pp": "BasicVSR++",
@@ -39,6 +41,10 @@ TITLES = {
     "videogigagan": "VideoGigaGAN",
 }
 """Titles of the methods whose outputs were published."""
+_SHORT = "--clips 3 --crop 32x32 --frames 3 --budget 20"
+ANALYSES = {"rlfn": _SHORT, "span-48": _SHORT, "realesr-general-x4v3": "", "basicvsr-reds4": _SHORT}
+"""The networks that have a reduced copy, and their options for `oasis redundancy --axes precision,frames`."""
+NETWORKS = ("bicubic", *ANALYSES, "tiny", "tiny-routed")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,6 +52,7 @@ class Part:
     """A part of a dataset: its name in score files, and a subtitle for its table.
 
     `files` maps paths in the dataset to source files. `outputs` holds published outputs of its only clip, by method.
+    `is_main` adds the reduced copies, and keeps the times on these clips.
     """
 
     dataset: str
@@ -54,7 +61,10 @@ class Part:
     networks: Sequence[str] = ()
     outputs: Mapping[str, str] = field(default_factory=dict)
     limit: int | None = None
+    inputs: str | None = None
+    metrics: str | None = None
     align: str = ""
+    is_main: bool = False
     caveats: Sequence[str]
 
 
@@ -62,20 +72,42 @@ _VIDEOLQ = ("000.mkv", "012.mp4", "024.mp4", "033.mp4", "035.mp4", "041.mp4", "0
 _WEB_ENCODES = (
     "The published outputs are H.264 videos from project pages, and their different bit rates affect the scores"
 )
+_RUNTIMES = "Reduced copies run in OpenVINO and the others in eager PyTorch; no analysis saw these clips"
+_REDS4 = Part(
+    dataset="reds4-bi",
+    subtitle="clip 011",
+    files={"REDS4/GT/011.mp4": "testsets/reds4/011_truth.mp4"},
+    networks=NETWORKS,
+    limit=30,
+    align="matrix:output=601,reference=601",  # the files name none; ffmpeg, which wrote them, takes this one
+    is_main=True,
+    caveats=(
+        "The 320x180 input was made from an H.264 copy (5.2 Mb/s) in "
+        "feaafa/improved-algorithm-based-on-basicvsr@05c7623b",
+    ),
+)
 PARTS = {
-    "reds4-011": Part(
-        dataset="reds4-bi",
-        subtitle="clip 011",
-        files={"REDS4/GT/011.mp4": "testsets/reds4/011_truth.mp4"},
-        networks=("bicubic", "rlfn", "realesr-general-x4v3", "basicvsr-reds4", "tiny-routed"),
-        outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
-        limit=8,
-        align="matrix:output=601,reference=601",  # the files name none; ffmpeg, which wrote them, takes this one
+    "videolq": Part(
+        dataset="videolq",
+        files={f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ},
+        networks=NETWORKS,
+        limit=10,
+        metrics="musiq@pyiqa-every10,clipiqa@dove-every10,niqe@basicsr-every5,dover@fused,"
+        "ewarp@dis-output-full-occ-x1000-every3,sharpness@laplacian",
+        align="as-is",
+        is_main=True,
         caveats=(
-            "The ground truth (5.2 Mb/s) and the output of BasicVSR++, which saw the whole clip, are H.264 videos from "
-            "feaafa/improved-algorithm-based-on-basicvsr@05c7623b; the input of the other methods was made from it",
+            "The frames are whole (640x360 to 720x480), from the repositories of RealBasicVSR and DOVE",
+            "Of each clip, CLIP-IQA scores the first frame, which is always a key frame; NIQE also scores the sixth, "
+            "and the warping error three of the nine pairs",
         ),
     ),
+    "reds4-bi": replace(
+        _REDS4,
+        outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
+        caveats=(*_REDS4.caveats, "BasicVSR++ is a lossy output from there, which saw the whole clip"),
+    ),
+    "reds4-real": replace(_REDS4, dataset="reds4-real", inputs="real"),
     "reds4-015": Part(
         dataset="reds4-bi+015",
         subtitle="clip 015",
@@ -126,52 +158,102 @@ PARTS = {
             "From sparkvsr/sparkvsr.github.io@ddef8ed8; FlashVSR and SeedVR2 are slightly cropped",
         ),
     ),
+}
+SMALLER_PARTS = {
+    "reds4-011": replace(
+        PARTS["reds4-bi"],
+        dataset="reds4-bi+011",
+        networks=("bicubic", "rlfn", "realesr-general-x4v3", "basicvsr-reds4", "tiny-routed"),
+        limit=8,
+        is_main=False,
+    ),
     "videolq-beginnings": Part(
         dataset="videolq+beginnings",
-        files={f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ},
+        files=PARTS["videolq"].files,
         networks=("bicubic", "realesr-general-x4v3"),
         limit=2,
         caveats=("The clips are from the repositories of RealBasicVSR and DOVE",),
     ),
     "videolq-044": Part(
-        dataset="videolq",
+        dataset="videolq+044",
         subtitle="clip 044",
         files={"VideoLQ/044.mkv": "testsets/videolq/044.mkv"},
         networks=("bicubic", "realesr-general-x4v3"),
         caveats=("The input is lossless, from djdll/RealBasicVSR@158e0a21",),
     ),
 }
+"""Parts that run only when they are named."""
 
 
 def benchmark_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
     """Benchmark the parts, and write their rows; `oasis report` then draws the leaderboard."""
-    if unknown := [name for name in parts or () if name not in PARTS]:
-        raise ValueError(f"unknown part {unknown[0]!r}; choose from {', '.join(PARTS)}")
-    results = ResultsFolder(out, print)
-    for name in parts or PARTS:
-        _bench_part(PARTS[name], data, work / name, results)
+    known = PARTS | SMALLER_PARTS
+    if unknown := [name for name in parts or () if name not in known]:
+        raise UserError(f"unknown part {unknown[0]!r}; choose from {', '.join(known)}")
+    chosen = {name: known[name] for name in parts or PARTS}
+    for name, part in chosen.items():  # a missing file is reported before hours of work
+        _link_files(part, data, work / name)
+    for name, part in chosen.items():
+        originals = [network for network in part.networks if part.is_main and network in ANALYSES]
+        copies = {f"{network}{REDUCED}": _reduced_copy(network, data, work / "analyses") for network in originals}
+        run_commands([_bench_command(part, work / name, copies)])
+        _put_rows(part, work / name / "bench", ResultsFolder(out, print))
 
 
-def _bench_part(part: Part, data: Path, work: Path, results: ResultsFolder) -> None:
+def _link_files(part: Part, data: Path, work: Path) -> None:
     clip = Path(next(iter(part.files))).stem
     links = {work / "data" / name: source for name, source in part.files.items()}
     links |= {work / "published" / method / f"{clip}.mp4": source for method, source in part.outputs.items()}
     for link, source in links.items():
+        if not (data / source).exists():
+            raise UserError(f"{data / source} does not exist; add it, or name only the other parts")
         link.parent.mkdir(parents=True, exist_ok=True)
         if link.is_symlink():
             link.unlink()
-        link.symlink_to((data / source).resolve(strict=True))
-    methods: list[str | Path] = [*part.networks, *(work / "published" / method for method in part.outputs)]
-    pairs = tuple(("", method) for method in methods)
-    request = BenchRequest(data=work / "data", named=pairs, frames=part.limit, align=part.align, timed=False)
-    result = Bench(request, work / "bench", work / "bench" / "work", 1, print).run()
-    print(result)
-    for file, conditions in result.rows.conditions.items():
-        rows, fingerprint = tables.read_rows(result.out / file, tables.Score)
+        link.symlink_to((data / source).resolve())
+
+
+def _reduced_copy(network: str, data: Path, analyses: Path) -> Path:
+    out = analyses / network
+    if not (out / "redundancy.json").exists():
+        options = ["--gt", data / "testsets" / "vid4", "--axes", "precision,frames", *ANALYSES[network].split()]
+        run_commands([["fetch", network, "alexnet"], ["redundancy", "--model", network, *options, "--out", out]])
+    if not (out / "reduced").exists():
+        raise UserError(f"the analysis in {out} found no faster copy of {network}; remove it, and retry on idle cores")
+    return out / "reduced"
+
+
+def _bench_command(part: Part, work: Path, copies: Mapping[str, Path]) -> list[object]:
+    published = (work / "published" / method for method in part.outputs)
+    methods = [*part.networks, *published, *(f"{name}={folder}" for name, folder in copies.items())]
+    options = {"limit": part.limit, "inputs": part.inputs, "metrics": part.metrics, "align": part.align}
+    return [
+        *("bench", "--data", work / "data", "--out", work / "bench", "--fetch", "--no-timing"),
+        *(f"--{option}={value}" for option, value in options.items() if value),
+        *(f"--method={method}" for method in methods),
+    ]
+
+
+def _put_rows(part: Part, bench: Path, results: ResultsFolder) -> None:
+    if part.is_main:
+        _put_counts(bench, results)
+    measured = rows.load(bench / "results", bench / "methods")
+    for file in measured.scores["file"].unique():
+        scores, fingerprint = tables.read_rows(bench / file, tables.Score)
         method = fingerprint["method"]
-        results.put_card(_card(method) if method in TITLES else result.rows.cards[method])
-        renamed = Scored([replace(row, dataset=part.dataset) for row in rows], fingerprint | {"dataset": part.dataset})
-        results.put_scores(renamed, _conditions(part, conditions))
+        results.put_card(_card(method) if method in TITLES else measured.cards[method])
+        renamed = [replace(row, dataset=part.dataset) for row in scores]
+        scored = Scored(renamed, fingerprint | {"dataset": part.dataset})
+        results.put_scores(scored, _conditions(part, measured.conditions[file]))
+
+
+def _put_counts(bench: Path, results: ResultsFolder) -> None:
+    """Add the FLOPs of a run. Stored counts of the originals stay, because they also have fvcore's cross-check."""
+    file = Path("results", "costs", "bench-cpu.csv")
+    counts, settings = tables.read_rows(bench / file, tables.Cost)
+    stored = tables.read_rows(results.out / file, tables.Cost)[0] if (results.out / file).exists() else []
+    kept = {row.subject for row in stored if not row.subject.endswith(REDUCED)}
+    results.put_rows([row for row in counts if row.subject not in kept], settings, tables.Cost, "cpu", ())
 
 
 def _card(method: str) -> MethodCard:
@@ -180,11 +262,13 @@ def _card(method: str) -> MethodCard:
 
 
 def _conditions(part: Part, measured: Conditions) -> Conditions:
-    """Return the measured conditions with a part's subtitle and caveats, without its incomparable times."""
+    """Return the measured conditions with a part's subtitle and caveats. Only a main part keeps its times."""
     caveats = [
         caveat for caveat in measured.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
     ]  # the part has one caveat for all
     description = ", ".join(filter(None, (part.subtitle, measured.part)))
+    if part.is_main:
+        return replace(measured, part=description, caveats=(*caveats, *part.caveats, _RUNTIMES))
     return replace(measured, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
 
 

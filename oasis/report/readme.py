@@ -1,20 +1,22 @@
 """Fill the README's tables from the stored rows, so that it repeats no figure by hand."""
 
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pandas as pd
 
 from oasis.errors import UserError
 from oasis.files.markdown import markdown_table
-from oasis.report.board.measured import scored_datasets
+from oasis.report.board import datasets
+from oasis.report.board.cells import BUSY, Cell
+from oasis.report.board.columns import family
+from oasis.report.board.measured import REDUCED, scored_datasets
 from oasis.report.board.rows import Rows
 from oasis.report.escaping import escape_markdown
-from oasis.report.table_formats import markdown_board
 
-BLOCK = re.compile(r"(<!-- generated: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
-SHOWN = ("lpips", "psnr", "time")
+BLOCK = re.compile(r"(<!-- generated: ([^\n]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+"""A generated table: "speed", or columns of the leaderboard such as "videolq:niqe reds4-bi:time"."""
+REAL_FOOTAGE = "videolq"
 
 
 def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
@@ -25,30 +27,62 @@ def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
 
 
 def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
-    """Return the README beside a report with its new text, if a `BLOCK` ("speed" or a dataset) is out of date."""
+    """Return the README beside a report with its new text, if a `BLOCK` is out of date."""
     path, stored = folder.resolve().parent / "README.md", folder / "redundancy"
     text = path.read_text(encoding="utf-8") if path.is_file() and (stored / "key_frames.csv").is_file() else ""
-    current = BLOCK.sub(lambda block: f"{block[1]}\n{_table(block[2], rows, stored)}\n\n{block[3]}", text)
+
+    def regenerate(block: re.Match[str]) -> str:
+        table = _speed_table(rows, stored) if block[2] == "speed" else _short_leaderboard(rows, block[2].split())
+        return f"{block[1]}\n{table}\n\n{block[3]}"
+
+    current = BLOCK.sub(regenerate, text)
     return {} if current == text else {path: current}
 
 
-def _table(name: str, rows: Rows, stored: Path) -> str:
-    if scored := scored_datasets(rows).get(name):
-        shown = [one._replace(main=one.main and one.key.startswith(SHOWN)) for one in scored.table.columns]
-        short = markdown_board(replace(scored.table, columns=tuple(shown)), lambda line: escape_markdown(line.title))
-        return f"*{escape_markdown(scored.table.title)}:*\n\n{short.strip()}"
-    if name != "speed":
-        raise UserError(f"README.md has a generated table of {name!r}, which has no scores. Remove that block.")
-    (vid4, videolq), lines = key_frame_rows(stored), []
-    for network, clips in vid4.groupby("network", sort=False):
-        title = rows.cards[network].title if network in rows.cards else str(network)
-        psnr, lpips = ((clips[f"key_frames_{key}"] - clips[f"original_{key}"]).mean() for key in ("psnr", "lpips"))
-        speeds = map(_speed, (clips, videolq[videolq["network"] == network]))
-        lines.append([escape_markdown(title.partition(" (")[0]), *speeds, f"{psnr:+.2f} dB", f"{lpips:+.3f}"])
-    return markdown_table(["Network", "Vid4", "Real footage (VideoLQ)", "PSNR-Y, Vid4", "LPIPS, Vid4"], lines, "lr")
+def _column(rows: Rows, name: str) -> tuple[str, dict[str, Cell]]:
+    """Return the heading of the leaderboard's column DATASET:METRIC, and its values by method in the table's order."""
+    dataset, _, key = name.partition(":")
+    if scored := scored_datasets(rows).get(dataset):
+        table = scored.table
+        for index in table.main_indices:
+            if family(table.columns[index].key) == key:
+                cells = {line.method: line.cells[index] for line in table.lines if pd.notna(line.cells[index].value)}
+                return table.columns[index].head, cells
+    raise UserError(f"README.md has a generated column {name!r}, which the leaderboard lacks. Use DATASET:METRIC.")
 
 
-def _speed(clips: pd.DataFrame) -> str:
-    before, after, frames = clips[["original_seconds", "key_frames_seconds", "frames"]].sum()
-    computed = clips["computed"] @ clips["frames"]
-    return f"**{before / after:.1f}x** ({computed:.0f}/{frames:.0f})" if frames else "\N{EN DASH} (not measured)"
+def _short_leaderboard(rows: Rows, names: list[str]) -> str:
+    """Return the original methods that have all columns. Ranks are not marked, because others are left out."""
+    headings, columns = zip(*(_column(rows, name) for name in names), strict=True)
+    titles = [datasets.title(name.partition(":")[0]) for name in names]
+    if len(set(titles)) > 1:
+        headings = tuple(f"{title}: {heading}" for title, heading in zip(titles, headings, strict=True))
+    lines = [
+        [_title(rows, method), *(_unranked(cells[method]) for cells in columns)]
+        for method in columns[0]
+        if not method.endswith(REDUCED) and all(method in cells for cells in columns)
+    ]
+    return markdown_table(["Method", *map(escape_markdown, headings)], lines, "lr")
+
+
+def _unranked(cell: Cell) -> str:
+    return escape_markdown(cell.text) + (BUSY if cell.sign == BUSY else "")
+
+
+def _speed_table(rows: Rows, stored: Path) -> str:
+    """Return the networks whose reduced copies are both in the atlas, on Vid4, and in the leaderboard's VideoLQ."""
+    (_, seconds), (_, niqe) = (_column(rows, f"{REAL_FOOTAGE}:{key}") for key in ("time", "niqe"))
+    lines = []
+    for name, clips in key_frame_rows(stored)[0].groupby("network", sort=False):
+        network, copy = str(name), f"{name}{REDUCED}"
+        if {network, copy} <= seconds.keys() & niqe.keys():
+            psnr, lpips = ((clips[f"key_frames_{key}"] - clips[f"original_{key}"]).mean() for key in ("psnr", "lpips"))
+            on_vid4 = clips["original_seconds"].sum() / clips["key_frames_seconds"].sum()
+            on_footage, change = seconds[network].value / seconds[copy].value, niqe[copy].value - niqe[network].value
+            vid4 = f"**{on_vid4:.1f}x**", f"{psnr:+.2f} dB", f"{lpips:+.3f}"
+            lines.append([_title(rows, network), *vid4, f"**{on_footage:.1f}x**", f"{change:+.2f}"])
+    return markdown_table(["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓", "Real footage (VideoLQ)", "NIQE ↓"], lines, "lr")
+
+
+def _title(rows: Rows, method: str) -> str:
+    return escape_markdown(rows.cards[method].title.partition(" (")[0])

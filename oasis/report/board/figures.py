@@ -1,6 +1,7 @@
 """The figures of the leaderboard: quality against time, FLOPs, attention time and head routing."""
 
 import itertools
+import re
 import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -58,7 +59,8 @@ def find_plots(rows: Rows) -> list[Plot]:
     points, plots = quality_and_time(rows), list[Plot]()
     for dataset, part in points.groupby("dataset", sort=False, observed=True) if len(points) else ():
         name = f"quality-time-{len(plots) + 1}" if plots else "quality-time"
-        text = "Top left is better; bars span the 20th to 80th percentile of the time."
+        bars = "; bars span the 20th to 80th percentile of the time" if (part["p80"] > part["p20"]).any() else ""
+        text = f"Top left is better{bars}."
         plots.append(Plot(name, "Quality against time", text, draw_quality, part, str(dataset)))
     plots += [
         Plot(
@@ -106,7 +108,7 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
             parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()
-    short = {name: card.title.partition(" (")[0] for name, card in rows.cards.items()}
+    short = {name: re.sub(r" \(.*?\)", "", card.title) for name, card in rows.cards.items()}
     counts = Counter(short.values())
     titles = {name: title if counts[title] == 1 else rows.cards[name].title for name, title in short.items()}
     both = pd.concat(parts, ignore_index=True)
@@ -129,9 +131,11 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
     """
     names, (title, _, ylabel) = sorted(table["title"].unique()), table["panel"].iloc[0].rpartition("\n")
     colours = dict(zip(names, charts.palette(len(names)), strict=True))
-    figure = Figure(figsize=size, layout="constrained") if size else _figure(2.6, title)
+    figure = Figure(figsize=size, layout="constrained") if size else _figure(min(max(2.6, 0.36 * len(names)), 6), title)
     axes = figure.subplots()
     axes.hlines(table["mean"], table["p20"], table["p80"], color="0.6", linewidth=1)
+    for _, pair in table.groupby(table["method"].str.removesuffix(measured.REDUCED)):
+        axes.plot(pair["p50"], pair["mean"], ":", color="0.5", linewidth=1, zorder=0)
     sns.scatterplot(table, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
     for row in table.sort_values("mean").to_dict("records"):
         axes.annotate(

@@ -36,6 +36,8 @@ NOT_SCORED = "not scored"
 GAPS = {"time": "not timed", "flops": "not counted", "parameters": "unknown"}
 DEMONSTRATION = "oasis-tiny"
 """What the names of the packaged demonstration models start with."""
+REDUCED = "-reduced"
+"""What the name of a network's reduced copy adds to its name."""
 TUNING_SET = "vid4"
 """The dataset on whose crops their training was tuned; see their model card."""
 

@@ -353,6 +353,18 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
     assert all("another run" in section for section in sections)
 
 
+def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
+    for method, psnr, seconds in (("one", 30.0, 4.0), ("one-reduced", 29.9, 1.0), ("two", 31.0, 9.0)):
+        board_rows.card(tmp_path, method)
+        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+        write_scores(tmp_path, method, "videolq", {"000": psnr})
+    loaded = rows.load(tmp_path / "results", tmp_path / "methods")
+    (plot,) = figures.find_plots(loaded)
+    lines = [sorted(line.get_xydata().tolist()) for line in plot.draw(plot.rows).axes[0].lines]
+    assert [line for line in lines if len(line) > 1] == [[[1.0, 29.9], [4.0, 30.0]]]
+    assert ["no plot" in section for section in leaderboard.markdown(loaded).split("\n## ")[1:3]] == [True, False]
+
+
 def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
     for method, psnr, first_row in (("one", 30.0, 0), ("two", 31.0, 0), ("inner", 40.0, 8)):
         board_rows.card(tmp_path, method)

@@ -9,9 +9,12 @@ import pandas as pd
 import pytest
 
 from oasis.cli import main
+from oasis.report.board import rows
+from oasis.report.readme import outdated_readme
 
 ROOT = Path(__file__).parents[3]
 README = "Before.\n\n<!-- generated: speed -->\nold\n<!-- end -->\n\nAfter.\n"
+COLUMNS = "videolq:niqe own-set:psnr videolq:time"
 KEY_FRAMES = """\
 network,step,clip,frames,computed,original_seconds,key_frames_seconds,original_psnr,key_frames_psnr,original_lpips,key_frames_lpips
 one,1,city,10,0.2,6,1,30,30.5,0.2,0.21
@@ -24,9 +27,21 @@ other,1,city,10,0.5,4,2,30,30,0.2,0.2
 """
 
 
+def table_rows(text: str) -> list[str]:
+    return [line for line in text.splitlines() if line.startswith("|")][2:]
+
+
+def score_on_videolq(folder: Path, method: str, niqe: float, seconds: float) -> None:
+    scores = board_rows.of_values(method, [niqe - 1, niqe + 1], dataset="videolq", measure="niqe@pyiqa")
+    board_rows.scores(folder, f"{method}-videolq.csv", scores, fingerprint={"bench": {"seconds": seconds}})
+
+
 @pytest.fixture
 def reports(tmp_path: Path) -> Path:
-    folder = board_rows.board(tmp_path / "reports", {"one": [30.0, 31.0]})
+    psnr = {"one": [30.0, 31.0], "one-reduced": [30.0, 30.0], "two": [20.0, 22.0], "other": [25.0, 25.0]}
+    folder = board_rows.board(tmp_path / "reports", psnr)
+    for method, niqe, seconds in (("one", 6.0, 3.0), ("one-reduced", 6.25, 2.0), ("two", 5.0, 9.0)):
+        score_on_videolq(folder, method, niqe, seconds)
     (folder / "redundancy").mkdir()
     (folder / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES)
     (tmp_path / "README.md").write_text(README)
@@ -39,19 +54,25 @@ def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.C
     assert main(command) == 0
     text = readme.read_text(encoding="utf-8")
     assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
-    assert "| One | **3.0x** (20/40) | **1.5x** (30/40) | +0.20 dB | +0.010 |" in text
-    assert "| other | **2.0x** (5/10) | \N{EN DASH} (not measured) |" in text
+    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | **1.5x** | +0.25 |"]
     assert main([*command, "--stale"]) == 0
-    (reports / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES.replace("035,20,0.5,3", "035,20,0.5,9"))
+    (reports / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES.replace("city,10,0.2,6", "city,10,0.2,9"))
     capsys.readouterr()
     assert main([*command, "--stale"]) == 1
     assert [line.partition(":")[0] for line in capsys.readouterr().out.splitlines()] == [str(readme)]
     assert readme.read_text(encoding="utf-8") == text
 
 
-def test_a_table_without_rows_is_refused(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (reports.parent / "README.md").write_text(README.replace("speed", "udm10"))
-    assert main(["report", "--folder", str(reports)]) == 2 and "udm10" in capsys.readouterr().err
+def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path) -> None:
+    (reports.parent / "README.md").write_text(README.replace("speed", COLUMNS))
+    (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
+    assert table_rows(text) == ["| Two | 5.00 | 21.00 | 9.00 s |", "| One | 6.00 | 30.50 | 3.00 s |"]
+
+
+@pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
+def test_a_column_without_rows_is_refused(column: str, reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (reports.parent / "README.md").write_text(README.replace("speed", column))
+    assert main(["report", "--folder", str(reports)]) == 2 and column in capsys.readouterr().err
 
 
 def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> None:

@@ -1,0 +1,62 @@
+"""The script behind the leaderboard's main tables, on a small stand-in for REDS4 and a published network."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import board_of_parts
+import pytest
+import scripts
+from messages import raises_about
+from mini_models import moving
+
+from oasis import cli, video
+from oasis.keyframes.settings import KeyFrameSettings
+from oasis.networks import loader
+from oasis.networks.reduced.recipe import add_key_frames, save_reduced
+from oasis.report.board import rows
+from oasis.report.board.measured import measured_tables
+
+
+def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(published, tmp_path, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("rlfn")))
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.chdir(tmp_path)
+    Path("data/testsets/vid4").mkdir(parents=True)
+    for path in ("data/011.mkv", "data/testsets/vid4/city.mkv"):
+        video.write_clip(path, moving(1, 192, 256).expand(6, -1, -1, -1), 25)
+    small = {"files": {"REDS4/GT/011.mkv": "011.mkv"}, "networks": ["rlfn"], "metrics": "psnr", "outputs": {}}
+    parts = {name: replace(board_of_parts.PARTS[name], **small) for name in ("reds4-bi", "reds4-real")}
+    monkeypatch.setattr(board_of_parts, "PARTS", parts)
+    analysed = []
+
+    def analyse(commands):
+        if commands[0][0] == "bench":
+            return scripts.run_commands(commands)
+        args = cli._MainParser().parse_args(list(map(str, commands[-1])))
+        analysed.append(args.model)
+        original = loader.load(args.model)
+        save_reduced(args.out / "reduced", original, original.model, [], {})
+        add_key_frames(args.out / "reduced", KeyFrameSettings())
+        (args.out / "redundancy.json").touch()
+        return None
+
+    monkeypatch.setattr(board_of_parts, "run_commands", analyse)
+    board_of_parts.benchmark_parts(None, Path("work"), Path("out"), Path("data"))
+    stored = rows.load(Path("out/results"), Path("out/methods"))
+    tables = measured_tables(stored)
+    assert analysed == ["rlfn"] and [table.name for table in tables] == list(parts)
+    for table in tables:
+        keys = [column.key for column in table.columns]
+        cells = {line.method: dict(zip(keys, line.cells, strict=True)) for line in table.lines}
+        stated = stored.conditions[f"results/measured/rlfn-reduced-{table.name}.csv"]
+        assert all(cell.value > 0 for line in table.lines for cell in line.cells)
+        assert cells["rlfn-reduced"]["time"].value == stated.seconds
+        assert cells["rlfn-reduced"]["flops"].value == pytest.approx(stated.computed * cells["rlfn"]["flops"].value)
+    assert stored.conditions["results/measured/rlfn-reduced-reds4-bi.csv"].computed < 0.6
+
+
+@pytest.mark.parametrize(("part", "facts"), [("reds5", "reds5 reds4-real"), ("videolq-044", "044.mkv exist")])
+def test_an_unknown_part_or_a_missing_file_is_rejected_before_any_work(part, facts, tmp_path):
+    with raises_about(facts):
+        board_of_parts.benchmark_parts([part], tmp_path / "work", tmp_path / "out", tmp_path)
+    assert not list(tmp_path.iterdir())
