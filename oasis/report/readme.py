@@ -71,17 +71,19 @@ def _unranked(cell: Cell) -> str:
 
 def _speed_table(rows: Rows, stored: Path) -> str:
     """Return the networks whose reduced copies are both in the atlas, on Vid4, and in the leaderboard's VideoLQ."""
-    (_, seconds), (_, niqe) = (_column(rows, f"{REAL_FOOTAGE}:{key}") for key in ("time", "niqe"))
+    seconds, niqe, clipiqa = (_column(rows, f"{REAL_FOOTAGE}:{key}")[1] for key in ("time", "niqe", "clipiqa"))
     lines = []
     for name, clips in key_frame_rows(stored)[0].groupby("network", sort=False):
         network, copy = str(name), f"{name}{REDUCED}"
-        if {network, copy} <= seconds.keys() & niqe.keys():
+        if {network, copy} <= seconds.keys() & niqe.keys() & clipiqa.keys():
             psnr, lpips = ((clips[f"key_frames_{key}"] - clips[f"original_{key}"]).mean() for key in ("psnr", "lpips"))
             on_vid4 = clips["original_seconds"].sum() / clips["key_frames_seconds"].sum()
-            on_footage, change = seconds[network].value / seconds[copy].value, niqe[copy].value - niqe[network].value
+            on_footage = seconds[network].value / seconds[copy].value
+            changes = (f"{cells[copy].value - cells[network].value:+.3f}" for cells in (niqe, clipiqa))
             vid4 = f"**{on_vid4:.1f}x**", f"{psnr:+.2f} dB", f"{lpips:+.3f}"
-            lines.append([_title(rows, network), *vid4, f"**{on_footage:.1f}x**", f"{change:+.2f}"])
-    return markdown_table(["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓", "Real footage (VideoLQ)", "NIQE ↓"], lines, "lr")
+            lines.append([_title(rows, network), *vid4, f"**{on_footage:.1f}x**", *changes])
+    headings = ["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓", "Real footage (VideoLQ)", "NIQE ↓", "CLIP-IQA ↑"]
+    return markdown_table(headings, lines, "lr")
 
 
 def _title(rows: Rows, method: str) -> str:

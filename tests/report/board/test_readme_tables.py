@@ -33,6 +33,7 @@ def table_rows(text: str) -> list[str]:
 
 def score_on_videolq(folder: Path, method: str, niqe: float, seconds: float) -> None:
     scores = board_rows.of_values(method, [niqe - 1, niqe + 1], dataset="videolq", measure="niqe@pyiqa")
+    scores += board_rows.of_values(method, [seconds / 10] * 2, dataset="videolq", measure="clipiqa@dove")
     board_rows.scores(folder, f"{method}-videolq.csv", scores, fingerprint={"bench": {"seconds": seconds}})
 
 
@@ -54,7 +55,7 @@ def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.C
     assert main(command) == 0
     text = readme.read_text(encoding="utf-8")
     assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
-    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | **1.5x** | +0.25 |"]
+    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | **1.5x** | +0.250 | -0.100 |"]
     assert main([*command, "--stale"]) == 0
     (reports / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES.replace("city,10,0.2,6", "city,10,0.2,9"))
     capsys.readouterr()
