@@ -79,7 +79,7 @@ def _speed_table(rows: Rows, stored: Path) -> str:
             psnr, lpips = ((clips[f"key_frames_{key}"] - clips[f"original_{key}"]).mean() for key in ("psnr", "lpips"))
             on_vid4 = clips["original_seconds"].sum() / clips["key_frames_seconds"].sum()
             on_footage = seconds[network].value / seconds[copy].value
-            changes = (f"{cells[copy].value - cells[network].value:+.3f}" for cells in (niqe, clipiqa))
+            changes = (f"{cells[copy].value - cells[network].value:+z.3f}" for cells in (niqe, clipiqa))
             vid4 = f"**{on_vid4:.1f}x**", f"{psnr:+.2f} dB", f"{lpips:+.3f}"
             lines.append([_title(rows, network), *vid4, f"**{on_footage:.1f}x**", *changes])
     headings = ["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓", "Real footage (VideoLQ)", "NIQE ↓", "CLIP-IQA ↑"]
