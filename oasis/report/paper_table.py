@@ -141,7 +141,7 @@ def _remarks(column: Column) -> Iterator[str]:
     if parts.crop:
         yield f"{parts.crop} border pixels cropped"
     if isinstance(parts.frames, slice) and parts.frames.step:
-        yield f"computed on one frame in {parts.frames.step}"
+        yield f"computed on one {'frame' if column.measure.single_frames else 'pair of frames'} in {parts.frames.step}"
     if family(column.key) in WON_BY_BLUR:
         yield "favours blurry outputs"
     if family(column.key) == "ewarp_excess":

@@ -15,6 +15,7 @@ import seaborn as sns
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
+from matplotlib.path import Path as Curve
 from matplotlib.text import Annotation, Text
 from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
 from matplotlib.transforms import Bbox
@@ -166,22 +167,24 @@ def _label_log_axis(axes: Axes) -> None:
 
 
 def _separate_labels(figure: Figure, panels: Iterable[Axes]) -> None:
-    """Move each label to the nearest position inside its panel where it covers no point and no other label."""
+    """Move each label to the nearest position inside its panel where it covers no point, line or other label."""
     figure.draw_without_rendering()
     figure.set_layout_engine("none")  # another layout would move the points away from under them
     for axes in panels:
         labels = [text for text in axes.texts if isinstance(text, Annotation)]
         points = axes.transData.transform([label.xy for label in labels])
         taken = [Bbox.from_bounds(x - 5, y - 5, 10, 10) for x, y in points]
+        lines = [axes.transData.transform_path(line.get_path()) for line in axes.lines]
         for label in labels:
-            taken.append(_place_label(label, axes.get_window_extent().expanded(0.92, 1), taken))
+            taken.append(_place_label(label, axes.get_window_extent().expanded(0.92, 1), taken, lines))
 
 
-def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox]) -> Bbox:
+def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox], lines: list[Curve]) -> Bbox:
     for up, (right, side) in itertools.product(LABEL_RISES, ((6, "left"), (-6, "right"))):
         label.set(position=(right, up), horizontalalignment=side)
         box = Text.get_window_extent(label)  # without its line to the point
-        if panel.contains(box.x0, box.y0) and panel.contains(box.x1, box.y1) and not box.count_overlaps(taken):
+        is_covering = box.count_overlaps(taken) or any(line.intersects_bbox(box, filled=False) for line in lines)
+        if panel.contains(box.x0, box.y0) and panel.contains(box.x1, box.y1) and not is_covering:
             break
     return box.expanded(1.2, 1)  # text is wider at the resolution of the saved file
 

@@ -262,9 +262,7 @@ class ScoredDataset:
 
     def _caveats(self) -> Iterator[str]:
         yield from dict.fromkeys(caveat for conditions in self.conditions.values() for caveat in conditions.caveats)
-        aligned = self.means[~self.means["align"].isin(("none", ""))].drop_duplicates(["method", "align"])
-        for policy, part in aligned.groupby("align", observed=True):
-            yield _describe_policy(str(policy), list(part["method"]), len(part) == len(self.conditions))
+        yield from self._alignment_caveats()
         apart = self.means[self.means["apart"] != ""].drop_duplicates(["method", "apart"])
         for row in apart.to_dict("records"):
             yield f"{self.rows.cards[row['method']].title} is not ranked ({row['apart']})"
@@ -274,6 +272,20 @@ class ScoredDataset:
             yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
         if self._has_one_clip and len(self.conditions) > 1:
             yield "With one clip, no difference can be tested for significance"
+
+    def _alignment_caveats(self) -> Iterator[str]:
+        """Yield the `--align` options that all methods share, and then those that only some have."""
+        aligned = self.means[~self.means["align"].isin(("none", ""))].drop_duplicates(["method", "align"])
+        options = [str(policy).split(";") for policy in aligned["align"]]
+        shared = []
+        if len(aligned) == aligned["method"].nunique() == len(self.conditions):
+            shared = [option for option in options[0] if all(option in others for others in options)]
+        if shared:
+            yield _describe_policy(";".join(shared), list(aligned["method"]), True)
+        remaining = [";".join(option for option in policy if option not in shared) for policy in options]
+        for policy, part in aligned.assign(align=remaining).groupby("align"):
+            if policy:
+                yield _describe_policy(str(policy), list(part["method"]), len(part) == len(self.conditions))
 
     def _key_frame_caveats(self) -> Iterator[str]:
         """Yield which costs depend on the content. Rows of earlier versions have no computed share."""

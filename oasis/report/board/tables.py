@@ -29,6 +29,7 @@ def contents(rows: Rows) -> dict[str, Any]:
     measured = measured_tables(rows)
     return {
         "measured": measured,
+        "omitted": omitted_columns(measured),
         "shared_notes": list(shared_notes(measured)),
         "unmeasured": unmeasured_datasets(rows),
         "signs": SIGNS,
@@ -40,6 +41,15 @@ def contents(rows: Rows) -> dict[str, Any]:
         "irreproducible": registry.IRREPRODUCIBLE,
         "problems": rows.problems,
     }
+
+
+def omitted_columns(measured: Sequence[BoardTable]) -> list[str]:
+    """Return why columns are left out, once per column; runs word the same reason differently."""
+    notes: dict[str, str] = {}
+    for table in measured:
+        for note in table.notes:
+            notes.setdefault(note.partition(" (")[0], note)
+    return list(notes.values())
 
 
 def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:

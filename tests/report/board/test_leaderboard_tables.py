@@ -14,10 +14,11 @@ import pandas as pd
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from matplotlib.text import Text
 
 from oasis.data import cards
 from oasis.files.tables import Timing, write_rows
-from oasis.report import escaping, leaderboard
+from oasis.report import escaping, leaderboard, paper_table
 from oasis.report.board import figures, rows, statistics, tables
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours
@@ -363,6 +364,45 @@ def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
     lines = [sorted(line.get_xydata().tolist()) for line in plot.draw(plot.rows).axes[0].lines]
     assert [line for line in lines if len(line) > 1] == [[[1.0, 29.9], [4.0, 30.0]]]
     assert ["no plot" in section for section in leaderboard.markdown(loaded).split("\n## ")[1:3]] == [True, False]
+
+
+def test_no_label_lies_on_the_line_to_a_reduced_copy(tmp_path: Path) -> None:
+    points = (("one", 30.0, 9.0), ("one-reduced", 30.0, 1.0), ("two", 29.95, 2.0), ("low", 28.0, 0.1))
+    for method, psnr, seconds in points:
+        board_rows.card(tmp_path, method)
+        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+    (plot,) = figures.find_plots(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (axes,) = plot.draw(plot.rows).axes
+    (left, height), (right, _) = axes.transData.transform([(1.0, 30.0), (9.0, 30.0)])
+    boxes = [Text.get_window_extent(label) for label in axes.texts]
+    assert len(boxes) == 4
+    assert not [box for box in boxes if box.y0 < height < box.y1 and box.x0 < right and box.x1 > left]
+
+
+def test_a_column_that_several_tables_lack_is_explained_once(tmp_path: Path) -> None:
+    board_rows.card(tmp_path, "one")
+    for dataset, reason in (("first", "no weights"), ("second", "weights were not found")):
+        lacking = board_rows.score(dataset=dataset, measure="musiq@pyiqa", status="unavailable", reason=reason)
+        board_rows.scores(tmp_path, f"{dataset}.csv", [board_rows.score(dataset=dataset), lacking])
+    assert leaderboard.markdown(rows.load(tmp_path / "results", tmp_path / "methods")).count("musiq@") == 1
+
+
+@pytest.mark.parametrize(("metric", "unit"), [("niqe@basicsr", "frame"), ("ewarp@dis-output-full-occ-x1000", "pair")])
+def test_the_caption_says_what_a_metric_samples(tmp_path: Path, metric: str, unit: str) -> None:
+    root = board_rows.board(tmp_path, {"one": [1.0]}, measure=f"{metric}-every3")
+    loaded = rows.load(root / "results", root / "methods")
+    assert re.search(rf"one {unit}\b.* in 3", paper_table.as_latex(paper_table.paper_tables(loaded, all_metrics=True)))
+
+
+def test_an_alignment_option_of_all_methods_is_stated_once(tmp_path: Path) -> None:
+    matrix = "matrix:output=601,reference=601"
+    for method, align in (("first", matrix), ("second", matrix), ("shifted", f"{matrix};as-is")):
+        board_rows.card(tmp_path, method)
+        board_rows.scores(tmp_path, f"{method}.csv", board_rows.of_values(method, [30.0, 31.0], align=align))
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    common, exception = table.caveats
+    assert matrix in common and not re.search("first|second|shifted|as-is", common)
+    assert "shifted" in exception and "as-is" in exception and matrix not in exception
 
 
 def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
