@@ -92,14 +92,14 @@ PARTS = {
         files={f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ},
         networks=NETWORKS,
         limit=10,
-        metrics="musiq@pyiqa-every10,clipiqa@dove-every10,niqe@basicsr-every5,dover@fused,"
+        metrics="musiq@pyiqa-every10,clipiqa@dove-every5,niqe@basicsr-every5,dover@fused,"
         "ewarp@dis-output-full-occ-x1000-every3,sharpness@laplacian",
         align="as-is",
         is_main=True,
         caveats=(
             "The frames are whole (640x360 to 720x480), from the repositories of RealBasicVSR and DOVE",
-            "Of each clip, CLIP-IQA scores the first frame, which is always a key frame; NIQE also scores the sixth, "
-            "and the warping error three of the nine pairs",
+            "Of each clip, CLIP-IQA and NIQE score the first frame, which is always a key frame, and the sixth; "
+            "the warping error scores three of the nine pairs",
         ),
     ),
     "reds4-bi": replace(
