@@ -48,7 +48,7 @@ def omitted_columns(measured: Sequence[BoardTable]) -> list[str]:
     notes: dict[str, str] = {}
     for table in measured:
         for note in table.notes:
-            notes.setdefault(note.partition(" (")[0], note)
+            notes.setdefault(note.partition(" is missing")[0], note)
     return list(notes.values())
 
 
