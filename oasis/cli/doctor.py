@@ -18,6 +18,7 @@ from oasis.model.attention import BACKENDS, attend
 from oasis.model.loading import load_model
 from oasis.routing import FRAME, GLOBAL, window
 from oasis.routing.grid import Grid
+from oasis.score.devices import describe_device, unusable_gpu
 from oasis.video import ffmpeg
 
 PACKAGES = (
@@ -31,13 +32,14 @@ TOLERANCES = {torch.float32: 1e-2, torch.bfloat16: 1e-1}
 
 def check_machine() -> Iterator[str]:
     """Run every check and yield one line for each. Failures are reported in the line, not raised."""
+    gpu_problem = unusable_gpu()
     has_cuda = torch.cuda.is_available()
     compiler = shutil.which("g++") or shutil.which("c++")
     triton = importlib.util.find_spec("triton")
     checks: list[tuple[str, str, Callable[[], str]]] = [
         *(("package", name, partial(metadata.version, name)) for name in PACKAGES),
         ("device", "cpu", lambda: f"{torch.get_num_threads()} threads, {torch.backends.cpu.get_cpu_capability()}"),
-        ("device", "cuda", _describe_cuda if has_cuda else lambda: f"none (torch {torch.__version__})"),
+        ("device", "cuda", lambda: f"FAILS: A GPU CANNOT BE USED: {gpu_problem}" if gpu_problem else _describe_cuda()),
         *(
             ("attention", f"{backend} on {device}", partial(_try_backend, backend, device))
             for device in ("cpu", "cuda")[: 1 + has_cuda]
@@ -71,7 +73,9 @@ def _line(kind: str, name: str, check: Callable[[], str]) -> str:
 
 
 def _describe_cuda() -> str:
-    return f"{torch.cuda.get_device_name()}, CUDA {torch.version.cuda}, cuDNN {torch.backends.cudnn.version()}"
+    if not torch.cuda.is_available():
+        return f"none (torch {torch.__version__})"
+    return f"{describe_device('cuda')}, CUDA {torch.version.cuda}, cuDNN {torch.backends.cudnn.version()}"
 
 
 def _try_backend(backend: str, device: str) -> str:

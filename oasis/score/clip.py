@@ -22,6 +22,7 @@ from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
 from oasis.runs import dist
+from oasis.runs.failures import is_out_of_memory
 from oasis.runs.user_code import describe_bug
 from oasis.score import bit_depth, custom_meter, pairing, registry
 from oasis.score.align import check, policy
@@ -61,19 +62,25 @@ class ClipFacts:
 
 @dataclass(frozen=True, kw_only=True)
 class ClipScores:
-    """The outcome of a job."""
+    """The outcome of a job. `mismatch` is the finding of the alignment check, if that failed the clip."""
 
     facts: ClipFacts = field(default_factory=ClipFacts)
     values: dict[str, Result] = field(default_factory=dict)
+    mismatch: str = ""
 
 
 def score_clip(job: ClipJob) -> ClipScores:
-    """Compute all metrics of a clip. Errors are never raised; they become the `reason` of results without a value."""
-    values: dict[str, Result] = {}
-    # Whatever is wrong with one clip must not stop the others.
-    with torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
-        return clips.scores()
-    return ClipScores(values=values)
+    """Compute all metrics of a clip.
+
+    Errors become the `reason` of results without a value. Only a lack of memory is raised, because the job may succeed
+    when it runs alone.
+    """
+    try:
+        with torch_threads(job.threads), _aligned_clips(job) as clips:
+            return clips.scores()
+    except Exception as error:  # whatever is wrong with one clip must not stop the others
+        mismatch = error.finding if isinstance(error, check.Mismatch) else ""
+        return ClipScores(values=_results_of_error(job.measures, error), mismatch=mismatch)
 
 
 def score_clips(
@@ -470,9 +477,13 @@ def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Itera
     try:
         yield
     except Exception as error:
-        result = _result_of_error(error)
-        # In a group, only one metric may be at fault, so do not cache the failure for all of them.
-        values |= dict.fromkeys(names, replace(result, lasting=result.lasting and len(names) == 1))
+        values |= _results_of_error(names, error)
+
+
+def _results_of_error(names: Sequence[str], error: Exception) -> dict[str, Result]:
+    result = _result_of_error(error)
+    # In a group, only one metric may be at fault, so do not cache the failure for all of them.
+    return dict.fromkeys(names, replace(result, lasting=result.lasting and len(names) == 1))
 
 
 def _limit_frame_values(results: dict[str, Result], has_deep_gt: bool = False) -> dict[str, Result]:
@@ -491,6 +502,10 @@ def _limit_frame_values(results: dict[str, Result], has_deep_gt: bool = False) -
 
 
 def _result_of_error(error: Exception) -> Result:
+    """Return the result that explains an error, or raise the lack of memory that caused it."""
+    cause = error.__cause__ if isinstance(error, UserError | Unavailable) else error
+    if cause and is_out_of_memory(cause):
+        raise cause from None
     is_explained = isinstance(error, Unavailable | ValueError | OSError)
     text = str(error) if is_explained and str(error) else f"{type(error).__name__}: {error}"
     if bug := describe_bug(error):
