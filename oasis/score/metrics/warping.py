@@ -30,7 +30,7 @@ class VisibleMotion(NamedTuple):
 class Protocol:
     """The source of the flow, and whether the rest is as in EvalCrafter: at half size, padded, summed over channels."""
 
-    by: Literal["raft", "raft-exact", "dis", "true"]
+    by: Literal["raft", "raft-things", "raft-exact", "dis", "true"]
     of: Literal["output", "reference"] = "reference"
     evalcrafter: bool = False
 
@@ -49,6 +49,7 @@ PROTOCOLS = {
     "lai-output-full-occ-x1000": Protocol(by="raft", of="output"),
     "dove-half-occ-x1000": Protocol(by="raft", of="output", evalcrafter=True),
     "dove-exact-half-occ-x1000": Protocol(by="raft-exact", of="output", evalcrafter=True),
+    "dove-released-half-occ-x1000": Protocol(by="raft-things", of="output", evalcrafter=True),
     "dis-full-occ-x1000": Protocol(by="dis"),
     "dis-output-full-occ-x1000": Protocol(by="dis", of="output"),
     "true-flow-x1000": Protocol(by="true"),
@@ -141,8 +142,8 @@ def _exact_motion(setting: Setting) -> Callable[[int, FramePair, FramePair], Vis
 
 def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
     if protocol.by != "dis":
-        is_exact = protocol.by == "raft-exact"
-        weights, sees = (flow.THINGS, RANGE_DIVIDED_TWICE) if is_exact else (flow.TORCHVISION, (-1.0, 1.0))
+        weights = flow.TORCHVISION if protocol.by == "raft" else flow.THINGS
+        sees = RANGE_DIVIDED_TWICE if protocol.by == "raft-exact" else (-1.0, 1.0)
         raft = flow.Raft(network=flow.load_raft(weights, setting.device), sees=sees, device=setting.device)
 
     def find(first: Frame, second: Frame) -> Float32[ndarray, "h w 2"]:

@@ -109,8 +109,9 @@ def test_masks_and_errors_of_both_published_scripts(shared, case):
     assert 1000 * np.mean(errors) == pytest.approx(outputs["B_ewarp_x1000"][0], rel=1e-4)
 
 
-@pytest.mark.slow
-def test_evalcrafters_value_end_to_end(shared, tmp_path, monkeypatch, recipe):
+@pytest.fixture
+def random_raft(shared, tmp_path, monkeypatch, recipe):
+    """Let the recipe's random weights stand for raft-things.pth, and return their configuration."""
     config = json.loads(shared("golden/ewarp/end_to_end_recipe_raft/config.json").read_text())
     mapping = json.loads(shared("golden/raft/large/mapping.json").read_text())
     state = official_state(recipe, mapping["shapes"], config["seed"])
@@ -119,6 +120,20 @@ def test_evalcrafters_value_end_to_end(shared, tmp_path, monkeypatch, recipe):
     path = tmp_path / "raft-things.pth"
     torch.save({f"module.{name}": tensor for name, tensor in state.items()}, path)
     monkeypatch.setattr(weights, "find_weights", {flow.THINGS: path}.__getitem__)
+    return config
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("size", "expected"), [((3, 266, 284), 2.619725), ((2, 257, 301), 2.616814)])
+def test_doves_released_value_end_to_end(random_raft, recipe, size, expected):
+    """VSREval 0.1.0 gives these values, and so does a CPU transcription of zhengchen1999/DOVE@1a499a84."""
+    name = "ewarp@dove-released-half-occ-x1000"
+    assert measured([name], recipe.formula_video(*size))[name].value == pytest.approx(expected, rel=2e-4)
+
+
+@pytest.mark.slow
+def test_evalcrafters_value_end_to_end(random_raft, recipe):
+    config = random_raft
     frames = recipe.formula_video(config["T"], config["H"], config["W"])
     twice, fair = (
         config["expected"][name] for name in ("official_quirk_images_0_1_into_raft", "images_0_255_into_raft")
@@ -248,6 +263,7 @@ def test_flow_of_the_output_and_of_the_reference_differ():
         ("lai-full-occ", flow.TORCHVISION, "reference", (-1, 1), False),
         ("lai-output-full-occ", flow.TORCHVISION, "output", (-1, 1), False),
         ("dove-half-occ", flow.TORCHVISION, "output", (-1, 1), True),
+        ("dove-released-half-occ", flow.THINGS, "output", (-1, 1), True),
         ("dove-exact-half-occ", flow.THINGS, "output", (-1, 2 / 255 - 1), True),
     ],
 )
