@@ -27,12 +27,19 @@ SPARED_BYTES = 20e9
 
 
 @contextlib.contextmanager
+def caching_in(folder: Path) -> Iterator[None]:
+    """Share the work on ground-truth frames with all processes that use `folder`. The caller deletes the folder."""
+    with mock.patch.dict(os.environ, {VARIABLE: str(folder.absolute())}):
+        yield
+
+
+@contextlib.contextmanager
 def caching_features(folder: Path) -> Iterator[None]:
     """Cache features in a hidden subfolder of `folder`, also in child processes, and remove that subfolder on exit."""
     folder = folder / ".oasis-features"
     shutil.rmtree(folder, ignore_errors=True)  # files left by a killed run may be truncated
     try:
-        with mock.patch.dict(os.environ, {VARIABLE: str(folder.absolute())}):
+        with caching_in(folder):
             yield
     finally:
         shutil.rmtree(folder, ignore_errors=True)
