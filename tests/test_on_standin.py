@@ -201,3 +201,12 @@ def test_clips_are_upscaled_in_every_way(device: Callable[..., str], workspace: 
             "pipeline @model @clip.mkv",
         ],
     )
+
+
+def test_the_oasis_models_get_the_tiles_of_the_cpu(device: Callable[..., str]) -> None:
+    program = (
+        "import standin, oasis\n"
+        "models = [oasis.load_model(n, device=d).model for n in ('tiny', 'tiny-routed') for d in ('cpu', 'cuda')]\n"
+        "print(*[f'{model.device.type}:{model.tiling(360, 640)}' for model in models])"
+    )
+    assert device("-c", program).split() == ["cpu:17x48x80", "cuda:17x48x80"] * 2

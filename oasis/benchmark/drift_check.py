@@ -7,7 +7,7 @@ from oasis import runs, video
 from oasis.benchmark.inputs import Clip, hash_if_readable
 from oasis.stack import drift
 from oasis.stack.build import build_stack, isolated
-from oasis.stack.interface import Frame, Output, numbered
+from oasis.stack.interface import Frame, Output, as_stepper, numbered
 from oasis.stack.restarts import with_restarts
 from oasis.upscale.network import Network
 from oasis.upscale.worker import downscale
@@ -44,7 +44,7 @@ def _first_drifting_frame(model: Network, clip: Clip, out: Path) -> int | None:
     def stored(frames: Iterable[Frame]) -> Iterator[Output]:
         return map(Output, frames, map(video.to_network, video.frame_tensors(out)))
 
-    outputs = with_restarts(stored, afresh, clip.name, TOLERANCE)(
+    outputs = with_restarts(as_stepper(stored), afresh, clip.name, TOLERANCE)(
         numbered(map(video.to_network, video.frame_tensors(clip.lq)))
     )
     return next((output.source.number for output in outputs if output.made == "restarted"), None)

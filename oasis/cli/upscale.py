@@ -72,8 +72,8 @@ OPTIONS = f"""
                             25)
     [for experts]
     --tile TxHxW            tile size in frames, rows and columns of the input (default: 17x48x80, or without --model
-                            the cheapest; on CUDA 17 whole frames; other networks take whole frames, BasicVSR and
-                            AnimeSR whole clips, your own video model 33 frames)
+                            on a CPU the cheapest; other networks take whole frames, BasicVSR and AnimeSR
+                            whole clips, your own video model 33 frames)
     --decoder-tile HxW      tile size of the Wan decoder, in latents; small tiles need less memory
     --decoder-overlap INT   overlap of the decoder's tiles, in latents (default: 4)
     --cuts                  detect scene cuts, and never upscale frames of two scenes together (default: yes, unless the

@@ -57,11 +57,10 @@ class Network(nn.Module):
     def tiling(self, height: int, width: int) -> Tiling:
         """Return the tiles to use by default, which callers halve where memory runs out.
 
-        They have the size that the model was trained at, if its configuration names one; else whole frames on CUDA.
+        They have the size that the model was trained at, if its configuration names one. Tiles change the
+        output, so they are the same on every device.
         """
-        if self.config.tile is not None:
-            return Tiling.of(*self.config.tile)
-        return Tiling.of(Tiling().frames, height, width) if self.device.type == "cuda" else Tiling()
+        return Tiling() if self.config.tile is None else Tiling.of(*self.config.tile)
 
     def padded(self, size: tuple[int, int, int]) -> tuple[int, int, int]:
         """Return the (t, h, w) that an LQ clip is padded to."""

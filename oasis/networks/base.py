@@ -53,6 +53,7 @@ class PublishedNetwork(nn.Module):
         return Capabilities(
             scale=self.scale,
             key_frames=self.key_frames,
+            isolated=self.isolated,
             crop_radius=partial(probes.measure_receptive_field, self),
             takes_crops=partial(probes.takes_crops, self),
             is_deterministic=partial(probes.is_deterministic, self),
@@ -129,18 +130,14 @@ class SingleImage(PublishedNetwork):
 
 
 class Recurrent(PublishedNetwork):
-    """A recurrent network, which implements `features_ahead` and `upscale_forward`.
-
-    The network's attribute `stored_channels` is the number of channels that it stores per frame until that frame is
-    upscaled, or 0 if it looks only one frame ahead.
-    """
+    """A recurrent network that implements `oasis.stack.capabilities.Recurrence`."""
 
     network: Any
 
     @property
     def capabilities(self) -> Capabilities:
         """What the network can do."""
-        return self._declare(context="recurrent", max_frames=1, is_resumable=True)
+        return self._declare(context="recurrent", max_frames=1, recurrence=self.network)
 
     def pieces(self, lq: Float[Tensor, "1 3 t h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
         """Yield the frames of the forward pass."""

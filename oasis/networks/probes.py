@@ -1,4 +1,4 @@
-"""Find out by trial what a model cannot declare: how far it sees, and whether it is deterministic."""
+"""Find out by trial what a model cannot declare: how far it sees, whether it draws noise or has a state."""
 
 import functools
 import weakref
@@ -9,12 +9,14 @@ import torch
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
+from torch.overrides import TorchFunctionMode
 
 from oasis.deploy.dispatch import GraphCall, remove_graphs
 from oasis.deploy.runtime import running_crops
 from oasis.keyframes.selection import CONTEXT, MIN_CONTEXT
 from oasis.networks.state import copy_module, seeded
 from oasis.runs.failures import is_out_of_memory
+from oasis.stack import drift
 
 _Result = TypeVar("_Result")
 MAX_RADIUS = 48
@@ -24,6 +26,8 @@ MAX_CROP_SHIFT = 1.5
 _STRIP = (16, 4 * MAX_RADIUS)  # rows and columns of the trial image; it is also tried turned
 _SHIFT = 5  # columns; no common stride or window divides it
 _ROUNDING = 1e-3  # of the range from -1 to 1; a level of 255 is 8 times as much
+_CLIP_SIDE = 64
+_SAMPLERS = frozenset({"rand", "rand_like", "randn", "randn_like", "normal", "normal_", "uniform_"})
 
 
 def _probe(trial: Callable[[Any], _Result]) -> Callable[[Any], _Result | None]:
@@ -81,7 +85,55 @@ def takes_crops(model: Any) -> bool:
 def is_deterministic(model: Any) -> bool:
     """Return whether two calls on one frame give the same output, up to rounding."""
     image = _noise(MIN_CONTEXT, MIN_CONTEXT)
-    return bool((_upscale(model, image) - _upscale(model, image)).abs().max() < _ROUNDING)
+    return not _differ(_upscale(model, image), _upscale(model, image))
+
+
+@_probe
+def carries_state(model: Any) -> bool:
+    """Return whether an output depends on frames that a restart would cut off, or on their number.
+
+    A whole-clip model that draws noise counts as stateless: a restart would only draw another sample.
+    """
+    length = 2 * drift.WINDOW + 3
+    clip = 0.5 * _noise(length * _CLIP_SIDE, _CLIP_SIDE).unflatten(1, (length, _CLIP_SIDE))
+    seems_stateful: bool = model.capabilities.context == "recurrent"  # also if its state is a random generator
+    with model.isolated():
+        with _SamplerWatch() as watch:
+            sample = _upscale_clip(model, clip[:, :3])
+        if watch.has_sampled or _differ(sample, _upscale_clip(model, clip[:, :3])):
+            return seems_stateful and _reaches_far(model, clip)
+        if seems_stateful or _reaches_far(model, clip):
+            return True
+        whole = _upscale_clip(model, clip)
+        start = _upscale_clip(model, clip[:, : drift.WINDOW])
+        end = _upscale_clip(model, clip[:, -drift.WINDOW :])
+        return _differ(whole[:, 0], start[:, 0]) or _differ(whole[:, -1], end[:, -1])
+
+
+class _SamplerWatch(TorchFunctionMode):
+    """Notices noise that is drawn from a fixed seed, and is therefore the same in every call."""
+
+    has_sampled = False
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        self.has_sampled |= function.__name__ in _SAMPLERS
+        return function(*args, **(kwargs or {}))
+
+
+def _reaches_far(model: Any, clip: Float[Tensor, "3 t h w"]) -> bool:
+    """Return whether NaN around a window of frames reaches its centre, or is removed, which leaves that unknown."""
+    marked = clip[:, : drift.WINDOW + 2].clone()
+    marked[:, [0, -1]] = torch.nan
+    reached = _upscale_clip(model, marked).isnan().any(0).flatten(1).any(1)
+    return bool(reached[len(reached) // 2] or not reached.any())
+
+
+def _differ(one: Tensor, other: Tensor) -> bool:
+    return not (one - other).abs().max() < _ROUNDING
+
+
+def _upscale_clip(model: Any, clip: Float[Tensor, "3 t h w"]) -> Float[Tensor, "3 t y x"]:
+    return model.forward(clip[None].to(model.device, model.dtype))[0].float()
 
 
 def _noise(height: int, width: int) -> Float[Tensor, "3 h w"]:
@@ -90,7 +142,7 @@ def _noise(height: int, width: int) -> Float[Tensor, "3 h w"]:
 
 
 def _upscale(model: Any, image: Float[Tensor, "3 h w"]) -> Float[Tensor, "3 y x"]:
-    return model.forward(image[None, :, None].to(model.device, model.dtype))[0, :, 0].float()
+    return _upscale_clip(model, image[:, None])[:, 0]
 
 
 def _radius_along_strip(model: Any, transposed: bool) -> int | None:

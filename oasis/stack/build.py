@@ -1,8 +1,7 @@
 """Build the stack of wrappers around a model. Everything that upscales, times or verifies video calls this."""
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
-from typing import Any
+from typing import TypedDict, Unpack
 
 import torch
 from jaxtyping import Shaped
@@ -11,11 +10,12 @@ from torch import Tensor
 from oasis import video
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.tiling import Tiling
-from oasis.stack.capabilities import capabilities_of
+from oasis.stack.capabilities import Model, SlidingWindow, capabilities_of
 from oasis.stack.checks import checked
-from oasis.stack.chunks import in_chunks
-from oasis.stack.cuts import in_scenes
-from oasis.stack.interface import Frame, Output, Stream, numbered
+from oasis.stack.chunking import Chunk, chunks
+from oasis.stack.chunks import ChunkStream, in_chunks, without_overlap
+from oasis.stack.cuts import with_cuts, with_windows
+from oasis.stack.interface import Frame, Output, Stream, as_stepper, as_stream, numbered
 from oasis.stack.key_frames import on_key_frames
 from oasis.stack.network import network, recurrent
 from oasis.stack.restarts import with_restarts
@@ -23,8 +23,19 @@ from oasis.stack.tiles import in_tiles
 from oasis.stack.unchanged import skipping_unchanged
 
 
+class StackOptions(TypedDict, total=False):
+    """The keyword arguments of `build_stack`."""
+
+    find_cuts: bool
+    restarts: bool
+    check: bool
+    key_frames: KeyFrameSettings | None
+    name: object
+    log: Callable[[str], object] | None
+
+
 def build_stack(
-    model: Any,
+    model: Model,
     tiling: Tiling | None,
     *,
     find_cuts: bool = True,
@@ -32,13 +43,14 @@ def build_stack(
     check: bool = True,
     key_frames: KeyFrameSettings | None = None,
     name: object = "the video",
-    log: Callable[[str], Any] | None = None,
+    log: Callable[[str], object] | None = None,
 ) -> Stream:
     """Return a model as a stream, inside every wrapper that its capabilities and the options allow.
 
     Args:
         model: The `model` of a `LoadedModel`.
-        tiling: The chunks and tiles. With None, the model computes every pixel, and gets the video as one clip.
+        tiling: The chunks and tiles. With None, the model gets whole frames, and the video as one clip; only key
+            frames are still chosen within the model's chunks.
         find_cuts: Start a new chunk at every scene cut.
         restarts: Restart the state of a recurrent network where it drifts.
         check: Raise UserError for an output that is not finite, or has a single colour.
@@ -48,53 +60,98 @@ def build_stack(
     """
     capabilities = capabilities_of(model)
     key_frames = key_frames or capabilities.key_frames
-    if tiling is not None:
-        stream = in_tiles(network(model), model, tiling, log)
-        if capabilities.is_frame_wise:
-            stream = skipping_unchanged(stream, capabilities, tiling)
-    elif capabilities.is_resumable:
-        stream = recurrent(model)
-    else:
-        stream = network(model, piecewise=capabilities.is_user_code and not (restarts or key_frames))
-    if restarts and capabilities.may_drift:
-        stream = with_restarts(stream, isolated(stream, model), name)
-    if check:
-        stream = checked(stream, name)
-    if key_frames:
-        stream = on_key_frames(stream, capabilities, key_frames)
+    inner = _wrapped(model, tiling, restarts=restarts, check=check, key_frames=key_frames, name=name, log=log)
+    if tiling is None and key_frames and capabilities.gives_single_frames:
+        tiling = model.tiling(1, 1)  # the length of a chunk does not depend on the frame size
     if tiling is None or (capabilities.is_frame_wise and not key_frames):  # nothing needs a scene or a chunk
-        return _on_device(stream, model)
-    stream = in_chunks(stream, tiling, is_frame_wise=capabilities.is_frame_wise)
-    return in_scenes(_on_device(stream, model), find_cuts=find_cuts)
-
-
-def upscale_frames(model: Any, frames: Shaped[Tensor, "t 3 h w"], **options: Any) -> Iterator[Output]:
-    """Upscale a clip in memory as `oasis upscale` does by default. The options are those of `build_stack`."""
-    has_tiling = hasattr(model, "tiling") and not capabilities_of(model).is_resumable
-    return build_stack(model, model.tiling(*frames.shape[2:]) if has_tiling else None, **options)(numbered(frames))
-
-
-def isolated(inner: Stream, model: Any) -> Stream:
-    """Let a call have no effect on other calls, be it through the state of the model or through random numbers."""
+        return lambda frames: inner(with_windows(frames, capabilities.sliding_window))
+    chunk_stream = _for_chunks(inner, model, key_frames)
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        outputs = inner(frames)
-        with model.isolated():
-            outputs = iter(list(outputs))
-        return outputs
+        marked = with_cuts(frames) if find_cuts else frames
+        return chunk_stream(plan_chunks(marked, tiling, capabilities.sliding_window), ())
 
     return stream
 
 
-def _on_device(inner: Stream, model: Any) -> Stream:
+def plan_chunks(frames: Iterable[Frame], tiling: Tiling, window: SlidingWindow | None) -> Iterator[Chunk[Frame]]:
+    """Divide frames whose scenes are marked into chunks, each of which has all the input that it needs."""
+    return chunks(((frame, frame.starts_scene) for frame in with_windows(frames, window)), tiling)
+
+
+def build_chunk_stack(model: Model, tiling: Tiling, *, restarts: bool, name: object) -> ChunkStream:
+    """Return the part of `build_stack` below `plan_chunks`, for a caller that skips or distributes chunks."""
+    key_frames = capabilities_of(model).key_frames
+    inner = _wrapped(model, tiling, restarts=restarts, check=True, key_frames=key_frames, name=name, log=None)
+    return _for_chunks(inner, model, key_frames)
+
+
+def upscale_frames(
+    model: Model, frames: Shaped[Tensor, "t 3 h w"], **options: Unpack[StackOptions]
+) -> Iterator[Output]:
+    """Upscale a clip in memory as `oasis upscale` does by default."""
+    tiling = None if capabilities_of(model).is_resumable else model.tiling(*frames.shape[2:])
+    return build_stack(model, tiling, **options)(numbered(frames))
+
+
+def isolated(inner: Stream, model: Model) -> Stream:
+    """Let a call have no effect on other calls, be it through the state of the model or through random numbers."""
+
+    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+        with capabilities_of(model).isolated():
+            return iter(list(inner(frames)))
+
+    return stream
+
+
+def _wrapped(
+    model: Model,
+    tiling: Tiling | None,
+    *,
+    restarts: bool,
+    check: bool,
+    key_frames: KeyFrameSettings | None,
+    name: object,
+    log: Callable[[str], object] | None,
+) -> Stream:
+    """Return the wrappers that work within a chunk."""
+    capabilities = capabilities_of(model)
+    restarts = restarts and not (capabilities.gives_single_frames or capabilities.is_tiled)
+    stepper = None
+    if tiling is not None:
+        stream = in_tiles(network(model), model, tiling, log)
+        if capabilities.is_frame_wise:
+            stream = skipping_unchanged(stream, capabilities, tiling)
+    elif capabilities.recurrence is not None:
+        stepper = recurrent(capabilities.recurrence)
+        stream = as_stream(stepper)
+    else:
+        stream = network(model, lazily=not restarts)  # a restart calls the model between two of its outputs
+    if restarts:
+        afresh = isolated(stream, model)
+        stream = with_restarts(stepper or as_stepper(stream), afresh, name, may_drift=lambda: capabilities.may_drift)
+    if check:
+        stream = checked(stream, name)
+    if key_frames:
+        stream = on_key_frames(stream, capabilities, key_frames)
+    return _on_device(stream, model)
+
+
+def _for_chunks(inner: Stream, model: Model, key_frames: KeyFrameSettings | None) -> ChunkStream:
+    if capabilities_of(model).gives_single_frames:
+        return without_overlap(inner, chunk_by_chunk=key_frames is not None)
+    return in_chunks(inner)
+
+
+def _on_device(inner: Stream, model: Model) -> Stream:
     """Convert levels to the range and the type of the model, move frames to its device, and turn gradients off."""
 
-    def converted(frame: Frame) -> Frame:
-        pixels = frame.pixels if frame.pixels.is_floating_point() else video.to_network(frame.pixels).to(model.dtype)
-        return replace(frame, pixels=pixels.to(getattr(model, "device", pixels.device)))
+    def converted(pixels: Tensor) -> Tensor:
+        values = pixels if pixels.is_floating_point() else video.to_network(pixels).to(model.dtype)
+        return values.to(model.device)
 
     @torch.no_grad()
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        yield from inner(map(converted, frames))
+        yield from inner(frame.transformed(converted) for frame in frames)
 
     return stream

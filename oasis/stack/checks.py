@@ -16,7 +16,8 @@ def checked(inner: Stream, name: object) -> Stream:
     """Raise UserError if a frame of the video `name` has NaN or infinity, or one colour although its input has not."""
 
     def check(output: Output) -> Output:
-        pixels, where = output.pixels, f"{name}: frame {output.source.number}: the network returned"
+        pixels = output.pixels
+        where = f"{name}: frame {output.source.number}: the network returned"
         # A fast path, with one read from the device: the full check takes as long as some networks.
         if output.made == "repeated" or pixels.sum().isfinite() & (_contrast(pixels[:, ::4, ::4]) >= _FLAT):
             return output

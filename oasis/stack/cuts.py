@@ -1,30 +1,40 @@
-"""Upscale each scene of a video on its own."""
+"""Find the scenes of a video, and keep sliding windows within them."""
 
 import itertools
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from jaxtyping import UInt8
 from numpy import ndarray
 
-from oasis.stack.interface import Frame, Output, Stream
+from oasis.stack.capabilities import SlidingWindow
+from oasis.stack.interface import Frame, twice
 
 
-def in_scenes(inner: Stream, *, find_cuts: bool) -> Stream:
-    """Call `inner` for each scene. One starts where a frame says so and, with `find_cuts`, at every hard cut."""
+def with_cuts(frames: Iterable[Frame]) -> Iterator[Frame]:
+    """Let a scene start at every hard cut, too."""
     from oasis.video.cuts import mark_scene_cuts  # the light package lacks its dependencies
 
-    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        scene = 0
+    for frame, is_cut in mark_scene_cuts(frames, _levels):
+        yield replace(frame, starts_scene=frame.starts_scene or is_cut)
 
-        def scene_of(marked: tuple[Frame, bool]) -> int:
-            nonlocal scene
-            scene += marked[0].starts_scene or marked[1]
-            return scene
 
-        for _, marked in itertools.groupby(mark_scene_cuts(frames, _levels if find_cuts else None), scene_of):
-            yield from inner(frame for frame, _ in marked)
+def with_windows(frames: Iterable[Frame], network: SlidingWindow | None) -> Iterator[Frame]:
+    """Give each frame its `window`, if there is such a network, so that any chunk or process can upscale it exactly."""
+    if network is None:
+        yield from frames
+        return
+    cuts = 0
 
-    return stream
+    def scene_of(frame: Frame) -> int:
+        nonlocal cuts
+        cuts += frame.starts_scene
+        return cuts
+
+    for _, scene in itertools.groupby(frames, scene_of):
+        targets, ahead = twice(scene)
+        for frame, window in zip(targets, network.windows(other.pixels for other in ahead), strict=True):
+            yield replace(frame, window=window)
 
 
 def _levels(frame: Frame) -> UInt8[ndarray, "h w 3"]:

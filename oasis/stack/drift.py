@@ -17,8 +17,10 @@ from torch import Tensor, nn
 from oasis.model.feather import linear_ramp
 from oasis.stack.capabilities import capabilities_of
 
-WINDOW, OVERLAP = 15, 3
-"""Frames that a restarted state runs for, as in BasicVSR's training, and frames that it shares with the next one."""
+WINDOW = 15
+"""Frames that a restarted state runs for, as in BasicVSR's training."""
+OVERLAP = 3
+"""Frames that a restarted state shares with the next one."""
 STRIDE = WINDOW - OVERLAP
 SAFE_LENGTH = 16
 """Clips of at most so many frames are not checked."""
@@ -30,7 +32,9 @@ frames, and at most 0.04 in 17 of the 18 other windows.
 """
 _RUINED = 4.0  # the excess from which frames are too bad to fade from
 _FLOOR = (0.5 / 127.5) ** 2  # half a level of 255 counts as agreement
-_PROBE, _MARGIN, _GRID = 64, 8, 4  # in input pixels: the side of the crop that is tried first, its context, its steps
+_PROBE = 64  # the side of the crop that is tried first, in input pixels
+_MARGIN = 8  # its context
+_GRID = 4  # the steps of its position
 
 Frames: TypeAlias = Sequence[Float[Tensor, "1 3 y x"]]
 FreshRun: TypeAlias = Callable[[Float[Tensor, "1 3 t h w"]], Frames]
@@ -39,7 +43,7 @@ FreshRun: TypeAlias = Callable[[Float[Tensor, "1 3 t h w"]], Frames]
 
 def can_drift(model: nn.Module, frames: int) -> bool:
     """Return whether a network may carry a state through a clip of this length for longer than a restarted one."""
-    return capabilities_of(model).may_drift and frames > SAFE_LENGTH
+    return frames > SAFE_LENGTH and capabilities_of(model).may_drift
 
 
 def checking_cost(height: int, width: int) -> float:
@@ -123,7 +127,8 @@ def _excess_on_worst_crop(run: FreshRun, lq: Float[Tensor, "1 3 t h w"], output:
     rows, columns = (min(count, (_PROBE - 2 * _MARGIN) // _GRID) for count in cells.shape[2:])
     means = F.avg_pool2d(cells, (rows, columns), stride=1)
     corner = divmod(int(means.argmax()), means.shape[3])
-    crop, inside = [], []
+    crop = []
+    inside = []
     for cell, count, side in zip(corner, (rows, columns), lq.shape[3:], strict=True):
         start = max(min(cell * _GRID - _MARGIN, side - _PROBE), 0)
         crop.append(slice(start, start + _PROBE))

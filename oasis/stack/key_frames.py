@@ -28,7 +28,8 @@ def on_key_frames(inner: Stream, capabilities: Capabilities, settings: KeyFrameS
         has_regions = settings.regions and capabilities.gives_single_frames and len(clip) > 2
         usable = replace(settings, regions=has_regions and bool(capabilities.takes_crops()))
         if capabilities.gives_single_frames:
-            network, steps = single_frames(inner, clip, capabilities), None
+            network = single_frames(inner, clip)
+            steps = None
         else:
             known: dict[int, Output] = {}
             network = lambda number, _: known[number].pixels  # noqa: E731
@@ -48,25 +49,17 @@ def on_key_frames(inner: Stream, capabilities: Capabilities, settings: KeyFrameS
     return stream
 
 
-def single_frames(inner: Stream, clip: Sequence[Frame], capabilities: Capabilities) -> Network:
+def single_frames(inner: Stream, clip: Sequence[Frame]) -> Network:
     """Return a function that gives the output for any one frame of a clip, or for a crop of it."""
     queue = deque[Frame]()
     consecutive = inner(iter(queue.popleft, None))  # one call, which may reuse what it made for the last key frame
 
-    def request(number: int) -> list[Frame]:
-        if capabilities.is_frame_wise:
-            return [clip[number]]
-        return [replace(frame, is_needed=index == number) for index, frame in enumerate(clip)]
-
     def network(number: int, crop: Box | None) -> Float[Tensor, "3 y x"]:
-        if crop is not None:
-            with running_crops():
-                (output,) = inner([replace(frame, pixels=frame.pixels[:, *crop.slices()]) for frame in request(number)])
-        elif capabilities.is_frame_wise:
+        if crop is None:
             queue.append(clip[number])
-            output = next(consecutive)
-        else:
-            (output,) = inner(request(number))
+            return next(consecutive).pixels
+        with running_crops():
+            (output,) = inner([clip[number].transformed(lambda pixels: pixels[:, *crop.slices()])])
         return output.pixels
 
     return network

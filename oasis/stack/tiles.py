@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import torch
 from torch import Tensor
@@ -13,31 +13,35 @@ from oasis.model import cuda_graphs
 from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.runs.failures import is_out_of_memory
-from oasis.stack.capabilities import capabilities_of
+from oasis.stack.capabilities import Model, capabilities_of
 from oasis.stack.interface import Frame, Output, Stream, as_clip, clips_of
 
 _Result = TypeVar("_Result")
 
 
-def in_tiles(inner: Stream, model: Any, tiling: Tiling, log: Callable[[str], Any] | None = None) -> Stream:
+def in_tiles(inner: Stream, model: Model, tiling: Tiling, log: Callable[[str], object] | None = None) -> Stream:
     """Call `inner` for each tile, and blend the overlaps linearly.
 
     With `log`, a lack of memory is reported there, and this and all later calls use smaller tiles.
     """
     capabilities = capabilities_of(model)
 
+    def upscale_tile(clip: Sequence[Frame], tile: Tensor) -> Iterator[Tensor]:
+        crops = tile[0].unbind(1)
+        if capabilities.sliding_window:
+            frames = [replace(clip[0], pixels=crops[capabilities.window[0]], window=crops)]
+        else:
+            frames = [replace(frame, pixels=crop) for frame, crop in zip(clip, crops, strict=True)]
+        return (output.pixels[None, :, None] for output in inner(frames))
+
     def upscale(clip: Sequence[Frame], tiling: Tiling) -> list[Output]:
         height, width = clip[0].pixels.shape[1:]
         if height <= tiling.height and width <= tiling.width:
             return list(inner(clip))
-
-        def upscale_tile(tile: Tensor) -> Iterator[Tensor]:
-            frames = [replace(frame, pixels=pixels) for frame, pixels in zip(clip, tile[0].unbind(1), strict=True)]
-            return (output.pixels[None, :, None] for output in inner(frames))
-
-        needed, size = [frame for frame in clip if frame.is_needed], (tiling.height, tiling.width)
-        blended = run_in_tiles(upscale_tile, as_clip(clip), size, tiling.overlap, capabilities.scale, len(needed))
-        return list(map(Output, needed, blended[0].unbind(1)))
+        lq = torch.stack(list(clip[0].window), dim=1)[None] if capabilities.sliding_window else as_clip(clip)
+        size = (tiling.height, tiling.width)
+        blended = run_in_tiles(partial(upscale_tile, clip), lq, size, tiling.overlap, capabilities.scale, len(clip))
+        return list(map(Output, clip, blended[0].unbind(1)))
 
     def retrying(clip: Sequence[Frame]) -> list[Output]:
         nonlocal tiling
@@ -48,7 +52,7 @@ def in_tiles(inner: Stream, model: Any, tiling: Tiling, log: Callable[[str], Any
         return outputs
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
-        for clip in clips_of(frames, one_by_one=capabilities.is_frame_wise):
+        for clip in clips_of(frames, one_by_one=capabilities.gives_single_frames):
             yield from retrying(clip)
 
     return stream
@@ -57,9 +61,9 @@ def in_tiles(inner: Stream, model: Any, tiling: Tiling, log: Callable[[str], Any
 def retry_in_smaller_tiles(
     attempt: Callable[[Tiling], _Result],
     tiling: Tiling,
-    model: Any,
+    model: Model,
     failed_at: str,
-    log: Callable[[str], Any],
+    log: Callable[[str], object],
     *,
     can_tile: bool = True,
 ) -> tuple[_Result, Tiling]:

@@ -54,7 +54,9 @@ def _recomputed(
     radius = capabilities.crop_radius()
     if radius is None or (boxes := boxes_to_compute(changed.cpu().numpy(), radius)) is None:
         return None
-    pixels, scale, area = previous.pixels.clone(), capabilities.scale, 0
+    pixels = previous.pixels.clone()
+    scale = capabilities.scale
+    area = 0
     for box in boxes:
         affected = box.grown(radius, *changed.shape)
         top, _, left, _ = context = affected.grown(radius, *changed.shape)

@@ -19,6 +19,7 @@ from torch import Tensor, nn
 from oasis.model.attention import sdpa
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork, SingleImage
+from oasis.networks.spilling import memory_budget
 from oasis.runs.timing import TOTAL, measure, wall_clock
 from oasis.stack import drift
 from oasis.stack.capabilities import capabilities_of
@@ -49,7 +50,7 @@ _POSITIONS = 6  # positions in the video at which frame-to-frame change is sampl
 class Estimate:
     """Estimated time (seconds) and memory (MiB) of a run on this machine; `device_mib` is None without CUDA.
 
-    `memory_grows` is True if the network stores features of every frame, so memory grows with the clip's length.
+    `memory_grows` is True if the network holds every input frame, so memory grows with the clip's length.
     `computed` is the fraction of the video that must be computed; the rest is unchanged from the previous frame.
     `exact` is True if scenes, chunks and tiles were counted over the whole video.
     """
@@ -89,17 +90,19 @@ def estimate(
     frames = frames or len(job.times)
     length_ratio = frames / len(job.times)  # extrapolation factor from the sample
     start = time.perf_counter()
+    capabilities = capabilities_of(model)
     lengths = Counter[int]()
     sample_frames = scenes = 0
     for segment in segments(job):
         sample_frames = sample_frames or segment[-1].span.stop
-        lengths.update(len(chunk.frames) for chunk in segment)
+        lengths.update(
+            chunk.final_count if capabilities.gives_single_frames else len(chunk.frames) for chunk in segment
+        )
         scenes = segment[-1].scene + 1
     reading_seconds = (time.perf_counter() - start) / len(job.times)
     size = (job.source.height, job.source.width)
     longest_run = max(max(lengths), frames * job.whole_clip)
     sample_frames = min(sample_frames, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
-    capabilities = capabilities_of(model)
     if job.whole_clip or (capabilities.is_frame_wise and not capabilities.is_user_code):  # it takes any size
         sample = _sample_crop(model, job, sample_frames, log)
         network_seconds = sample.network_seconds * len(job.times)
@@ -111,7 +114,7 @@ def estimate(
         network_seconds *= 1 + drift.checking_cost(*size)
     feature_mib = window_mib = 0.0
     if job.whole_clip:
-        feature_mib = frames * feature_bytes(model, job.source) / 2**20
+        feature_mib = _backward_pass_bytes(model, job.source, frames) / 2**20
         window_mib = min(frames, drift.STRIDE) * 3 * size[0] * size[1] * model.scale**2 * model.dtype.itemsize / 2**20
     on_cpu = model.device.type == "cpu"
     return Estimate(
@@ -128,6 +131,14 @@ def estimate(
         computed=computed,
         exact=frames == len(job.times),
     )
+
+
+def _backward_pass_bytes(model: Network, source: Source, frames: int) -> int:
+    """Return the memory for the input frames and features that a bidirectional network holds; 0 for others."""
+    if not (features := frames * feature_bytes(model, source)):
+        return 0
+    inputs = frames * 3 * source.height * source.width * model.dtype.itemsize
+    return min(features, memory_budget(model.device)) + inputs
 
 
 def _sample_crop(model: Network, job: Job, sample_frames: int, log: Callable[[str], Any]) -> _Sample:

@@ -43,12 +43,15 @@ def upscale(
     """
     find_cuts = bool(capabilities_of(model).key_frames) if find_cuts is None else find_cuts
     stack = build_stack(model, tiling, find_cuts=find_cuts, restarts=restarts, log=partial(warnings.warn, stacklevel=2))
-    has_warned, last = False, None
+    has_warned = False
+    last = None
     for output in stack(numbered(frames)):
         if output.made == "restarted" and not has_warned:
-            has_warned, number = True, output.source.number
+            has_warned = True
+            number = output.source.number
             message = drift.describe_restarts([(number, number + drift.STRIDE)])
             warnings.warn(f"{message}; later drift is handled in the same way", stacklevel=2)
         if last is None or output.pixels is not last:
-            last, levels = output.pixels, video.from_network(output.pixels)
+            last = output.pixels
+            levels = video.from_network(output.pixels)
         yield levels.clone()  # the caller may modify it

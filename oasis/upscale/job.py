@@ -16,8 +16,11 @@ from oasis import compat, files, runs, video
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.model.tiling import Tiling
 from oasis.routing import Pattern, parse_pattern
-from oasis.stack.chunking import Chunk, chunks
+from oasis.stack.build import plan_chunks
+from oasis.stack.capabilities import SlidingWindow
+from oasis.stack.chunking import Chunk
 from oasis.stack.drift import merge_spans
+from oasis.stack.interface import Frame
 from oasis.video import cuts, folders, pixels
 from oasis.video.remux import join_segments
 from oasis.video.source import Pixels, Source, upright_frames
@@ -106,7 +109,7 @@ class Job(VideoJob):
     restarts: bool = True
 
 
-Segment: TypeAlias = tuple[Chunk[Pixels], ...]
+Segment: TypeAlias = tuple[Chunk[Frame], ...]
 """Chunks whose frames are encoded together."""
 
 
@@ -114,11 +117,15 @@ FrameObserver: TypeAlias = Callable[[Iterator[tuple[Pixels, bool]]], Iterator[tu
 """Pass-through hook over all (frame, starts a scene) pairs of a clip."""
 
 
-def segments(job: Job, observe: FrameObserver = iter) -> Iterator[Segment]:
-    """Read a clip once, and yield its segments in order; a clip is always cut the same way."""
+def segments(job: Job, observe: FrameObserver = iter, window: SlidingWindow | None = None) -> Iterator[Segment]:
+    """Read a clip once, and yield its segments, which are always the same. `window` is that of the network."""
     clip_frames = islice(upright_frames(job.source), len(job.times))  # it may have grown since it was described
     marked_frames = cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)
-    clip_chunks = chunks(observe(marked_frames), job.tiling)
+    frames = (
+        Frame(video.frames_to_tensor(image), number, starts_scene)
+        for number, (image, starts_scene) in enumerate(observe(marked_frames))
+    )
+    clip_chunks = plan_chunks(frames, job.tiling, window)
     return iter(lambda: tuple(islice(clip_chunks, CHUNKS_PER_SEGMENT)), ())  # until there is none
 
 

@@ -1,24 +1,73 @@
-"""Check that upscaled frames fit in memory before computing the first one."""
+"""Estimate the memory that upscaling takes, before computing the first frame."""
 
-import torch
+from typing import NamedTuple
 
 from oasis.errors import UserError
 from oasis.keyframes import stream
-from oasis.model.memory import peak_bytes
+from oasis.model.memory import free_bytes, peak_bytes
 from oasis.model.tiling import Tiling
-from oasis.runs import limits
+from oasis.networks.spilling import memory_budget
 from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
 
 _BYTES_PER_PIXEL = 28
 """Bytes per output pixel during tile blending and rounding: two copies and a weight."""
+_TRACED_LENGTHS = (9, 17)  # the memory for longer clips is extrapolated from these
+_ASSUMED_CHANNELS = 4 * 64  # of a network that cannot be traced: four feature maps at the input size
+_ALLOCATOR_FACTOR = 1.5  # resident memory per byte of short-lived tensors
 
 
-def free_bytes(device: torch.device) -> int:
-    """Return the free memory of a device, including what torch has reserved there but not allocated."""
-    if device.type != "cuda":
-        return limits.available_memory()
-    return torch.cuda.mem_get_info(device)[0] + torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+class Requirements(NamedTuple):
+    """Estimated peak bytes of `memory` above an idle process with the model, and of `disk` in the temporary folder."""
+
+    memory: int
+    disk: int
+
+
+def requirements(model: Network, tiling: Tiling | None, frames: int, height: int, width: int) -> Requirements:
+    """Estimate what `build_stack` needs for a clip without restarts, from shapes alone.
+
+    Args:
+        model: Any loaded model. The memory is that of its device.
+        tiling: The chunks and tiles; None for whole clips and frames.
+        frames: The length of the clip.
+        height: The rows of an input frame.
+        width: Its columns.
+    """
+    capabilities = capabilities_of(model)
+    input_bytes = 3 * 4 * height * width
+    output_bytes = input_bytes * model.scale**2
+    length = min(frames, tiling.frames) if tiling else frames
+    size = (min(height, tiling.height), min(width, tiling.width)) if tiling else (height, width)
+    per_call = min(length, capabilities.max_frames or length)
+    features = length * stored_bytes(model, *size)
+    disk = max(features - memory_budget(model.device), 0)
+    held = features - disk + _BYTES_PER_PIXEL * height * width * model.scale**2
+    held += input_bytes * (length if tiling or features else per_call + 2 * sum(capabilities.window))
+    if tiling and not capabilities.gives_single_frames:  # a chunk, its parts, and the overlap with its neighbours
+        held += output_bytes * (length + 2 * tiling.overlap_frames)
+        held += output_bytes * (length - per_call) * size[0] * size[1] // (height * width)
+    if capabilities.key_frames:
+        held += stream.peak_bytes(height, width, model.scale, (tiling or model.tiling(*size)).frames)
+    traced = max(per_call, 2) if capabilities.context == "recurrent" else per_call  # the first frame has no state
+    return Requirements(held + _call_bytes(model, size, traced), disk)
+
+
+def stored_bytes(model: Network, height: int, width: int) -> int:
+    """Return the bytes of features that a model stores per frame until that frame is upscaled."""
+    recurrence = capabilities_of(model).recurrence
+    return 0 if recurrence is None else recurrence.stored_channels * height * width * model.dtype.itemsize
+
+
+def _call_bytes(model: Network, size: tuple[int, int], frames: int) -> int:
+    def peak(length: int) -> int:
+        assumed = 4 * size[0] * size[1] * (_ASSUMED_CHANNELS + 3 * length * (2 + model.scale**2))
+        return max(network_bytes(model, size, length), assumed)
+
+    short, long = _TRACED_LENGTHS
+    traced = peak(min(frames, long))
+    growth = (traced - peak(short)) * (frames - long) // (long - short) if frames > long else 0
+    return int(_ALLOCATOR_FACTOR * traced) + max(growth, 0)
 
 
 def tiles_that_fit(model: Network, name: object, size: tuple[int, int], tiling: Tiling) -> Tiling:

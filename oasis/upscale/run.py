@@ -75,7 +75,7 @@ def upscale_clip(
         with process.wait_for_all():  # so that all find the same finished segments
             worker = SegmentWorker(loaded.model, job, finished_segments, process, progress, log)
         with process.wait_for_all(), sdpa.use_backends(finished_segments.kernels()):
-            count = worker.run(segments(job, observe))
+            count = worker.run(segments(job, observe, worker.capabilities.sliding_window))
         return _join_segments(worker, count, settings, start) if process.is_first else None
 
 

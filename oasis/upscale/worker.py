@@ -18,7 +18,7 @@ from oasis.model.attention.folded import fastest_backends
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.routing import GLOBAL, Pattern
 from oasis.stack import drift
-from oasis.stack.build import build_stack
+from oasis.stack.build import build_chunk_stack, build_stack
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.chunking import Chunk
 from oasis.stack.interface import Frame, Output
@@ -61,15 +61,16 @@ class SegmentWorker:
         self.finished_frames = 0  # frames finished in the current segment
         self.checked_memory = False  # whether the tile size was checked against free memory
         self.records = store.intact_notes()  # read once: what others finish meanwhile must not change the plan
-        self.previous_chunk: Chunk[Pixels] | None = None
-        self.state: tuple[int, Any] = (0, None)  # the latest state of the stack, and the frame that follows it
+        self.previous_chunk: Chunk[Frame] | None = None
+        self.last_output: Output | None = None  # of the last segment that this process made
         self.whole_clip: Iterator[Output] | None = None  # the one call that makes all segments of a whole clip
 
     def run(self, segments: Iterable[Segment]) -> int:
         """Make this process's segments that are missing; return the number of all segments."""
         number = -1
         for number, segment in enumerate(segments):
-            record, frames = self.records.get(number, {}), frame_range(segment)
+            record = self.records.get(number, {})
+            frames = frame_range(segment)
             if record.get("frames") == [frames.start, frames.stop]:  # finished, and with the same frames
                 self.tiling = _recorded_tiling(self.job.tiling, record["tile"])
                 self.progress(len(frames))
@@ -105,36 +106,46 @@ class SegmentWorker:
         self.progress(-self.finished_frames)  # take back the frames of a failed attempt
         self.tiling = tiling
         self.finished_frames = 0
-        span, shares, restarted, state = frame_range(segment), list[float](), list[range](), self.state
+        span = frame_range(segment)
+        shares: list[float] = []
+        restarted: list[range] = []
+        last: Output | None = None
+        resumable: Output | None = None
 
         def images() -> Iterator[Pixels]:
-            nonlocal state
-            last = None
+            nonlocal last, resumable
             for output in self._within(self._outputs(segment), span):
-                if output.pixels is not last:
-                    last, image = output.pixels, self._levels(output)
+                if last is None or output.pixels is not last.pixels:
+                    image = self._levels(output)
+                last = output
                 shares.append(output.computed)
-                following = output.source.number + 1
                 if output.made == "restarted":
-                    restarted.append(range(following - 1, following))
+                    restarted.append(range(output.source.number, output.source.number + 1))
                 if output.state:
-                    state = following, output.state
+                    resumable = output
                 yield image
                 self.finished_frames += 1
                 self.progress(1)
 
         if self.process.is_first or not self.process.shares_segments:
-            notes: dict[str, Any] = {"computed_share": lambda: fmean(shares), "restarted": restarted}
-            self.store.add(number, images(), self.job.target, frames=span, tile=str(tiling), **notes)
+            self.store.add(
+                number,
+                images(),
+                self.job.target,
+                frames=span,
+                tile=str(tiling),
+                computed_share=lambda: fmean(shares),
+                restarted=restarted,
+            )
         else:
             deque(images(), maxlen=0)  # shares the work on frames; the first process writes them
         self.finished_frames = 0
-        self._continue_from(state)
+        self.last_output = last
+        self._save_state(resumable)
 
-    def _continue_from(self, state: tuple[int, Any]) -> None:
-        if self.job.whole_clip and self.state[0] < state[0] < len(self.job.times):
-            recurrent.save_checkpoint(self.store.folder, *state)
-        self.state = state
+    def _save_state(self, output: Output | None) -> None:
+        if output and output.state and (following := output.source.number + 1) < len(self.job.times):
+            recurrent.save_checkpoint(self.store.folder, following, output.state)
 
     def _within(self, outputs: Iterator[Output], span: range) -> Iterator[Output]:
         for output in outputs:
@@ -152,32 +163,24 @@ class SegmentWorker:
     def _outputs(self, segment: Segment) -> Iterator[Output]:
         """Return outputs from the start of a segment or before it. They are the same whichever segments came before."""
         job = self.job
-        restarts = job.restarts and drift.can_drift(self.model, len(job.times))
-        tiling = None if job.whole_clip else self.tiling
-        stack = build_stack(self.model, tiling, find_cuts=False, restarts=restarts, name=job.source.path)
-        if not job.whole_clip:
-            return stack(self._frames(segment))
-        self.whole_clip = self.whole_clip or stack(self._frames_from_checkpoint(segment[0].first))
-        return self.whole_clip
-
-    def _frames(self, segment: Segment) -> Iterator[Frame]:
-        """Yield the frames of a segment with the cuts that were planned, so that the stack finds the same chunks."""
-        blends = not self.capabilities.is_frame_wise
-        state = None
-        if blends and segment[0].overlap_before:
-            assert self.previous_chunk is not None
-            state = self.state[1] if self.state[0] == segment[0].first else None
-            segment = segment if state else (self.previous_chunk, *segment)
-        for chunk in segment:
-            frames = chunk.frames if blends and chunk is segment[-1] else chunk.frames[: chunk.final_count]
-            starts_scene = not (blends and chunk.overlap_before)
-            for number, frame in enumerate(frames, chunk.first):
-                yield Frame(video.frames_to_tensor(frame), number, starts_scene, state=state)
-                starts_scene, state = False, None
+        if job.whole_clip:
+            restarts = job.restarts and drift.can_drift(self.model, len(job.times))
+            stack = build_stack(self.model, None, restarts=restarts, name=job.source.path)
+            self.whole_clip = self.whole_clip or stack(self._frames_from_checkpoint(segment[0].first))
+            return self.whole_clip
+        chunk_stack = build_chunk_stack(self.model, self.tiling, restarts=job.restarts, name=job.source.path)
+        if self.capabilities.gives_single_frames or not segment[0].overlap_before:
+            return chunk_stack(segment, ())
+        if self.last_output and self.last_output.source.number + 1 == segment[0].first:
+            return chunk_stack(segment, self.last_output.overlap)
+        assert self.previous_chunk is not None
+        return chunk_stack((self.previous_chunk, *segment), ())
 
     def _frames_from_checkpoint(self, needed: int) -> Iterator[Frame]:
         """Yield all frames from the last stored state before one; a backward pass reads them all at once."""
-        model, source, stop = self.model, self.job.source, len(self.job.times)
+        model = self.model
+        source = self.job.source
+        stop = len(self.job.times)
         first, state = recurrent.load_checkpoint(self.store.folder, needed, model.device)
         if recurrent.feature_bytes(model, source):
             recurrent.check_memory(model, source, stop - first)

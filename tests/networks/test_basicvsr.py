@@ -1,5 +1,8 @@
 """Recurrent networks give what the official code gives, and a clip in pieces what the clip gives as a whole."""
 
+import errno
+import io
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -8,12 +11,18 @@ from einops import rearrange
 from mini_models import moving
 from PIL import Image
 from torch import Tensor, nn
+from torch.utils.flop_counter import FlopCounterMode
 
 from oasis import networks, video
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
+from oasis.networks import spilling
+from oasis.networks.published import basicvsr
 from oasis.networks.published.basicvsr import BasicVSR
+from oasis.stack.build import build_stack
+from oasis.stack.interface import numbered
 from oasis.upscale.job import Job
+from oasis.upscale.memory import requirements
 from oasis.upscale.run import upscale_clip
 from oasis.video.source import describe_source
 from oasis.video.target import choose_target
@@ -142,5 +151,67 @@ def test_a_clip_whose_features_fit_nowhere_is_refused(
 ) -> None:
     monkeypatch.setattr(type(loaded.model.network), "stored_channels", 2**40)
     monkeypatch.setattr("oasis.upscale.worker.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"]))
-    with pytest.raises(ValueError, match=r"9 frames.* --tile 60x10x13"):
+    with pytest.raises(ValueError, match=r"9 frames.* --tile 15x10x13"):
         upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))
+
+
+@pytest.fixture
+def shallow(monkeypatch: pytest.MonkeyPatch) -> nn.Module:
+    monkeypatch.setattr(basicvsr, "BLOCKS", 1)
+    return weighted(networks.build("basicvsr-reds4").eval().requires_grad_(False))
+
+
+def streamed(model: nn.Module, frames: Tensor) -> Tensor:
+    return torch.stack([output.pixels for output in build_stack(model, None)(numbered(frames))])
+
+
+def test_strips_change_neither_pixels_nor_counted_flops(shallow: nn.Module, monkeypatch: pytest.MonkeyPatch) -> None:
+    frames = moving(2, 17, 23)
+    with FlopCounterMode(display=False) as before:
+        whole = streamed(shallow, frames)
+    monkeypatch.setattr(basicvsr, "CPU_STRIP", (4, 7))
+    sizes = []
+    with shallow.network.fusion.register_forward_hook(lambda _, __, output: sizes.append(output.shape[2:])):
+        torch.testing.assert_close(streamed(shallow, frames), whole, atol=1e-5, rtol=0)
+    with FlopCounterMode(display=False) as after:
+        streamed(shallow, frames)
+    assert max(sizes) == (8, 11) and after.get_total_flops() == before.get_total_flops()
+
+
+def test_only_large_features_go_to_the_temporary_folder(
+    shallow: nn.Module, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    frames = moving(5, 9, 11)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "features"))
+    in_memory = streamed(shallow, frames)
+    monkeypatch.setattr(spilling, "CPU_BUDGET", 2 * 256 * 9 * 11)
+    with pytest.raises(OSError, match="TMPDIR"):
+        streamed(shallow, frames)
+    (tmp_path / "features").mkdir()
+    assert torch.equal(streamed(shallow, frames), in_memory) and not any((tmp_path / "features").iterdir())
+    assert requirements(shallow, None, 5, 9, 11).disk == 3 * 256 * 9 * 11
+
+
+def test_a_full_disk_is_reported(shallow: nn.Module, monkeypatch: pytest.MonkeyPatch) -> None:
+    class FullDisk(io.BytesIO):
+        def flush(self) -> None:
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    file = FullDisk()
+    monkeypatch.setattr(spilling, "CPU_BUDGET", 0)
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda: file)
+    with pytest.raises(OSError, match="TMPDIR") as failure:
+        streamed(shallow, moving(2, 9, 11))
+    assert failure.value.errno == errno.ENOSPC and file.closed
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+@pytest.mark.parametrize("layout", [torch.contiguous_format, torch.channels_last])
+def test_spilled_tensors_keep_their_bits_and_strides(dtype: torch.dtype, layout: torch.memory_format) -> None:
+    tensors = [torch.randn(2, 3, 4, 5).to(dtype, memory_format=layout) for _ in range(4)]
+    stack = spilling.SpillingStack(tensors[0].nbytes)
+    for tensor in tensors:
+        stack.push(tensor)
+    for tensor in reversed(tensors):
+        torch.testing.assert_close(stack.pop(), tensor, atol=0, rtol=0, check_stride=True)
+    stack.close()

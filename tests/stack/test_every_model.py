@@ -4,6 +4,7 @@ import functools
 import itertools
 import pickle
 import warnings
+import weakref
 
 import pytest
 import torch
@@ -24,6 +25,7 @@ from oasis.stack.build import build_stack, upscale_frames
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.interface import numbered
 from oasis.upscale import job
+from oasis.upscale.memory import requirements
 from oasis.upscale.planning import UpscaleOptions, upscale_file
 
 HEIGHT, WIDTH, CUT = 24, 32, 11
@@ -48,6 +50,14 @@ class Cell(nn.Module):
     def forward(self, frame, state=None):
         state = frame if state is None else torch.lerp(frame, state, 0.2)
         return enlarge(state), state
+
+
+class Stateful(nn.Module):
+    state = None
+
+    def forward(self, frame):
+        output, self.state = Cell()(frame, self.state)
+        return output
 
 
 class Resumable(nn.Module):
@@ -86,6 +96,7 @@ KINDS = {
     "window": ("window", lambda _: load(Window(), layout="btchw", window=3)),
     "recurrent": ("recurrent", lambda _: Recurrent("recurrent", 2, Resumable())),
     "cell": ("recurrent", lambda _: load(Cell(), cell="frame,state")),
+    "stateful": ("recurrent", lambda _: load(Stateful(), layout="bchw", stateful=True)),
     "whole clip": ("clip", lambda _: load(Clip(), layout="tchw")),
     "oasis": ("clip", lambda _: network().requires_grad_(False)),
 }
@@ -121,14 +132,28 @@ def by_parts(model, frames, dim, sizes):
     return torch.cat([plain(model, part) for part in frames.split(sizes, dim)], dim)
 
 
+def faded(model, frames, dim, size, overlap):
+    """Upscale overlapping parts, and fade linearly from each to the next."""
+    if dim == 0 and capabilities_of(model).gives_single_frames:
+        return plain(model, frames)
+    starts = range(0, frames.shape[dim] - overlap, size - overlap)
+    parts = [frames.narrow(dim, start, min(size, frames.shape[dim] - start)) for start in starts]
+    result, *others = (plain(model, part).movedim(dim, -1) for part in parts)
+    shared = overlap * (model.scale if dim else 1)
+    for part in others:
+        seam = torch.lerp(result[..., -shared:], part[..., :shared], torch.arange(1, shared + 1) / (shared + 1))
+        result = torch.cat([result[..., :-shared], seam, part[..., shared:]], -1)
+    return result.movedim(-1, dim)
+
+
 def tiling(frames=99, width=WIDTH):
-    return Tiling(frames=frames, height=HEIGHT, width=width, overlap_frames=0, overlap=0)
+    return Tiling(frames=frames, height=HEIGHT, width=width, overlap_frames=2, overlap=4)
 
 
 WRAPPERS = {  # the tiling, the options, and what they must give
     "none": (None, {}, plain),
-    "tiles": (tiling(width=16), {}, functools.partial(by_parts, dim=3, sizes=16)),
-    "chunks": (tiling(frames=7), {}, functools.partial(by_parts, dim=0, sizes=7)),
+    "tiles": (tiling(width=18), {}, functools.partial(faded, dim=3, size=18, overlap=4)),
+    "chunks": (tiling(frames=7), {}, functools.partial(faded, dim=0, size=7, overlap=2)),
     "cuts": (tiling(), {"find_cuts": True}, functools.partial(by_parts, dim=0, sizes=[CUT, 20 - CUT])),
     "restarts": (tiling(), {"restarts": True}, plain),
     "key frames": (tiling(), {"key_frames": KEYS}, None),
@@ -148,7 +173,7 @@ def pixels(outputs):
 def test_the_loader_declares_what_a_model_can_do(kind, models):
     capabilities = capabilities_of(models(kind))
     assert capabilities.context == KINDS[kind][0] and capabilities.scale == (4 if kind == "oasis" else 2)
-    assert capabilities.may_drift == (kind in ("recurrent", "cell", "whole clip"))
+    assert capabilities.may_drift == (kind in ("recurrent", "cell", "stateful"))
     assert capabilities.is_resumable == (kind == "recurrent") and capabilities.is_oasis == (kind == "oasis")
     assert capabilities.window == ((1, 1) if kind == "window" else (0, 0))
 
@@ -180,12 +205,49 @@ def test_key_frames_are_those_of_the_network_and_the_others_are_close(kind, mode
 @pytest.mark.parametrize("kind", KINDS)
 def test_calls_of_one_stack_may_overlap(kind, wrapper, models):
     stream, videos = stack(models(kind), wrapper), (clip()[-17:], clip()[:5].flip(3))
-    if wrapper == "none" and capabilities_of(models(kind)).is_user_code:  # it would stay in use between its outputs
-        stream = build_stack(models(kind), None, find_cuts=False)
+    if (kind, wrapper) == ("stateful", "none"):
+        first = stream(numbered(videos[0]))
+        start = next(first)
+        with pytest.raises(UserError, match="another clip"):
+            next(stream(numbered(videos[1])))
+        with pytest.raises(UserError, match="another clip"):
+            plain(models(kind), videos[1])
+        outputs = pixels([start, *first])
+        next(stream(numbered(videos[1])))  # an abandoned call frees the model, too
+        assert torch.equal(outputs, plain(models(kind), videos[0]))
+        return
     in_turns = zip(*itertools.zip_longest(*(stream(numbered(frames)) for frames in videos)), strict=True)
     for outputs, frames in zip(list(in_turns), videos, strict=True):
         assert torch.equal(pixels(filter(None, outputs)), pixels(stream(numbered(frames))))
     assert list(stream([])) == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "key_frames"), [(kind, None) for kind in KINDS if KINDS[kind][0] != "clip"] + [("window", KEYS)]
+)
+def test_without_a_tiling_only_a_few_frames_are_held(kind, key_frames, models):
+    inputs = weakref.WeakSet()
+    outputs = weakref.WeakSet()
+
+    def frames():
+        for number in range(90):
+            inputs.add(frame := video.to_network(clip()[number % CUT]))
+            yield frame
+
+    for output in build_stack(models(kind), None, restarts=False, key_frames=key_frames)(numbered(frames())):
+        outputs.add(output.pixels)
+        assert len(inputs) <= (75 if key_frames else 7) and len(outputs) <= 3
+        assert torch.is_grad_enabled()
+    assert output.source.number == 89
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_required_memory_grows_only_with_a_whole_clip(kind, models):
+    short, long = (requirements(models(kind), None, frames, 48, 80) for frames in (17, 117))
+    output = 100 * 3 * 4 * 48 * 80 * models(kind).scale ** 2
+    assert long.memory - short.memory >= output if KINDS[kind][0] == "clip" else long == short
+    assert short.memory > output / 100 and long.disk == 0
+    assert requirements(models(kind), tiling(5), 17, 48, 80) == requirements(models(kind), tiling(5), 999, 48, 80)
 
 
 class Stop(Exception):

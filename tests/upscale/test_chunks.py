@@ -51,7 +51,7 @@ def test_no_chunk_sees_two_scenes_and_none_ends_but_at_a_cut_or_when_it_is_full(
             assert after == len(marks) or marks[after]
 
 
-def joined(values, tiling: Tiling, first: int = 0, state=None, stop: int = 30) -> list[Output]:
+def joined(values, tiling: Tiling, first: int = 0, overlap=(), stop: int = 30) -> list[Output]:
     """Return the outputs of a model that gives each frame a value that depends on where its chunk starts."""
 
     def model(frames):
@@ -59,14 +59,14 @@ def joined(values, tiling: Tiling, first: int = 0, state=None, stop: int = 30) -
             Output(frame, torch.tensor(values(frames[0].number, frame.number), dtype=torch.float64)) for frame in frames
         )
 
-    frames = (Frame(torch.zeros(3, 1, 1), n, state=state if n == first else None) for n in range(first, stop))
-    return list(in_chunks(model, tiling)(frames))
+    frames = ((Frame(torch.zeros(3, 1, 1), n), False) for n in range(first, stop))
+    return list(in_chunks(model)(chunks(frames, tiling), overlap))
 
 
 @given(tiling=TILINGS)
-def test_a_call_continues_from_the_state_of_another(tiling: Tiling) -> None:
+def test_a_call_continues_from_the_overlap_of_another(tiling: Tiling) -> None:
     whole, stride = joined(math.hypot, tiling), tiling.frames - tiling.overlap_frames
-    rest = joined(math.hypot, tiling, 2 * stride, whole[2 * stride - 1].state)
+    rest = joined(math.hypot, tiling, 2 * stride, whole[2 * stride - 1].overlap)
     assert [output.pixels for output in rest] == [output.pixels for output in whole[2 * stride :]]
 
 

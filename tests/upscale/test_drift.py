@@ -1,9 +1,11 @@
 """A recurrent network is restarted where it drifts, and left alone where it only denoises or shifts colours."""
 
+import itertools
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
@@ -16,6 +18,7 @@ from oasis.model.checkpoint import LoadedWeights
 from oasis.networks.base import Recurrent
 from oasis.networks.loader import load
 from oasis.stack import drift
+from oasis.stack.build import upscale_frames
 from oasis.upscale import Tiling, upscale
 from oasis.upscale.job import FinishedSegments, segments
 from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
@@ -164,6 +167,42 @@ def test_a_clip_without_drift_is_a_single_pass(frames: int, tmp_path: Path) -> N
     assert not restarted and torch.equal(output, video.from_network(whole))
 
 
+class Sampler(nn.Module):
+    """Has no state, but draws the strength of its grain for each call."""
+
+    def __init__(self, source: str) -> None:
+        super().__init__()
+        self.source = source
+
+    def forward(self, clip: Tensor) -> Tensor:
+        if self.source == "numpy":
+            strength = np.random.rand()
+        else:
+            strength = torch.rand(
+                (), generator=torch.Generator().manual_seed(len(clip)) if self.source == "seed" else None
+            )
+        frames = enlarge(torch.lerp(clip, clip.mean(0), 0.1))
+        return frames + strength * false_detail(frames, 25)
+
+
+@pytest.mark.parametrize("source", ["torch", "seed", "numpy"])
+@pytest.mark.parametrize("layout", ["tchw", "bchw"])
+def test_a_stateless_model_that_draws_noise_is_never_restarted(source: str, layout: str) -> None:
+    model = load(Sampler(source), layout=layout, value_range="0..1").model
+    assert not drift.can_drift(model, 47)
+    for seed in range(4):
+        torch.manual_seed(seed)
+        assert {output.made for output in upscale_frames(model, still(47))} == {"computed"}
+
+
+@pytest.mark.parametrize("memory", [1e-6, 0.9])
+def test_a_state_inside_a_whole_clip_model_is_found_however_fast_it_decays(memory: float) -> None:
+    def smooth(clip: Tensor) -> Tensor:
+        return enlarge(torch.stack(list(itertools.accumulate(clip, lambda state, frame: frame.lerp(state, memory)))))
+
+    assert drift.can_drift(load(smooth, layout="tchw", value_range="0..1").model, 47)
+
+
 def test_a_restart_fades_in(tmp_path: Path) -> None:
     loaded = two_way(True, False, lambda _, age: torch.tensor(age * 2 / 255))  # one level brighter in each frame
     output, restarted, _ = upscaled(loaded, still(60, noise=0), tmp_path / "out.mkv")
@@ -220,7 +259,8 @@ def test_a_check_that_fails_halfway_records_what_it_replaced(tmp_path: Path) -> 
     lengths = []
 
     def failing(clip: Tensor) -> Tensor:
-        lengths.append(len(clip))
+        if clip.shape[2:] == (12, 16):  # not a trial
+            lengths.append(len(clip))
         assert len(lengths) < 4  # the chunk, the first window, and one restart after it
         return Backward()(clip)
 

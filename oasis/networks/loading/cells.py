@@ -6,7 +6,7 @@ A declaration such as ``"frame,previous,state:64"`` gives the role of each posit
 import inspect
 import itertools
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -75,8 +75,8 @@ def unroll(
     step: Callable[..., Any],
     arguments: Sequence[Argument],
     initial: Sequence[Any],
-    length: int,
-    frames_at: Callable[[list[int]], Tensor],
+    windows: Iterable[Sequence[Tensor]],
+    join: Callable[[list[Tensor]], Tensor],
     output_of: Callable[[Any], Tensor],
 ) -> Iterator[Tensor]:
     """Call a cell for every frame of a clip, and yield its outputs.
@@ -85,16 +85,16 @@ def unroll(
         step: The cell.
         arguments: The roles of its arguments.
         initial: The `initial_value` of each argument.
-        length: The number of frames.
-        frames_at: Returns the input tensor for some frame indices, which may lie outside the clip.
+        windows: For each frame, the previous one, itself and the next one.
+        join: Returns the input tensor for some frames.
         output_of: Returns the restored frame in a result of the cell. The other entries are its states.
     """
     values = list(initial)
     states = [index for index, argument in enumerate(arguments) if argument.role == "state"]
-    for number in range(length):
+    for number, window in enumerate(windows):
         for index, argument in enumerate(arguments):
             if argument.role == "frames":
-                values[index] = frames_at([number + offset for offset in argument.offsets])
+                values[index] = join([window[1 + offset] for offset in argument.offsets])
             elif argument.role == "first":
                 values[index] = number == 0
         result = step(*values)

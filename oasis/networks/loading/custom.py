@@ -2,7 +2,8 @@
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -15,17 +16,22 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
+from oasis.networks import probes
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loading import align_corners, border, cells, cuda_calls, gradient_checkpointing
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state, seeded
-from oasis.runs.user_code import ImportScope
-from oasis.stack.capabilities import Capabilities
+from oasis.runs.user_code import SHARED_STATE, ImportScope
+from oasis.stack.capabilities import Capabilities, SlidingWindow
+from oasis.stack.chunking import sliding_windows
+from oasis.stack.interface import twice
 from oasis.video.luma import BT601_LIMITED
 
 CHUNK_FRAMES = 33
 """Frames that `oasis upscale` passes to a video model at a time, unless --tile says otherwise."""
 _LUMA: list[float] = BT601_LIMITED.tolist()
+_mid_clip: set[int] = set()
+"""The `id` of each stateful module or function that is between two outputs of a clip."""
 
 
 class FunctionModule(nn.Module):
@@ -74,13 +80,20 @@ class CustomNetwork(PublishedNetwork):
     @property
     def capabilities(self) -> Capabilities:
         """What follows from the convention."""
-        convention, target = self.convention, self.convention.target_index
-        context = "clip" if convention.takes_clips else "window" if convention.window else "none"
+        convention = self.convention
+        target = convention.target_index
+        if convention.stateful or convention.cell:
+            context = "recurrent"
+        else:
+            context = "clip" if convention.takes_clips else "window" if convention.window else "none"
         return self._declare(
-            context="recurrent" if convention.stateful or convention.cell else context,
+            context=context,
             window=(target, (convention.window or 1) - 1 - target),
-            max_frames=convention.max_frames if convention.takes_clips else 1,
+            max_frames=convention.max_frames if convention.takes_clips and not self._is_plain_cell else 1,
             is_user_code=True,
+            sliding_window=SlidingWindow(self._windows, self.upscale_window) if context == "window" else None,
+            upscale_lazily=None if context == "none" else self.upscale_lazily,
+            carries_state=lambda: bool(convention.cell) or probes.carries_state(self),
         )
 
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
@@ -88,23 +101,75 @@ class CustomNetwork(PublishedNetwork):
         if (clip := self._on_key_frames(lq)) is not None:
             return clip
         with self.running():
-            pieces = [_from_unit(piece, lq) for piece in self.upscale_frames(self._to_unit(lq))]
+            pieces = [_from_unit(piece, lq) for piece in self.upscale_frames(self._to_unit(lq[0].transpose(0, 1)))]
         return (pieces[0] if len(pieces) == 1 else torch.cat(pieces)).transpose(0, 1)[None]
 
     def pieces(self, lq: Float[Tensor, "1 3 t h w"]) -> Iterator[Float[Tensor, "3 y x"]]:
-        """Yield the frames of each call of the user's model, whose imports and state stay in place until the last."""
-        with self.running():
-            for piece in self.upscale_frames(self._to_unit(lq)):
-                yield from (_from_unit(frame, lq) for frame in piece)
+        """Yield the frames of each call of the user's model."""
+        return self.upscale_lazily(lq[0].unbind(1))
 
-    def upscale_window(self, frames: Sequence[Float[Tensor, "3 h w"]], number: int) -> Float[Tensor, "3 y x"]:
-        """Return the output for one frame of a clip in [-1, 1]."""
-        window = torch.stack([frames[index] for index in window_indices(number, len(frames), self.convention)])
-        with self.running():
-            return self._restore((window.float() + 1) / 2, 1)[0] * 2 - 1
+    def upscale_window(self, window: Sequence[Float[Tensor, "3 h w"]]) -> Float[Tensor, "3 y x"]:
+        """Return the output for one window of frames in [-1, 1]."""
+        with self.environment():
+            return _from_unit(self._restore(self._to_unit(torch.stack(list(window))), 1)[0], window[0])
 
-    def _to_unit(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "t 3 h w"]:
-        frames = (lq[0].transpose(0, 1).to(torch.promote_types(lq.dtype, torch.float32)) + 1) / 2
+    def upscale_lazily(self, frames: Iterable[Float[Tensor, "3 h w"]]) -> Iterator[Float[Tensor, "3 y x"]]:
+        """Yield what `forward` gives for a clip in [-1, 1], and hold only the frames of one call of the user's model.
+
+        A stateful model cannot start another clip until the iterator is exhausted or closed.
+        """
+        if not self.convention.takes_clips:
+            outputs: Iterator[Tensor] = map(self.upscale_window, self._windows(frames))
+        else:
+            outputs = self._cell_outputs(frames) if self._is_plain_cell else self._clip_outputs(iter(frames))
+        with self._fresh_state(), contextlib.ExitStack() as stack:
+            if self.convention.stateful:
+                _mid_clip.add(self._state_id)
+                stack.callback(_mid_clip.remove, self._state_id)
+            yield from outputs
+
+    def _windows(self, frames: Iterable[Tensor]) -> Iterator[list[Tensor]]:
+        reach = (self.convention.window or 1) - 1  # padding may take frames from beyond the other end of a window
+        return sliding_windows(frames, reach, functools.partial(window_indices, convention=self.convention))
+
+    def _clip_outputs(self, frames: Iterator[Tensor]) -> Iterator[Tensor]:
+        while chunk := list(itertools.islice(frames, self._chunk_length)):
+            padded = self._padded_in_time(self._to_unit(torch.stack(chunk)))
+            with self.environment():
+                output = self._raw_output(padded, len(padded))
+            for number, frame in enumerate(chunk):  # converting all at once would copy the largest tensor
+                yield _from_unit(self._to_rgb(output[number, None], padded[number, None])[0], frame)
+            del output
+
+    def _cell_outputs(self, frames: Iterable[Tensor]) -> Iterator[Tensor]:
+        frames, ahead = twice(frames)
+        inputs = (self._to_input(self._padded_in_space(self._to_unit(frame[None])))[0] for frame in ahead)
+        outputs = _run_cell(self.environment()(self._step), inputs, self.convention)
+        for frame, output in zip(frames, outputs, strict=True):
+            unit = self._to_unit(frame[None])
+            checked = self._checked(output, output, self._padded_in_space(unit), 1)
+            yield _from_unit(self._to_rgb(checked, unit)[0], frame)
+
+    @property
+    def _is_plain_cell(self) -> bool:
+        """Whether it is a cell whose clips are neither split nor padded."""
+        convention = self.convention
+        takes_any_length = all(convention.padded_length(length) == length for length in (1, 2))
+        return bool(convention.cell) and takes_any_length and not convention.max_frames
+
+    @property
+    def _chunk_length(self) -> int | None:
+        """The most frames that are within `max_frames` after padding."""
+        if (limit := self.convention.max_frames) is None:
+            return None
+        return next(length for length in range(limit, 0, -1) if self.convention.padded_length(length) <= limit)
+
+    @property
+    def _state_id(self) -> int:
+        return id(self.network.owner() if isinstance(self.network, FunctionModule) else self.network)
+
+    def _to_unit(self, frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t 3 h w"]:
+        frames = (frames.to(torch.promote_types(frames.dtype, torch.float32)) + 1) / 2
         return frames if frames.dtype in (self.dtype, torch.float32) else frames.float()
 
     def isolated(self) -> Any:
@@ -114,13 +179,23 @@ class CustomNetwork(PublishedNetwork):
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         """Provide the user's imports for one clip, and reset a stateful model afterwards."""
-        with contextlib.ExitStack() as stack:
-            if self.convention.stateful:
-                network = self.network
-                state = network.temporary_state() if isinstance(network, FunctionModule) else preserved_state(network)
-                stack.enter_context(state)
-            stack.enter_context(self.environment())
+        with self._fresh_state(), self.environment():
             yield
+
+    @contextlib.contextmanager
+    def _fresh_state(self) -> Iterator[None]:
+        if not self.convention.stateful:
+            yield
+            return
+        network = self.network
+        with SHARED_STATE:  # threads take turns
+            if self._state_id in _mid_clip:
+                raise UserError(
+                    f"{self.name} keeps its state in itself, and is still upscaling another clip; finish or close "
+                    "that stream first, or load a second instance of the model"
+                )
+            with network.temporary_state() if isinstance(network, FunctionModule) else preserved_state(network):
+                yield
 
     @contextlib.contextmanager
     def environment(self) -> Iterator[None]:
@@ -143,12 +218,8 @@ class CustomNetwork(PublishedNetwork):
             for number in range(len(frames)):
                 yield self._restore(frames[window_indices(number, len(frames), convention)], 1)
             return
-        step = convention.max_frames or len(frames)
-        while convention.max_frames and convention.padded_length(step) > convention.max_frames:
-            step -= 1
-        for chunk in frames.split(step):
-            missing = convention.padded_length(len(chunk)) - len(chunk)
-            padded = torch.cat([chunk, chunk[-1:].expand(missing, -1, -1, -1)]) if missing else chunk
+        for chunk in frames.split(self._chunk_length or len(frames)):
+            padded = self._padded_in_time(chunk)
             yield self._restore(padded, len(padded))[: len(chunk)]
 
     def call(self, frames: Float[Tensor, "t 3 h w"]) -> Any:
@@ -156,22 +227,37 @@ class CustomNetwork(PublishedNetwork):
 
         The results of a cell are returned as one tensor, ``(t, c, h, w)``.
         """
+        inputs = self._to_input(frames)
+        if self.convention.cell:
+            return torch.cat(list(_run_cell(self._step, [inputs[n] for n in range(len(inputs))], self.convention)))
+        return self._step(_to_layout(inputs, self.convention.layout or "tchw").contiguous())
+
+    def _step(self, *inputs: Any) -> Any:
+        return (getattr(self.network, self.method) if self.method else self.network)(*inputs)
+
+    def _to_input(self, frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "t c i j"]:
         convention = self.convention
         frames = _bicubic(frames.to(self.device), convention.pre_upsample or 1)
         if convention.channels == "y":
             frames = luma(frames)
         elif convention.channels == "bgr":
             frames = _reversed_channels(frames)
-        scaled = _from_unit_range(frames, convention.value_range or "0..1")
-        step = getattr(self.network, self.method) if self.method else self.network
-        if convention.cell:
-            return _run_cell(step, scaled.to(self.dtype), convention)
-        return step(_to_layout(scaled, convention.layout or "tchw").to(self.dtype).contiguous())
+        return _from_unit_range(frames, convention.value_range or "0..1").to(self.dtype)
+
+    def _padded_in_time(self, frames: Tensor) -> Tensor:
+        missing = self.convention.padded_length(len(frames)) - len(frames)
+        return torch.cat([frames, frames[-1:].expand(missing, -1, -1, -1)]) if missing else frames
+
+    def _padded_in_space(self, frames: Tensor) -> Tensor:
+        return _pad(frames, *(self.convention.padded_side(side) - side for side in frames.shape[2:]))
 
     def _restore(self, frames: Float[Tensor, "t 3 h w"], count: int) -> Float[Tensor, "n 3 y x"]:
+        return self._to_rgb(self._raw_output(frames, count), frames)
+
+    def _raw_output(self, frames: Float[Tensor, "t 3 h w"], count: int) -> Float[Tensor, "n c i j"]:
+        """Return `count` frames in the model's range and channels, with their padding."""
         convention = self.convention
-        height, width = frames.shape[2:]
-        padded = _pad(frames, convention.padded_side(height) - height, convention.padded_side(width) - width)
+        padded = self._padded_in_space(frames)
         if convention.cell:
             result = output = self.call(padded)
         else:
@@ -179,7 +265,11 @@ class CustomNetwork(PublishedNetwork):
             layout = convention.output_layout or convention.layout or ""
             output = None if result is None else from_layout(result, layout)
             output = None if output is None else border.trim(output, convention)
-        expected = (count, 1 if convention.channels == "y" else 3, *(self.scale * side for side in padded.shape[2:]))
+        return self._checked(output, result, padded, count)
+
+    def _checked(self, output: Tensor | None, result: Tensor | None, padded: Tensor, count: int) -> Tensor:
+        channels = 1 if self.convention.channels == "y" else 3
+        expected = (count, channels, *(self.scale * side for side in padded.shape[2:]))
         if output is None or output.shape != expected:
             actual = "no tensor" if result is None else f"shape {tuple(result.shape)}"
             raise UserError(
@@ -187,13 +277,15 @@ class CustomNetwork(PublishedNetwork):
                 f"{count} frames of {expected[3]}x{expected[2]} were expected; declare its limits with "
                 "--size-multiple, --frame-multiple or --max-frames"
             )
-        output = to_unit_range(output, convention.output_range or convention.value_range or "0..1")
-        output = output if padded is frames else output[..., : self.scale * height, : self.scale * width]
-        return self._to_rgb(output.to(self.device), frames)
+        return output
 
     def _to_rgb(self, output: Float[Tensor, "n c y x"], frames: Float[Tensor, "t 3 h w"]) -> Float[Tensor, "n 3 y x"]:
-        """Put the output's channels in order; luma gets its colours from the enlarged input."""
+        """Convert a raw output to RGB in 0..1 without padding; luma gets its colours from the enlarged input."""
         convention = self.convention
+        output = to_unit_range(output, convention.output_range or convention.value_range or "0..1").to(self.device)
+        height, width = (self.scale * side for side in frames.shape[2:])
+        if output.shape[2:] != (height, width):
+            output = output[..., :height, :width]
         if convention.channels == "y":
             targets = frames if len(output) == len(frames) else frames[convention.target_index][None]
             colour = _bicubic(targets, self.scale).to(self.device)
@@ -220,21 +312,32 @@ def _from_unit(frames: Tensor, like: Tensor) -> Tensor:
     return (frames * 2).to(torch.promote_types(frames.dtype, like.dtype)).sub_(1).to(like.dtype)
 
 
-def _run_cell(step: Callable[..., Any], frames: Float[Tensor, "t c h w"], convention: Convention) -> Tensor:
+def _run_cell(
+    step: Callable[..., Any], frames: Iterable[Float[Tensor, "c h w"]], convention: Convention
+) -> Iterator[Float[Tensor, "1 c y x"]]:
     """Run a recurrent cell over frames that already have its channels and range."""
-    arguments, last = cells.parse(str(convention.cell)), len(frames) - 1
-    layout = convention.layout or "bchw"
+    frames = iter(frames)
+    if (first := next(frames, None)) is None:
+        return
 
-    def frames_at(indices: list[int]) -> Tensor:
+    def neighbours(number: int, length: int) -> list[int]:
+        last = length - 1
+        indices = [number - 1, number, number + 1]
         if convention.window_padding in ("reflection", "reflection_circle"):
             indices = [last - abs(last - abs(index)) for index in indices]
-        return _to_layout(torch.stack([frames[min(max(index, 0), last)] for index in indices]), layout).contiguous()
+        return [min(max(index, 0), last) for index in indices]
 
+    def join(window: list[Tensor]) -> Tensor:
+        return _to_layout(torch.stack(window), convention.layout or "bchw").contiguous()
+
+    arguments = cells.parse(str(convention.cell))
     scale = (convention.scale or 1) // (convention.pre_upsample or 1)
-    initial = [cells.initial_value(argument, frames[:1], scale) for argument in arguments]
+    initial = [cells.initial_value(argument, first[None], scale) for argument in arguments]
+    windows = sliding_windows(itertools.chain([first], frames), 1, neighbours)
     output_of = functools.partial(_cell_output, convention=convention)
-    outputs = cells.unroll(step, arguments, initial, len(frames), frames_at, output_of)
-    return torch.cat([frame for output in outputs if (frame := _as_frame(output, convention)) is not None])
+    for output in cells.unroll(step, arguments, initial, windows, join, output_of):
+        if (frame := _as_frame(output, convention)) is not None:
+            yield frame
 
 
 def _cell_output(result: Any, convention: Convention) -> Tensor:

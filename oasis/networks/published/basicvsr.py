@@ -4,8 +4,9 @@ Modules are named as in the official weights; the optical flow between neighbour
 2017).
 """
 
-from collections.abc import Iterable, Iterator
-from itertools import pairwise
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from itertools import pairwise, product
 
 import torch
 import torch.nn.functional as F
@@ -13,7 +14,10 @@ from einops import rearrange
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.model.memory import is_plain_inference
 from oasis.networks.base import SCALE, Recurrent, conv3x3
+from oasis.networks.spilling import SpillingStack, memory_budget
+from oasis.video.regions import Box
 from oasis.video.warp import sample_along_flow
 
 WIDTH = 64
@@ -22,6 +26,10 @@ BLOCKS = 30
 LEVELS = 6
 """Levels of SPyNet's pyramid. The coarsest has 1/32 of the resolution."""
 SLOPE = 0.1
+CPU_STRIP = (60, 108)
+"""The rows and columns of the input that are reconstructed at a time; each pixel takes 4 KB per feature map."""
+GPU_STRIP = (180, 480)
+_REACH = 2  # input pixels that the reconstruction reads on each side: 1 + 1/2 + 1/4 + 1/4
 
 Frame = Float[Tensor, "1 3 h w"]
 Features = Float[Tensor, "1 c h w"]
@@ -45,13 +53,21 @@ class BasicVSR(nn.Module):
 
     def features_ahead(self, frames: Iterable[Frame]) -> Iterator[Features]:
         """Run the backward pass, then yield each frame's features in forward order, releasing them one by one."""
-        frames = [_to_unit_range(frame) for frame in frames]
-        features = list[Features]()
-        for number in reversed(range(len(frames))):
-            carried = self._warp_features(features[-1], frames[number], frames[number + 1]) if features else None
-            features.append(self.backward_trunk(frames[number], carried))
-        while features:
-            yield features.pop()
+        remaining = list(frames)
+        count = len(remaining)
+        frame = _to_unit_range(remaining.pop())
+        features = self.backward_trunk(frame, None)
+        may_spill = is_plain_inference(features) and not features.is_meta
+        with contextlib.closing(SpillingStack(memory_budget(frame.device) if may_spill else None)) as stored:
+            stored.push(features)
+            while remaining:
+                later = frame
+                frame = _to_unit_range(remaining.pop())
+                features = self.backward_trunk(frame, self._warp_features(features, frame, later))
+                stored.push(features)
+            del features
+            for _ in range(count):
+                yield stored.pop()
 
     def upscale_forward(
         self, frames: Iterable[Frame], ahead: Iterable[Features], past: tuple[Frame, Features] | None = None
@@ -63,7 +79,7 @@ class BasicVSR(nn.Module):
         past = past and (_to_unit_range(past[0]), past[1])
         for frame, future in zip(map(_to_unit_range, frames), ahead, strict=True):
             features = self.forward_trunk(frame, self._warp_features(past[1], frame, past[0]) if past else None)
-            yield self._reconstruct(frame, future, features) * 2 - 1, features
+            yield _in_strips(self._reconstruct, frame, future, features) * 2 - 1, features
             past = frame, features
 
     def _warp_features(self, features: Features, frame: Frame, neighbour: Frame) -> Features:
@@ -76,6 +92,24 @@ class BasicVSR(nn.Module):
             x = F.leaky_relu(F.pixel_shuffle(upconv(x), 2), SLOPE)
         detail = self.conv_last(F.leaky_relu(self.conv_hr(x), SLOPE))
         return detail + F.interpolate(frame, scale_factor=4, mode="bilinear")
+
+
+def _in_strips(
+    reconstruct: Callable[[Frame, Features, Features], Tensor], frame: Frame, future: Features, past: Features
+) -> Float[Tensor, "1 3 y x"]:
+    """Reconstruct a large frame in strips, each with all the context that its pixels depend on."""
+    height, width = frame.shape[2:]
+    rows, columns = GPU_STRIP if frame.is_cuda else CPU_STRIP
+    if not is_plain_inference(past) or height * width <= 3 * rows * columns:
+        return reconstruct(frame, future, past)
+    output = frame.new_empty(len(frame), 3, SCALE * height, SCALE * width)
+    for top, left in product(range(0, height, rows), range(0, width, columns)):
+        strip = Box(top, min(top + rows, height), left, min(left + columns, width))
+        context = strip.grown(_REACH, height, width)
+        part = reconstruct(*(tensor[..., *context.slices()] for tensor in (frame, future, past)))
+        inside = Box(top - context.top, strip.bottom - context.top, left - context.left, strip.right - context.left)
+        output[..., *strip.slices(SCALE)] = part[..., *inside.slices(SCALE)]
+    return output
 
 
 class _PropagationTrunk(nn.Module):

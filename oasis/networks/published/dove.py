@@ -61,7 +61,7 @@ class Dove(PublishedNetwork):
             latents = self._denoise(latents)
         with section("decoder"):
             clip = self.vae.decode(latents / self.vae.config.scaling_factor).sample
-        return clip[:, :, :t, : SCALE * h, : SCALE * w].float().clamp(-1, 1)
+        return clip[:, :, :t, : SCALE * h, : SCALE * w].float().clamp_(-1, 1)
 
     def _encode(self, clip: Float[Tensor, "1 3 t y x"]) -> Float[Tensor, "1 c f i j"]:
         generator = torch.Generator(clip.device).manual_seed(SEED)

@@ -1,0 +1,79 @@
+"""Store the features of a long clip in bounded memory, by writing the rest to a temporary file."""
+
+import contextlib
+import os
+import tempfile
+from typing import IO, NamedTuple
+
+import torch
+from torch import Tensor
+
+from oasis.model.memory import free_bytes
+
+CPU_BUDGET = 2**29
+"""The bytes of features that stay in the memory of a CPU."""
+
+
+def memory_budget(device: torch.device) -> int:
+    """Return the bytes of features that stay on a device; a GPU gives half of its free memory."""
+    return free_bytes(device) // 2 if device.type == "cuda" else CPU_BUDGET
+
+
+class _Spilled(NamedTuple):
+    """A tensor in the file. `layout` is a meta tensor with its shape, strides and type."""
+
+    layout: Tensor
+    device: torch.device
+
+
+class SpillingStack:
+    """A last-in, first-out store of tensors of one size that keeps at most `budget` bytes in memory, or with None all.
+
+    The file has no name, so the system frees it even if the process is killed.
+    """
+
+    def __init__(self, budget: int | None) -> None:
+        self._budget = budget
+        self._entries: list[Tensor | _Spilled] = []
+        self._file: IO[bytes] | None = None
+
+    def push(self, tensor: Tensor) -> None:
+        """Store a tensor; raise OSError if the temporary folder cannot take it."""
+        if self._budget is None or (len(self._entries) + 1) * tensor.nbytes <= self._budget:
+            self._entries.append(tensor)
+            return
+        dense = torch.empty_like(tensor, device="cpu").copy_(tensor)
+        try:
+            self._file = self._file or tempfile.TemporaryFile()  # noqa: SIM115
+            self._file.write(_bytes_of(dense))
+            self._file.flush()
+        except OSError as error:
+            raise OSError(
+                error.errno,
+                f"{error.strerror}: the features of a clip cannot be stored in {tempfile.gettempdir()}; free some "
+                "space there, or set TMPDIR to a folder on another disk",
+            ) from error
+        self._entries.append(_Spilled(torch.empty_like(dense, device="meta"), tensor.device))
+
+    def pop(self) -> Tensor:
+        """Remove the last tensor, and return it bit-identically and in the same memory format."""
+        entry = self._entries.pop()
+        if isinstance(entry, Tensor):
+            return entry
+        assert self._file is not None
+        tensor = torch.empty_like(entry.layout, device="cpu")
+        start = self._file.seek(-tensor.nbytes, os.SEEK_END)
+        _bytes_of(tensor)[:] = self._file.read()
+        self._file.seek(start)
+        self._file.truncate()
+        return tensor.to(entry.device)
+
+    def close(self) -> None:
+        """Free the file."""
+        if self._file is not None:
+            with contextlib.suppress(OSError):  # a write that has failed is tried again
+                self._file.close()
+
+
+def _bytes_of(dense: Tensor) -> memoryview:
+    return dense.as_strided([dense.numel()], [1]).view(torch.uint8).numpy().data
