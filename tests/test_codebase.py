@@ -1,9 +1,11 @@
 """The repository around the package: layout, pinned dependencies, entry points, README and versions."""
 
+import importlib.metadata
 import re
 import subprocess
 import sys
 import tomllib
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -89,7 +91,8 @@ def test_no_two_files_of_tests_share_a_name() -> None:
 
 
 def test_constraints_are_names_and_versions_only() -> None:
-    lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    folder, *lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    assert folder == "--find-links packages/headless-opencv"  # in this repository; no address of an index
     assert [line for line in lines if not re.fullmatch(r"[A-Za-z0-9._-]+==[0-9][0-9A-Za-z.]*", line)] == []
     names = [canonicalize_name(line.split("==")[0]) for line in lines]
     assert names == sorted(set(names))
@@ -97,11 +100,20 @@ def test_constraints_are_names_and_versions_only() -> None:
 
 
 def test_constraints_pin_every_dependency_within_its_bounds() -> None:
-    lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
+    _, *lines = (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
     pins = {canonicalize_name(name): version for name, version in (line.split("==") for line in lines)}
     misfits = {str(r): pins.get(canonicalize_name(r.name)) for r in _requirements()}
     misfits = {r: pin for r, pin in misfits.items() if pin is None or not Requirement(r).specifier.contains(pin)}
     assert misfits == {}
+
+
+def test_the_placeholder_of_opencv_is_empty_and_matches_the_pin() -> None:
+    (wheel,) = (ROOT / "packages/headless-opencv").glob("*.whl")
+    (folder,) = zipfile.Path(wheel).iterdir()
+    package = importlib.metadata.PathDistribution(folder)
+    assert package.requires == ["opencv-python-headless"]
+    pin = f"{package.name}=={package.version.removesuffix('+headless')}"
+    assert pin in (ROOT / "constraints.txt").read_text(encoding="utf-8").splitlines()
 
 
 def test_every_dependency_is_listed_with_its_licence() -> None:

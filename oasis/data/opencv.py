@@ -1,5 +1,6 @@
 """Import OpenCV lazily, because it may be unusable: its default package needs libGL.so.1, which most servers lack."""
 
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -14,15 +15,24 @@ class OpenCVMissing(UserError):
     """OpenCV cannot be loaded on this machine; the message says how to fix it."""
 
 
+def explain_import_error(error: ImportError) -> OpenCVMissing:
+    """Return the error for a failed import of OpenCV, with a remedy that needs no root."""
+    return OpenCVMissing(
+        f"OpenCV cannot be loaded ({error}); install its build for servers, which needs no libgl1: `{sys.executable} "
+        "-m pip install --force-reinstall --no-deps opencv-python-headless`"
+    )
+
+
 def load_opencv() -> ModuleType:
     """Return OpenCV, limited to as many threads as torch."""
+    search_path = sys.path.copy()
     try:
         import cv2
     except ImportError as error:
-        raise OpenCVMissing(
-            f"OpenCV cannot be loaded ({error}); run `apt-get install libgl1` or `pip install --force-reinstall "
-            "--no-deps opencv-python-headless`"
-        ) from error
+        # Its loader leaves a folder on the path that hides `typing` from workers, and a flag that hides the cause.
+        sys.path[:] = search_path
+        vars(sys).pop("OpenCV_LOADER", None)
+        raise explain_import_error(error) from error
     import torch
 
     cv2.setNumThreads(torch.get_num_threads())

@@ -4,7 +4,9 @@ import contextlib
 import re
 from collections.abc import Iterator
 
-_OUT_OF_MEMORY = re.compile(r"out of memory|not enough memory|can't allocate memory|ALLOC_FAILED|bad_alloc")
+_OUT_OF_MEMORY = re.compile(
+    r"out of memory|not enough memory|can't allocate memory|ALLOC_FAILED|bad_alloc|Failed to allocate"
+)
 _count = 0
 
 

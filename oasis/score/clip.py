@@ -506,6 +506,8 @@ def _result_of_error(error: Exception) -> Result:
     cause = error.__cause__ if isinstance(error, UserError | Unavailable) else error
     if cause and is_out_of_memory(cause):
         raise cause from None
+    if isinstance(error, ImportError) and error.name == "cv2":  # imported by pyiqa
+        error = opencv.explain_import_error(error)
     is_explained = isinstance(error, Unavailable | ValueError | OSError)
     text = str(error) if is_explained and str(error) else f"{type(error).__name__}: {error}"
     if bug := describe_bug(error):
