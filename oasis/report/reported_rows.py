@@ -11,7 +11,7 @@ from oasis.errors import UserError
 from oasis.files import records
 from oasis.report.board import datasets
 from oasis.report.board.cells import BoardTable, Cell, Column, Line
-from oasis.report.board.columns import family
+from oasis.report.board.columns import family, metric_label
 from oasis.score import registry
 
 KIND = "reported"
@@ -21,6 +21,12 @@ COST_COLUMNS = {"params_m": Column("Params (M)", "parameters"), "flops_g": Colum
 _TEXT_COLUMNS = ("method", "dataset", "source")
 _NO_VALUE = ("", "-", "--", "\N{EN DASH}", "\N{EM DASH}", "n/a", "na", "#n/a")
 _NUMBER = re.compile(r"\+?([-\N{MINUS SIGN}]?(?:\d+[.,]?\d*|[.,]\d+)(?:[eE][+-]?\d\d?)?)(?:\s*dB)?")
+_POWERS = {"k": 3, "m": 6, "g": 9, "b": 9, "t": 12, "p": 15}
+_PREFIXED = re.compile(r"(.*\d)\s*([kmgbtp])(?:\s*flops?)?", re.IGNORECASE)
+_ALIASES = {
+    **dict.fromkeys(("e*warp", "e*_warp", "e_warp"), "ewarp@dove-released-half-occ-x1000"),
+    "clip-iqa": "clipiqa",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,7 +50,8 @@ def read_reported(path: Path) -> list[ReportedRow]:
 
     Args:
         path: The file, as a spreadsheet saves it. Metric columns are named as in `oasis metrics`; `params_m` and
-            `flops_g` are also accepted. Other columns of text, notes and totals are left out with a warning.
+            `flops_g` are also accepted, with numbers such as 6.3M or 752G too. Other columns of text, notes and totals
+            are left out with a warning.
 
     Returns:
         Its rows, in order.
@@ -55,7 +62,8 @@ def read_reported(path: Path) -> list[ReportedRow]:
     sheet = records.read_sheet(path, lambda text: _is_known(_column_name(text)))
     header, lines = [_column_name(text) for text in sheet.header], dict(sheet.rows)
     known = {name: index for index, name in enumerate(header) if _is_known(name)}
-    if "method" not in known or any(header.count(name) > 1 for name in known):
+    quantities = [_cost_column(name) or name for name in header if name in known]
+    if "method" not in known or len(set(quantities)) < len(quantities):
         raise UserError(f"{path}: the header is {','.join(header)!r}; expected one like 'method,dataset,psnr,ssim'")
     ignored = []
     for index, name in enumerate(header):
@@ -74,7 +82,16 @@ def read_reported(path: Path) -> list[ReportedRow]:
 
 def _column_name(text: str) -> str:
     """Return "psnr" for "PSNR (dB) ↑", and "params_m" for "Params (M)"."""
-    return "_".join(re.sub(r"[(\[]db[)\]]|[↑↓()\[\]]", " ", text.lower()).split())
+    name = "_".join(re.sub(r"[(\[]db[)\]]|[↑↓()\[\]]", " ", text.lower()).split())
+    name = re.sub(r"^#?_?param(?:eter)?s?\.?(?=_|$)", "params", name)
+    name = re.sub(r"^#?_?([mgt]?)flops$", lambda match: f"flops_{match[1]}".rstrip("_"), name)
+    return _ALIASES.get(name, name)
+
+
+def _cost_column(name: str) -> str | None:
+    """Return the key in `COST_COLUMNS` for a column in any unit, such as "params" or "flops_t"; None for others."""
+    quantity, _, prefix = name.partition("_")
+    return {"params": "params_m", "flops": "flops_g"}.get(quantity) if prefix in ("", *_POWERS) else None
 
 
 def _is_known(name: str) -> bool:
@@ -85,25 +102,47 @@ def _is_known(name: str) -> bool:
 
 
 def _column_for(name: str) -> Column:
-    if name in COST_COLUMNS:
-        return COST_COLUMNS[name]
+    if cost := _cost_column(name):
+        return COST_COLUMNS[cost]
     (metric,) = map(registry.find, registry.parse_names(name))
-    return Column(name if "@" in name else metric.label, name, metric.better)
+    return Column(name if "@" in name and name not in _ALIASES.values() else metric_label(metric), name, metric.better)
 
 
 def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
     method, dataset, source = (" ".join(cells.pop(name, "").split()) for name in _TEXT_COLUMNS)
-    values = {name: text for name, text in cells.items() if text.lower() not in _NO_VALUE}
-    for name, text in values.items():
-        may_be_thousands = name in COST_COLUMNS and separator != ";" and re.fullmatch(r"[1-9]\d{0,2},\d{3}", text)
-        if not (number := _NUMBER.fullmatch(text)) or may_be_thousands:
-            raise UserError(f"{location}: {name} is {text!r}; expected a number such as 1031.42, or an empty cell")
-        digits = number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")
-        values[name] = format(Decimal(digits), "f") if "e" in digits.lower() else digits
+    values = {}
+    for name, text in cells.items():
+        if text.lower() not in _NO_VALUE:
+            cell = f"{location}: {name} is {text!r}"
+            cost = _cost_column(name)
+            values[cost or name] = _read_cost(cell, text, name, cost, separator) if cost else _read_number(cell, text)
     if values and not method:
         raise UserError(f"{location}: the method has no name; give one in every row")
     is_summary = method.lower() in ("total", "sum", "average", "mean")
     return ReportedRow(method=method, dataset=dataset, source=source, values={} if is_summary else values)
+
+
+def _read_number(cell: str, text: str) -> str:
+    number = _NUMBER.fullmatch(text)
+    if not number:
+        raise UserError(f"{cell}; expected a number such as 1031.42, or an empty cell")
+    digits = number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")
+    return format(Decimal(digits), "f") if "e" in digits.lower() else digits
+
+
+def _read_cost(cell: str, text: str, column: str, target: str, separator: str) -> str:
+    """Convert a cost to the unit of the column `target`. A prefix in the cell overrides that of its `column`."""
+    prefixed = _PREFIXED.fullmatch(text)
+    number, prefix = prefixed.groups() if prefixed else (text, column.partition("_")[2])
+    if re.fullmatch(r"[1-9]\d{0,2}(,\d{3})+\.\d+", number):
+        number = number.replace(",", "")
+    if separator != ";" and re.fullmatch(r"[1-9]\d{0,2},\d{3}", number):
+        raise UserError(f"{cell}, whose comma is ambiguous; expected a number such as 1031.42, or an empty cell")
+    digits = _read_number(cell, number)
+    if not prefix:
+        raise UserError(f"{cell}, which has no unit; write it like 6.3M or 752G, or name the column {target}")
+    shift = _POWERS[prefix.lower()] - _POWERS[target[-1]]
+    return format(Decimal(digits).scaleb(shift), "f") if shift else digits
 
 
 def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:

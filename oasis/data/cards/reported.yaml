@@ -30,18 +30,18 @@ columns:
     protocol: DOVE|OASIS
     measure: null
     status: irreproducible
-    note: unreleased code; official DOVER gives other numbers (DOVE issue 29)
+    note: DOVE's released code (dover@dove-released) runs official DOVER, with which a user got other numbers (DOVE issue 29)
     scale: 0 to 1
   - metric: FasterVQA
     protocol: DOVE
     measure: null
     status: irreproducible
-    note: its script imports unreleased code
+    note: DOVE's released evaluation code does not include it
   - metric: E_warp
     protocol: DOVE|OASIS
     measure: ewarp@dove-exact-half-occ-x1000
     status: inferred
-    note: unreleased; EvalCrafter's by its arguments
+    note: EvalCrafter's by its arguments; DOVE's released code (ewarp@dove-released-half-occ-x1000) corrects RAFT's input range
   - metric: E_warp
     protocol: STAR
     measure: ewarp@dove-exact-half-occ-x1000

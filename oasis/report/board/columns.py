@@ -30,11 +30,12 @@ NO_REFERENCE_LABELS = {
     "musiq": "MUSIQ",
     "clipiqa": "CLIP-IQA",
     "niqe": "NIQE",
+    "fastervqa": "FasterVQA",
     "dover": "DOVER",
-    "ewarp": "E*warp",
+    "ewarp": "Warping error",
     "sharpness": "Sharpness",
 }
-"""Labels of the main columns for datasets without ground truth, by metric family."""
+"""Labels of the main columns for datasets without ground truth, by metric family. A protocol's label comes first."""
 WON_BY_BLUR = ("ewarp", "flicker")
 """Metric families that reward blur."""
 _NEVER_LEADING = (*WON_BY_BLUR, "clipiqa")
@@ -83,6 +84,11 @@ def family(name: str) -> str:
     return name.partition("@")[0]
 
 
+def metric_label(metric: Metric) -> str:
+    """Return the common name of a metric. Only the papers' protocols with RAFT are called E*warp."""
+    return metric.label or NO_REFERENCE_LABELS.get(family(metric.name), metric.name)
+
+
 def reported_decimals(metric: Metric) -> int:
     """Return the number of decimals that papers report for a metric."""
     return _DECIMALS.get(family(metric.name), metric.digits)
@@ -94,7 +100,8 @@ def metric_columns(names: Collection[str], card: DatasetCard | None) -> list[Col
     by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
     present = [registry.find(name) for name in by_use]
     has_gt = any(metric.needs_gt for metric in present)
-    main = _full_reference_columns(present) if has_gt else _no_reference_columns(present)
+    builtin = [metric for metric in present if not registry.find_custom(metric.name)]
+    main = _full_reference_columns(builtin) if has_gt else _no_reference_columns(builtin)
     others = [registry.find(name) for name in sorted(names) if name not in {column.key for column in main}]
     return main + [Column(metric.name, metric.name, metric.better, main=not main, measure=metric) for metric in others]
 
@@ -103,17 +110,18 @@ def _full_reference_columns(present: Sequence[Metric]) -> list[Column]:
     first_by_position = {metric.place: metric for metric in reversed(present) if metric.place}
     main = [first_by_position[position] for position in sorted(first_by_position)]
     main += [metric for metric in present if metric.name.startswith("clipiqa@dove")][:1]
-    return [_main_column(metric, metric.label or NO_REFERENCE_LABELS[family(metric.name)]) for metric in main]
+    return [_main_column(metric) for metric in main]
 
 
 def _no_reference_columns(present: Sequence[Metric]) -> list[Column]:
-    first_by_family = {family(metric.name): metric for metric in reversed(present)}
-    main = [first_by_family[name] for name in NO_REFERENCE_LABELS if name in first_by_family]
-    return [_main_column(metric, NO_REFERENCE_LABELS[family(metric.name)]) for metric in main]
+    first_by_label = {metric_label(metric): metric for metric in reversed(present)}
+    main = [metric for name in NO_REFERENCE_LABELS for metric in first_by_label.values() if family(metric.name) == name]
+    return [_main_column(metric) for metric in main]
 
 
-def _main_column(metric: Metric, label: str) -> Column:
+def _main_column(metric: Metric) -> Column:
     """Return the column of a metric, whose name includes the colour space where protocols differ in it."""
+    label = metric_label(metric)
     variant = _VARIANTS.get(registry.split_name(metric.name).base)
     return Column(f"{label} ({variant})" if variant else label, metric.name, metric.better, measure=metric)
 

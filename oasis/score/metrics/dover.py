@@ -1,4 +1,4 @@
-"""DOVER (fragments and whole frames) and FasterVQA (fragments only), averaged over 5 random samplings.
+"""DOVER (fragments and whole frames) and FasterVQA (fragments only), averaged over 5 random samplings, or DOVE's one.
 
 Sampling follows VQAssessment/DOVER@f1ddc96, dover/datasets/dover_datasets.py and dover.yml (val-l1080p), including the
 order of random draws, so that equal seeds give equal views. That of FasterVQA follows vqa.py of
@@ -38,8 +38,12 @@ TOGETHER = 8
 """Number of consecutive frames that share fragment positions in FasterVQA."""
 CENTRE = {"technical": 0.1107, "aesthetic": -0.08285, "fastervqa": 0.14759505}
 SPREAD = {"technical": 0.07355, "aesthetic": 0.03774, "fastervqa": 0.03613452}
+FIXED_SEEDS = {"dover@dove-released": (0,)}
+"""The protocols that do not use `draw_seeds`."""
+_FUSED = {"technical": 0.6104, "aesthetic": 0.3896}
 BRANCH_WEIGHTS = {
-    "dover@fused": {"technical": 0.6104, "aesthetic": 0.3896},
+    "dover@fused": _FUSED,
+    "dover@dove-released": _FUSED,
     "dover@technical": {"technical": 1.0},
     "dover@aesthetic": {"aesthetic": 1.0},
     "fastervqa@official": {"fastervqa": 1.0},
@@ -110,15 +114,26 @@ class ViewCollector:
 
 
 class DoverMeter(ViewCollector):
-    """Rates the views of all draws. Raises `weights.MissingWeights` without the authors' file."""
+    """Rates the views of all draws.
 
-    def __init__(self, names: Sequence[str], setting: Setting) -> None:
-        self._names = names
-        seeds = draw_seeds(setting.clip)
-        self._draws = [draw_views(setting.frames, setting.height, setting.width, seed) for seed in seeds]
-        self._network = dover_network.load_dover(weights.find_weights("dover")).to(setting.device)
-        self._branches = {branch for name in names for branch in BRANCH_WEIGHTS[name]}
-        super().__init__(setting, (view for view in itertools.chain(*self._draws) if view.branch in self._branches))
+    Args:
+        names: The protocols of DOVER.
+        setting: The clip.
+        draws: The views of each draw. By default each protocol draws them from its seeds.
+        network: By default that of the authors' file; `weights.MissingWeights` is raised without it.
+    """
+
+    def __init__(
+        self,
+        names: Sequence[str],
+        setting: Setting,
+        draws: Sequence[Sequence[View]] = (),
+        network: dover_network.Dover | None = None,
+    ) -> None:
+        self._draws = {name: draws or _draws_of(name, setting) for name in names}
+        self._network = (network or dover_network.load_dover(weights.find_weights("dover"))).to(setting.device)
+        views = [(name, view) for name in names for view in itertools.chain(*self._draws[name])]
+        super().__init__(setting, (view for name, view in views if view.branch in BRANCH_WEIGHTS[name]))
 
     def result(self) -> dict[str, Result]:
         """Return the mean over the draws of each metric."""
@@ -126,11 +141,23 @@ class DoverMeter(ViewCollector):
             view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
             for view in self._pixels
         }
-        raws: list[dict[str, float]] = [{} for _ in self._draws]
-        for raw, views in zip(raws, self._draws, strict=True):
-            for branch in self._branches:
-                raw[branch] = statistics.fmean(raw_by_view[view] for view in views if view.branch == branch)
-        return {name: Result(value=statistics.fmean(fuse_scores(name, raw) for raw in raws)) for name in self._names}
+
+        def score(name: str, views: Sequence[View]) -> float:
+            raw = {
+                branch: statistics.fmean(raw_by_view[view] for view in views if view.branch == branch)
+                for branch in BRANCH_WEIGHTS[name]
+            }
+            return fuse_scores(name, raw)
+
+        return {
+            name: Result(value=statistics.fmean(score(name, views) for views in draws))
+            for name, draws in self._draws.items()
+        }
+
+
+def _draws_of(name: str, setting: Setting) -> list[tuple[View, ...]]:
+    seeds = FIXED_SEEDS.get(name) or draw_seeds(setting.clip)
+    return [draw_views(setting.frames, setting.height, setting.width, seed) for seed in seeds]
 
 
 class FasterVqaMeter(ViewCollector):

@@ -229,7 +229,7 @@ METRICS = _METRICS_OF_FILE | {metric.name: metric for metric in filter(None, map
 _PROFILES = _read_yaml("profiles.yaml")
 PROFILES = {name: Profile(name=name, **entry) for name, entry in _PROFILES["profiles"].items()}
 IRREPRODUCIBLE: list[dict[str, Any]] = _PROFILES["irreproducible"]
-"""Published columns whose code was never released: shown as reported, never compared with ours."""
+"""Published columns that no released code is known to reproduce: shown as reported, never compared with ours."""
 FAMILIES = sorted({name.partition("@")[0] for name in METRICS}, key=len, reverse=True)
 """The families of metrics, longest first, so that a search by prefix finds ewarp_excess before ewarp."""
 WITH_CROP = tuple(name for name in METRICS if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))

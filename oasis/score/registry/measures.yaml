@@ -183,8 +183,8 @@ vif:
     pyiqa:
       what: >-
         VIF in the wavelet domain (steerable pyramid, 8 subbands, 3x3 blocks) of pyiqa's Y (rounded, 0..255); above 1 where contrast was added, and 0 where the
-        reference frame is flat, though nothing was lost. Not VIFp; equals a NumPy version of the paper within 1e-4; NaN, which fails the clip, on some
-        smooth frames
+        reference frame is flat, though nothing was lost. Not VIFp; equals a NumPy version of the paper within 1e-4; undefined for some
+        smooth frames, which are left out
       source: pyiqa 0.1.16 with its default options; Sheikh and Bovik 2006
 
 nlpd:
@@ -431,7 +431,7 @@ dover:
       place: 6
       what: >-
         sigmoid of 0.6104 technical + 0.3896 aesthetic, each standardised: as reported by STAR. 0..1, mean over 5 draws of frames and fragments seeded by the clip's
-        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
+        name; resized without antialias, as with the pinned torch 1.13
       example:
         # The README gives z-scores of this clip against five datasets. With the means and deviations of
         # dover_predictions/val-*.pkl all five lead to the raw scores -0.0788 (technical) and 0.1483 (aesthetic).
@@ -443,7 +443,7 @@ dover:
     technical:
       what: >-
         sigmoid of the standardised technical branch: times 100, as reported by SeedVR2 and FlashVSR. 0..1, mean over 5 draws of frames and fragments seeded by the
-        clip's name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
+        clip's name; resized without antialias, as with the pinned torch 1.13
       example:
         value: 0.071
         within: 0.03  # each run of the official code draws other fragments
@@ -453,15 +453,22 @@ dover:
     aesthetic:
       what: >-
         sigmoid of the standardised aesthetic branch, which below 32 frames sees only the first. 0..1, mean over 5 draws of frames and fragments seeded by the clip's
-        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
+        name; resized without antialias, as with the pinned torch 1.13
       example:
         value: 0.998
         within: 0.02  # each run of the official code draws other fragments
         address: https://github.com/VQAssessment/DOVER/raw/f1ddc96215bc7fbcf8f315c65d47905f339c3419/demo/17734.mp4
         sha256: ce7adeb7660fca06ca3510534e6d2b83b33bd6cf96be5b154092bcc925d43581
         source: VQAssessment/DOVER, demo/17734.mp4
+    dove-released:
+      label: DOVER
+      place: 6
+      what: dover@fused with one draw of frames and fragments, from seed 0 for every clip, as in DOVE's released code and VSREval
+      source: zhengchen1999/DOVE@1a499a84 metrics/video.py; vsreval 0.1.0
 
 fastervqa:
+  label: FasterVQA
+  place: 7
   rounds: true
   module: dover
   smallest: 32
@@ -509,17 +516,30 @@ ewarp:
         squared error summed over RGB 0..1 of frame t+1 warped to t against t, half size, padded to multiples of 8 by repetition and the padding scored, without
         occluded pixels and motion boundaries; the pair across a scene cut counts, as in the source; flow of the output by RAFT-large of torchvision, 20 updates
         (the original: RAFT-things), which sees [-1, 1] as it should; blur lowers it, so read it together with sharpness@laplacian
-      source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for DOVE and OASIS
+      source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for the papers of DOVE and OASIS
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
     dove-exact-half-occ-x1000:
+      label: E*warp (EvalCrafter)
       smallest: 256
       needs: nothing
       what: >-
         squared error summed over RGB 0..1 of frame t+1 warped to t against t, half size, padded to multiples of 8 by repetition and the padding scored, without
         occluded pixels and motion boundaries; the pair across a scene cut counts, as in the source; flow of the output by RAFT-things, 20 updates, with the source's
         double division by 255, so that it sees [-1, -0.992]; blur lowers it, so read it together with sharpness@laplacian
-      source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for DOVE and OASIS
+      source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for the papers of DOVE and OASIS
+      licence: Apache-2.0; weights BSD-3-Clause
+      weights: [raft_things_official]
+    dove-released-half-occ-x1000:
+      label: E*warp
+      place: 8
+      smallest: 256
+      needs: nothing
+      what: >-
+        squared error summed over RGB 0..1 of frame t+1 warped to t against t, half size, padded to multiples of 8 by repetition and the padding scored, without
+        occluded pixels and motion boundaries; the pair across a scene cut counts, as in the source; flow of the output by RAFT-things, 20 updates, given frames
+        in 0..255; blur lowers it, so read it together with sharpness@laplacian
+      source: zhengchen1999/DOVE@1a499a84 metrics/raft/ewarp.py; vsreval 0.1.0
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_things_official]
     dis-full-occ-x1000:

@@ -18,9 +18,14 @@ profiles:
   dove:
     measures: [psnr@pyiqa, ssim@pyiqa, lpips@alex, dists@pyiqa, clipiqa@dove]
     reproduces: >-
-      DOVE and OASIS: PSNR (RGB), SSIM (full-range luma), LPIPS, DISTS, CLIP-IQA (after yuv444p); confirmed by two independent users (DOVE issue 29). Their DOVER and E*_warp
-      columns are not included, because that code was not released
+      DOVE and OASIS: PSNR (RGB), SSIM (full-range luma), LPIPS, DISTS, CLIP-IQA (after yuv444p); confirmed by two independent users (DOVE issue 29).
+      dove-paper adds the video metrics
     clip_digits: 4
+  dove-paper:
+    measures: [psnr@pyiqa, ssim@pyiqa, lpips@alex, dists@pyiqa, clipiqa@dove, fastervqa@official, dover@dove-released, ewarp@dove-released-half-occ-x1000]
+    reproduces: >-
+      all eight columns of DOVE's table. DOVER and E*warp follow its released code (zhengchen1999/DOVE@1a499a84), which corrects RAFT's input range, so E*warp may
+      differ from the paper's. That code lacks FasterVQA, which follows its own authors. These three were checked with random weights only
   mmagic-rgb:
     measures: [psnr@rgb, ssim@rgb]
     reproduces: REDS4 of BasicVSR, IconVSR, BasicVSR++ (BasicSR, mmagic)
@@ -40,7 +45,7 @@ profiles:
     reproduces: STAR reports dover@fused; SeedVR, SeedVR2 and FlashVSR report dover@technical times 100
   ewarp-evalcrafter:
     measures: [ewarp@dove-exact-half-occ-x1000, ewarp@dove-half-occ-x1000, sharpness@laplacian]
-    reproduces: EvalCrafter's E*_warp as used by STAR and probably by DOVE and OASIS; with and without its double division by 255
+    reproduces: EvalCrafter's E*_warp as used by STAR and probably in the papers of DOVE and OASIS; with and without its double division by 255
   ewarp-lai:
     measures: [ewarp@lai-full-occ-x1000, ewarp_excess@lai-full-occ-x1000, sharpness@laplacian]
     reproduces: the definition of Lai et al. 2018, with RAFT in place of FlowNet2
@@ -51,14 +56,16 @@ irreproducible:
   - papers: [DOVE, OASIS]
     column: DOVER
     reason: >-
-      its function was never released, and official DOVER on the same outputs gives .566 / .486 / .702 where .781 / .783 / .857 is reported (UDM10, SPMCS, YouHQ40;
+      DOVE's released code (dover@dove-released) runs official DOVER, with which a user got .566 / .486 / .702 where .781 / .783 / .857 is reported (UDM10, SPMCS, YouHQ40;
       DOVE issue 29)
   - papers: [DOVE]
     column: FasterVQA
-    reason: its script imports a checkout that was never released
+    reason: DOVE's released evaluation code does not include it
   - papers: [DOVE, OASIS, AdcVSR]
     column: E*_warp
-    reason: the function was never released; that it is EvalCrafter's is inferred from its arguments
+    reason: >-
+      DOVE's released code (ewarp@dove-released-half-occ-x1000) corrects RAFT's input range, and warns that reported values may differ; that they are EvalCrafter's
+      is inferred
   - papers: [Upscale-A-Video, MGLD-VSR, SeedVR2]
     column: E*_warp
     reason: flow network, flow source, mask and scale are not stated and the code is not released

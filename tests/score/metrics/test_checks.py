@@ -65,6 +65,8 @@ CHECKS = {
     "vmaf@v0.6.1": "test_vmaf.py::test_the_real_vmaf_equals_ffmpeg_on_two_files",
     "fastervqa@official": "dover/test_dover_score.py::test_the_network_gives_the_score_of_the_authors_code",
     "dover@fused": DOVER,
+    "dover@dove-released": "dover/test_dover_score.py::test_doves_protocol_equals_its_released_code",
+    "ewarp@dove-released-half-occ-x1000": "test_warping.py::test_doves_released_value_end_to_end",
     "dover@technical": DOVER,
     "dover@aesthetic": DOVER,
     "ewarp@lai-full-occ-x1000": SCRIPTS,

@@ -20,7 +20,7 @@ from oasis.score.metrics.dover_network import Dover, FragmentAttention, empty_ne
 from oasis.score.metrics.meter import measure_clip, measure_frames
 
 Clip = NDArray[np.uint8]
-NAMES = tuple(metric.name for metric in registry.metrics_of_family("dover"))
+NAMES = tuple(registry.PROFILES["dover-official"].measures)
 
 
 class Stand(Dover):
@@ -90,7 +90,7 @@ def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alo
     assert first == again
     assert first["dover@technical"] != other["dover@technical"]
     assert len(set(dover.draw_seeds("calendar"))) == 5
-    assert all("mean over 5 draws" in metric.what for metric in registry.metrics_of_family("dover"))
+    assert all("mean over 5 draws" in registry.find(name).what for name in NAMES)
     assert torch.equal(torch.get_rng_state(), states[0])
     assert np.array_equal(np.random.get_state()[1], states[1])
 
@@ -188,6 +188,22 @@ def test_seeded_weights_score_a_clip_as_in_the_official_code(
     assert [len(item) for item in maps.values()] == [3, 1]
     for branch, expected in OFFICIAL_MAPS.items():
         assert corners(torch.stack(maps[branch])) == pytest.approx(expected, abs=1e-4)
+
+
+@pytest.mark.slow
+def test_doves_protocol_equals_its_released_code(seeded_file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The value is that of vsreval 0.1.0, and of the official DOVER called as in zhengchen1999/DOVE@1a499a84."""
+    monkeypatch.setattr("oasis.data.weights.find_weights", lambda name: seeded_file)
+    value = measure_frames(dover.make, "dover@dove-released", moving_pattern(200, 240, 330))
+    assert value == pytest.approx(0.161637, abs=2e-5)
+
+
+def test_doves_protocol_is_one_draw_from_seed_0_beside_other_protocols(here: Stand, monkeypatch) -> None:
+    pixels = clip(2, 240, 330)
+    monkeypatch.setattr(dover, "draw_seeds", lambda clip: (0,) if clip == "zero" else (7,))
+    together = scores(pixels, ("dover@fused", "dover@dove-released"))
+    assert together["dover@fused"] == scores(pixels)["dover@fused"]
+    assert together["dover@dove-released"] == scores(pixels, name="zero")["dover@fused"] != together["dover@fused"]
 
 
 def recording(branch: Callable[..., Tensor], maps: list[Tensor]) -> Callable[..., Tensor]:
