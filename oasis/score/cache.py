@@ -52,6 +52,8 @@ _LEGACY_CODE_HASHES = (  # perceptual, temporal, warping and DOVER; pixel; colou
 """The code hashes in the keys of earlier commits, which computed today's values."""
 _WITH_TF32 = _LEGACY_CODE_HASHES[14:]
 """Those of them that computed other values on a GPU."""
+_OUTDATED_FAILURES = ("which is not a valid score", "with constant luma", "cannot be averaged over clips")
+"""Parts of the reasons with which earlier versions failed a whole clip for one undefined frame."""
 _LEGACY_JOB_FIELDS = (
     *("clip", "output", "others", "reference", "has_reference", "rendered", "lq", "lengths", "native", "scale"),
     *("measures", "policy", "generated", "opencv", "regions", "device", "threads"),
@@ -76,7 +78,7 @@ class ScoreCache:
         """Return the record of a metric for a clip whose files have `hashes`, or None. Nothing is written."""
         parts = self._key_parts(job, metric, hashes)
         key = runs.hash_of_values(**parts)
-        if (record := self.store.get(key)) is not None:
+        if (record := self.store.get(key)) is not None and not _is_outdated_failure(record["result"]):
             return record
         for code in (code for code in _LEGACY_CODE_HASHES if job.device == "cpu" or code not in _WITH_TF32):
             record = self.store.get(legacy_key := runs.hash_of_values(**parts | {"code": code}))
@@ -111,6 +113,10 @@ class ScoreCache:
             "own": [custom.sha256 for custom in job.own if custom.name == metric],
             "machine": self.machine,
         }
+
+
+def _is_outdated_failure(result: Mapping[str, Any]) -> bool:
+    return result["status"] == "failed" and any(part in result.get("reason", "") for part in _OUTDATED_FAILURES)
 
 
 def _explain_missing(folder: Path, missing: Collection[tuple[str, str]], machine: Mapping[str, Any]) -> str:

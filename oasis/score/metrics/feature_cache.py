@@ -1,29 +1,33 @@
-"""Disk cache of the DISTS features of ground-truth frames, used while several methods are scored against them.
+"""Disk cache of the work on ground-truth frames, used while several methods are scored against them.
 
-The network takes most of the scoring time, half of it for the ground truth. The features of a 1280x720 frame take
-450 MB, so they are cached only where `$OASIS_FEATURES` names a folder, and only while that disk has space.
+For a 1280x720 frame, the features of DISTS take 450 MB, those of LPIPS 38 MB, and a flow 8 MB. They are cached only
+where `$OASIS_FEATURES` names a folder. Whatever cannot be stored or read is computed, with the same result.
 """
 
 import contextlib
-import copy
-import hashlib
+import fcntl
+import itertools
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import numpy as np
 import torch
+import xxhash
+from numpy import ndarray
 from torch import Tensor
-
-from oasis import files
 
 VARIABLE = "OASIS_FEATURES"
 BYTES_PER_PIXEL = 500
-"""Approximate size of a frame's features, in bytes per pixel."""
+"""Approximate size of a frame's VGG-16 features, in bytes per pixel."""
+MAX_BYTES = 10e9
+"""Size at which a folder stops growing: enough for the default metrics of 100 frames of 1280x720."""
 SPARED_BYTES = 20e9
-"""Disk space that the cache always leaves free."""
+"""Disk space that the cache leaves free."""
+Compute = Callable[[], Iterable[ndarray]]
 
 
 @contextlib.contextmanager
@@ -37,7 +41,6 @@ def caching_in(folder: Path) -> Iterator[None]:
 def caching_features(folder: Path) -> Iterator[None]:
     """Cache features in a hidden subfolder of `folder`, also in child processes, and remove that subfolder on exit."""
     folder = folder / ".oasis-features"
-    shutil.rmtree(folder, ignore_errors=True)  # files left by a killed run may be truncated
     try:
         with caching_in(folder):
             yield
@@ -45,28 +48,67 @@ def caching_features(folder: Path) -> Iterator[None]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
+def cached_arrays(name: str, inputs: Sequence[ndarray], compute: Compute, size: int) -> Iterator[ndarray]:
+    """Yield the arrays of `compute`, one at a time. One process computes them, and the others wait for it.
+
+    Args:
+        name: Identifies the computation, including its weights.
+        inputs: The frames that it depends on.
+        compute: Returns or yields arrays that are not empty.
+        size: Their approximate total size in bytes.
+    """
+    delivered = 0
+    if folder := os.environ.get(VARIABLE):
+        path = Path(folder) / f"{_hash_inputs(name, inputs)}.arrays"
+        with contextlib.suppress(OSError):  # a full disk, or a folder that was deleted
+            _store(path, compute, size)
+        with contextlib.suppress(OSError, ValueError, EOFError), path.open("rb") as file:
+            while (array := np.load(file)).size:
+                yield array
+                delivered += 1
+            return
+    yield from itertools.islice(compute(), delivered, None)
+
+
+def _hash_inputs(name: str, inputs: Sequence[ndarray]) -> str:
+    layouts = [(array.shape, array.dtype) for array in inputs]
+    digest = xxhash.xxh3_128(f"{name} {layouts} {torch.__version__} {torch.get_num_threads()}".encode())
+    for array in inputs:
+        digest.update(array.tobytes())
+    return digest.hexdigest()
+
+
+def _store(path: Path, compute: Compute, size: int) -> None:
+    """Write the arrays and an empty one that marks their end, unless the file exists or there is no space."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = path.with_suffix(".part")
+    with path.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # the kernel releases it if the process is killed
+        if path.exists():
+            return
+        try:
+            with unfinished.open("wb") as file:
+                file.truncate(size)  # so that other processes count it
+                if not _has_space(path.parent, size):
+                    return
+                for array in itertools.chain(compute(), [np.empty(0)]):
+                    np.save(file, array)
+                file.truncate()
+            unfinished.replace(path)
+        finally:
+            unfinished.unlink(missing_ok=True)
+
+
+def _has_space(folder: Path, size: int) -> bool:
+    used = 0
+    for entry in folder.iterdir():
+        with contextlib.suppress(FileNotFoundError):  # another process has just renamed it
+            used += entry.stat().st_size
+    return used <= MAX_BYTES and shutil.disk_usage(folder).free > SPARED_BYTES + size
+
+
 def with_cached_gt(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
-    """Wrap pyiqa's DISTS so that it caches the ground-truth features. The results are bit-identical."""
-    comparison = copy.copy(network)
-    comparison.forward_once = lambda features: features
+    """Return pyiqa's DISTS as a function that, on a CPU, runs in strips and caches the ground-truth features."""
+    from oasis.score.metrics.cpu_networks import dists  # which imports this module
 
-    def distance(output: Tensor, gt: Tensor) -> Tensor:
-        return comparison(network.forward_once(output), _gt_features(network, gt, weights_sha256))
-
-    return distance
-
-
-def _gt_features(network: Any, gt: Tensor, weights_sha256: str) -> list[Tensor]:
-    if not os.environ.get(VARIABLE) or gt.device.type != "cpu":  # a GPU computes faster than a disk reads
-        return network.forward_once(gt)
-    folder = Path(os.environ[VARIABLE])
-    key = f"{weights_sha256} {tuple(gt.shape)} {torch.__version__} {torch.get_num_threads()}"
-    path = folder / f"{hashlib.sha256(key.encode() + gt.numpy().tobytes()).hexdigest()}.pt"
-    if path.exists():
-        return torch.load(path, weights_only=True, mmap=True)  # keeps strides, which affect rounding
-    features = network.forward_once(gt)
-    folder.mkdir(parents=True, exist_ok=True)
-    if shutil.disk_usage(folder).free > SPARED_BYTES + sum(tensor.nbytes for tensor in features):
-        with files.replacing_file(path) as temporary:
-            torch.save(features, temporary)
-    return features
+    return lambda output, gt: dists(network, weights_sha256, output, gt) if gt.is_cpu else network(output, gt)

@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from typing import Any
 
 import torch
 from einops import rearrange
@@ -16,6 +17,8 @@ from oasis.score.metrics.meter import NoScore, exact_inference
 
 RAFT_SIDE = 128
 OPENCV_SIDE = 32
+_DIS_PRESET_SIDE = 64
+"""On smaller frames DIS may overwrite its own settings, so that an estimator cannot be used again."""
 TORCHVISION = "raft_large_torchvision"
 THINGS = "raft_things_official"
 
@@ -103,14 +106,23 @@ def pad_to_eight(image: Float[Tensor, "1 c h w"]) -> Float[Tensor, "1 c y x"]:
     return functional.pad(image, (right // 2, right - right // 2, below // 2, below - below // 2), mode="replicate")
 
 
-def dis_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) -> Float32[ndarray, "h w 2"]:
+def dis_estimator() -> Any:
+    """Return OpenCV's DIS estimator, preset medium."""
+    cv2 = opencv.load_opencv()
+    return cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
+
+
+def dis_flow(
+    first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"], estimator: Any = None
+) -> Float32[ndarray, "h w 2"]:
     """Return OpenCV's DIS flow (dx, dy) in pixels of two grey images, preset medium.
 
-    Raises ValueError if a side is below 32.
+    Pass one `dis_estimator` for all frames of a clip to reuse its buffers. Raises ValueError if a side is below 32.
     """
     check_frame_size("OpenCV's flow", OPENCV_SIDE, *first.shape)
-    cv2 = opencv.load_opencv()
-    return cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM).calc(first, second, None)
+    if estimator is None or min(first.shape) < _DIS_PRESET_SIDE:
+        estimator = dis_estimator()
+    return estimator.calc(first, second, None)
 
 
 def farneback_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) -> Float32[ndarray, "h w 2"]:

@@ -1,7 +1,7 @@
 """Perceptual, no-reference and structural quality metrics from lpips and pyiqa.
 
 The lpips package is BSD-licensed. pyiqa is PolyForm-Noncommercial, and is imported only when one of its metrics is
-requested.
+requested. NIQE and the networks on a CPU have faster implementations, in `niqe` and `cpu_networks`.
 """
 
 import functools
@@ -13,8 +13,9 @@ from typing import Any, Literal
 from unittest import mock
 
 import numpy as np
+import scipy.io
 import torch
-from einops import rearrange
+from einops import einsum, rearrange
 from jaxtyping import Float, UInt8
 from numpy import ndarray
 from torch import Tensor, nn
@@ -22,6 +23,7 @@ from torch import Tensor, nn
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.score import registry
+from oasis.score.metrics import cpu_networks, niqe
 from oasis.score.metrics.feature_cache import with_cached_gt
 from oasis.score.metrics.loading import (
     clip_importable,
@@ -31,7 +33,7 @@ from oasis.score.metrics.loading import (
     pyiqa_class,
     without_trunk_downloads,
 )
-from oasis.score.metrics.meter import Frame, Framewise, Setting, known, measure_clip, scored_region
+from oasis.score.metrics.meter import Frame, Framewise, Setting, exact_inference, known, measure_clip, scored_region
 from oasis.video.luma import BT601_LIMITED
 from oasis.video.source import frame_arrays
 
@@ -92,7 +94,12 @@ def _make_score(name: str, setting: Setting) -> Score:
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)
     if metric.name.startswith("lpips@"):
-        network = lpips_network("vgg" if name == "lpips@vgg" else "alex", device)
+        net: Literal["alex", "vgg"] = "vgg" if name == "lpips@vgg" else "alex"
+        network = lpips_network(net, device)
+        if device == "cpu":
+            network = partial(
+                cpu_networks.lpips, _load_lpips(net, *paths, device), weights.hash_weights(*metric.weights)
+            )
     elif name == "dists@pyiqa":
         network = with_cached_gt(_load_dists(*paths, device), weights.hash_weights("vgg16"))
     elif name in _NETWORKS:
@@ -158,16 +165,31 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
         network = clip_model.build_model(load_tensors(path)).float()
         network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
         with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
-            return clipiqa_arch.CLIPIQA().eval().to(device)
+            metric = clipiqa_arch.CLIPIQA().eval().to(device)
+    if device == "cpu":
+        _encode_prompts_once(network, metric.prompt_pairs)
+        network.encode_image = lambda image, _: cpu_networks.clip_embedding(network.visual, image)
+    return metric
+
+
+def _encode_prompts_once(clip: Any, prompts: Tensor) -> None:
+    """Replace CLIP's text encoder, which has 250 MB of weights, with its output."""
+    with exact_inference():
+        embeddings = clip.encode_text(prompts)
+    clip.encode_text = lambda _: embeddings
+    del clip.transformer, clip.token_embedding
 
 
 def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) -> Float[Tensor, "b e"]:
     """Return CLIP's attention pooling without positions. pyiqa's takes quadratic time, for queries that it discards."""
     tokens = rearrange(features, "b c h w -> b (h w) c")
     tokens = torch.cat([tokens.mean(dim=1, keepdim=True), tokens], dim=1)
-    projected = pool.q_proj(tokens[:, :1]), pool.k_proj(tokens), pool.v_proj(tokens)
-    query, key, value = (rearrange(x, "b n (heads d) -> b heads n d", heads=pool.num_heads) for x in projected)
-    return pool.c_proj(nn.functional.scaled_dot_product_attention(query, key, value).flatten(1))
+    query = rearrange(pool.q_proj(tokens[:, 0]), "b (heads d) -> b heads d", heads=pool.num_heads)
+    to_key, to_value = (layer.weight.unflatten(0, (pool.num_heads, -1)) for layer in (pool.k_proj, pool.v_proj))
+    # With a single query, no token needs to be projected. The keys' bias cancels in the softmax.
+    logits = einsum(query, to_key, "b heads d, heads d c -> b heads c") @ tokens.mT / query.shape[-1] ** 0.5
+    values = einsum(logits.softmax(dim=-1) @ tokens, to_value, "b heads c, heads d c -> b heads d")
+    return pool.c_proj(values.flatten(1) + pool.v_proj.bias)
 
 
 @functools.cache
@@ -177,7 +199,10 @@ def _load_koniq_network(name: str, path: Path, device: str, **options: float) ->
     with without_trunk_downloads():
         network = architecture(pretrained=False, **options)
     with naming_wrong_file(path, name):
-        return fill_network(network, load_tensors(path)).to(device)
+        fill_network(network, load_tensors(path))
+    if name == "MUSIQ" and device == "cpu":
+        cpu_networks.reduce_musiq_memory(network)
+    return network.to(device)
 
 
 # Loaders of pyiqa's networks, called with the weight paths and the device. 0.8 is the scale that pyiqa's `maniqa` uses
@@ -190,29 +215,39 @@ _NETWORKS: dict[str, Callable[..., nn.Module]] = {
 
 
 @functools.cache
-def _load_niqe_or_nrqm(name: str, path: Path, crop: int = 0, colour: str = "yiq") -> Score:
-    architecture = pyiqa_class(name)
-    with naming_wrong_file(path, name):
+def _load_nrqm(path: Path, crop: int = 0, colour: str = "yiq") -> Score:
+    architecture = pyiqa_class("NRQM")
+    with naming_wrong_file(path, "NRQM"):
         network = architecture(crop_border=crop, color_space=colour, pretrained_model_path=str(path))
     return lambda frame, _: float(network(frame.tensor))
 
 
-@functools.cache
-def _load_niqe_basicsr(path: Path) -> Score:
-    """Return pyiqa's NIQE of BasicSR's luma against BasicSR's parameters: equal to BasicSR's own within 1e-5."""
-    from pyiqa.archs.niqe_arch import calculate_niqe
+def _load_niqe(to_luma: Callable[[Frame], Float[ndarray, "h w"]], path: Path, crop: int = 0) -> Score:
+    """Return NIQE with the parameters of MATLAB's file or of BasicSR's."""
+    with naming_wrong_file(path, "NIQE"):
+        stored = scipy.io.loadmat(path) if path.suffix == ".mat" else np.load(path)
+        suffix = "prisparam" if path.suffix == ".mat" else "pris_param"
+        mean, covariance = stored[f"mu_{suffix}"].ravel(), stored[f"cov_{suffix}"]
+    inner = slice(crop, -crop or None)
 
-    with naming_wrong_file(path, "NIQE"), np.load(path) as stored:
-        mean, covariance = (torch.from_numpy(stored[key]) for key in ("mu_pris_param", "cov_pris_param"))
+    def score(frame: Frame, _: Frame | None) -> float:
+        strips = (Frame(frame.rgb[top : top + niqe.BLOCK]) for top in range(0, len(frame.rgb), niqe.BLOCK))
+        luma = np.concatenate([np.rint(255 * to_luma(strip)) for strip in strips])
+        return niqe.niqe(luma[inner, inner], mean, covariance)
 
-    def niqe(frame: Frame, _: Frame | None) -> float:
-        # In BasicSR's precision, which decides how halves are rounded; a single pixel changes NIQE by 1e-4.
-        levels = (frame.rgb.astype(np.float32) / 255) @ (255 * BT601_LIMITED) + 16
-        luma = levels.astype(np.float32) / 255
-        grey = rearrange(torch.from_numpy(luma), "h w -> 1 1 h w")
-        return float(calculate_niqe(grey, mu_pris_param=mean, cov_pris_param=covariance))
+    return score
 
-    return niqe
+
+# Luma in [0, 1] in each package's precision, which decides how halves are rounded; one pixel changes NIQE by 1e-4.
+def _luma_of_basicsr(frame: Frame) -> Float[ndarray, "h w"]:
+    levels = (frame.rgb.astype(np.float32) / 255) @ (255 * BT601_LIMITED) + 16
+    return levels.astype(np.float32) / 255
+
+
+def _luma_of_pyiqa(frame: Frame, colour: str = "yiq") -> Float[ndarray, "h w"]:
+    from pyiqa.utils.color_util import to_y_channel
+
+    return to_y_channel(frame.tensor, color_space=colour)[0, 0].numpy()
 
 
 @functools.cache
@@ -244,18 +279,18 @@ def _load_brisque_imquality(path: Path) -> Score:
     return brisque
 
 
-def _load_perceptual_index(nrqm: Path, niqe: Path) -> Score:
+def _load_perceptual_index(nrqm_path: Path, niqe_path: Path) -> Score:
     """Return pyiqa's PI, which cuts 4 pixels off every border and takes limited-range luma for both of its parts."""
-    parts = [_load_niqe_or_nrqm(name, path, crop=4, colour="ycbcr") for name, path in (("NRQM", nrqm), ("NIQE", niqe))]
+    parts = _load_nrqm(nrqm_path, 4, "ycbcr"), _load_niqe(partial(_luma_of_pyiqa, colour="ycbcr"), niqe_path, 4)
     return lambda frame, _: (10 - parts[0](frame, None) + parts[1](frame, None)) / 2
 
 
 # They always run on the CPU. Their parameters are read by scipy and numpy, never unpickled.
 _STATISTICS: dict[str, Callable[..., Score]] = {
-    "niqe@pyiqa": partial(_load_niqe_or_nrqm, "NIQE"),
-    "niqe@basicsr": _load_niqe_basicsr,
+    "niqe@pyiqa": partial(_load_niqe, _luma_of_pyiqa),
+    "niqe@basicsr": partial(_load_niqe, _luma_of_basicsr),
     "brisque@pyiqa": _load_brisque,
     "brisque@imquality": _load_brisque_imquality,
-    "nrqm@pyiqa": partial(_load_niqe_or_nrqm, "NRQM"),
+    "nrqm@pyiqa": _load_nrqm,
     "pi@pyiqa": _load_perceptual_index,
 }

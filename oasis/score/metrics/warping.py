@@ -1,19 +1,19 @@
 """Warping error, E*_warp: the difference between a frame and the next one, warped back by the optical flow."""
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 import numpy as np
 import torch
 from einops import rearrange
-from jaxtyping import Bool, Float, Float32
+from jaxtyping import Bool, Float, Float32, Real
 from numpy import ndarray
 from torch import Tensor
 from torch.nn import functional
 
-from oasis.score.metrics import flow
+from oasis.score.metrics import feature_cache, flow
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.score.registry import split_frames
 from oasis.video.warp import sample_along_flow
@@ -40,8 +40,9 @@ class Protocol:
 
     def error(self, previous: Frame, later: Frame, motion: VisibleMotion) -> float:
         """Return the warping error of a pair, not multiplied by 1000."""
-        error = warping_error(self.image(previous), self.image(later), motion)
-        return 3 * error if self.evalcrafter else error
+        if self.evalcrafter:
+            return 3 * warping_error(self.image(previous), self.image(later), motion)
+        return warping_error(_as_batch(previous.rgb), _as_batch(later.rgb), motion) / 255**2
 
 
 PROTOCOLS = {
@@ -56,6 +57,8 @@ PROTOCOLS = {
 }
 RANGE_DIVIDED_TWICE = (-1.0, 2 / 255 - 1)
 """The range that RAFT gets for [0, 1] from a script that divides by 255 twice."""
+STRIP_PIXELS = 80_000
+"""Pixels that are warped at a time, so that temporary arrays stay in the CPU's cache."""
 
 
 def warp(image: Float[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]) -> Float[Tensor, "1 c h w"]:
@@ -63,34 +66,64 @@ def warp(image: Float[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]) -> 
     return sample_along_flow(image.double(), torch.from_numpy(flow_map).double()[None])
 
 
+def _as_batch(image: Real[ndarray, "h w c"]) -> Real[Tensor, "1 c h w"]:
+    return rearrange(torch.from_numpy(image), "h w c -> 1 c h w")
+
+
+def _warp_strips(
+    image: Real[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]
+) -> Iterator[tuple[slice, Float[ndarray, "c rows w"]]]:
+    """Yield the result of `warp` in strips, each with its rows."""
+    height, width = flow_map.shape[:2]
+    step = max(1, STRIP_PIXELS // width)
+    for top in range(0, height, step):
+        rows = slice(top, top + step)
+        grid = flow_map[rows].astype(np.float64)
+        x, y = grid[..., 0], grid[..., 1]
+        y += np.arange(height, dtype=np.float64)[rows, None]
+        first, last = np.nan_to_num([y.min(), y.max() + 1]).clip(0, height - 1).astype(int)
+        x += np.arange(width) - (width - 1) / 2  # to [-1, 1], in place
+        x *= 2 / max(width - 1, 1)
+        y -= (first + last) / 2
+        y *= 2 / max(last - first, 1)
+        source = image[:, :, first : last + 1].double()
+        warped = functional.grid_sample(source, torch.from_numpy(grid)[None], padding_mode="border", align_corners=True)
+        yield rows, warped[0].numpy()
+
+
 def occlusion_mask(forward: Float[ndarray, "h w 2"], backward: Float[ndarray, "h w 2"]) -> Bool[ndarray, "h w"]:
     """Return the points at which forward and backward flow disagree, and those at motion boundaries.
 
     Lai et al. 2018 after Ruder et al. 2016; the thresholds of phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
-    forward = forward.astype(np.float64)
-    warped = warp(rearrange(torch.from_numpy(backward), "h w c -> 1 c h w"), forward)
-    returned = rearrange(warped, "1 c h w -> h w c").numpy()
-    tolerance = 0.01 * (_squared_length(returned) + _squared_length(forward)) + 0.5
-    unmatched = _squared_length(forward + returned) > tolerance
-    across = np.diff(forward, axis=1, append=forward[:, -1:])
-    down = np.diff(forward, axis=0, append=forward[-1:])
-    boundary = _squared_length(across) + _squared_length(down) > 0.01 * _squared_length(forward) + 0.002
-    return unmatched | boundary
+    hidden = np.empty(forward.shape[:2], dtype=bool)
+    for rows, returned in _warp_strips(_as_batch(backward), forward):
+        with_next_row = rearrange(forward[rows.start : rows.stop + 1], "h w c -> c h w").astype(np.float64, order="C")
+        ahead = with_next_row[:, : returned.shape[1]]
+        length = _squared_length(ahead)
+        unmatched = _squared_length(ahead + returned) > 0.01 * (_squared_length(returned) + length) + 0.5
+        gradient = np.zeros_like(length)
+        gradient[:, :-1] = _squared_length(np.diff(ahead, axis=2))
+        gradient[: with_next_row.shape[1] - 1] += _squared_length(np.diff(with_next_row, axis=1))
+        hidden[rows] = unmatched | (gradient > 0.01 * length + 0.002)
+    return hidden
 
 
-def _squared_length(flow_map: Float[ndarray, "h w 2"]) -> Float[ndarray, "h w"]:
-    return np.einsum("hwc,hwc->hw", flow_map, flow_map)
+def _squared_length(vectors: Float[ndarray, "c h w"]) -> Float[ndarray, "h w"]:
+    return np.einsum("chw,chw->hw", vectors, vectors)
 
 
-def warping_error(previous: Float[Tensor, "1 3 h w"], later: Float[Tensor, "1 3 h w"], motion: VisibleMotion) -> float:
+def warping_error(previous: Real[Tensor, "1 3 h w"], later: Real[Tensor, "1 3 h w"], motion: VisibleMotion) -> float:
     """Return the mean squared difference per channel of `later`, warped, and `previous` where it is not hidden.
 
     0 if everything is hidden, as in phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
-    squared = (warp(later, motion.flow) - previous.double()).square().mean(dim=1)[0]
-    visible = squared[torch.from_numpy(~motion.hidden)]
-    return float(visible.mean()) if len(visible) else 0.0
+    visible = ~motion.hidden
+    total = 0.0
+    for rows, warped in _warp_strips(later, motion.flow):
+        warped -= previous[0, :, rows].numpy()
+        total += _squared_length(warped)[visible[rows]].sum()
+    return float(total / max(1, later.shape[1] * int(np.count_nonzero(visible))))
 
 
 def halve_and_pad(image: Float[Tensor, "1 3 h w"]) -> Float[Tensor, "1 3 y x"]:
@@ -141,19 +174,29 @@ def _exact_motion(setting: Setting) -> Callable[[int, FramePair, FramePair], Vis
 
 
 def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
-    if protocol.by != "dis":
+    if protocol.by == "dis":
+        dis = flow.dis_estimator()
+    else:
         weights = flow.TORCHVISION if protocol.by == "raft" else flow.THINGS
         sees = RANGE_DIVIDED_TWICE if protocol.by == "raft-exact" else (-1.0, 1.0)
         raft = flow.Raft(network=flow.load_raft(weights, setting.device), sees=sees, device=setting.device)
 
     def find(first: Frame, second: Frame) -> Float32[ndarray, "h w 2"]:
         if protocol.by == "dis":
-            return flow.dis_flow(first.grey, second.grey)
+            return flow.dis_flow(first.grey, second.grey, dis)
         return raft(protocol.image(first), protocol.image(second))
 
-    def follow(number: int, before: FramePair, now: FramePair) -> VisibleMotion:
-        first, second = (pair.output if protocol.of == "output" else known(pair.reference) for pair in (before, now))
+    def estimate(first: Frame, second: Frame) -> VisibleMotion:
         forward, backward = find(first, second), find(second, first)
         return VisibleMotion(forward, occlusion_mask(forward, backward))
+
+    def follow(number: int, before: FramePair, now: FramePair) -> VisibleMotion:
+        if protocol.of == "output":
+            return estimate(before.output, now.output)
+        first, second = known(before.reference), known(now.reference)
+        compute = functools.partial(estimate, first, second)
+        size = 9 * setting.height * setting.width  # two floats and a mask
+        name = f"{protocol} {setting.device}"
+        return VisibleMotion(*feature_cache.cached_arrays(name, [first.rgb, second.rgb], compute, size))
 
     return follow

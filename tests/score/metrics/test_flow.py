@@ -112,6 +112,14 @@ def test_opencv_finds_the_way_of_a_texture(estimate, dx, dy, seed):
     assert np.array_equal(result, estimate(first, second))
 
 
+@pytest.mark.parametrize("size", [(32, 32), (33, 44), (64, 64), (65, 301), (203, 131)])
+def test_a_reused_estimator_remembers_nothing(size):
+    estimator = flow.dis_estimator()
+    for seed in range(3):
+        pair = texture(*size, seed), np.roll(texture(*size, seed), 3 - 2 * seed, axis=1)
+        assert np.array_equal(flow.dis_flow(*pair, estimator), flow.dis_flow(*pair))
+
+
 def test_small_frames_are_rejected_with_a_message():
     small = np.zeros((31, 400), dtype=np.uint8)
     for estimate in (flow.dis_flow, flow.farneback_flow):

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import piq
@@ -22,7 +23,7 @@ from torch import Tensor, nn
 
 from oasis import video
 from oasis.data import weights
-from oasis.score.metrics import feature_cache, loading, perceptual
+from oasis.score.metrics import cpu_networks, feature_cache, loading, perceptual
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
 from oasis.score.registry import METRICS
 
@@ -96,18 +97,15 @@ def test_dists_equals_the_reference_also_with_cached_features(
     result = measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"]
     np.testing.assert_allclose(result.series, expected["dists_per_frame"], atol=1e-4)
 
-    network = perceptual._load_dists(*map(weights.find_weights, ("dists", "vgg16")), "cpu")
-    pairs = zip(inputs["pred_u8"], inputs["gt_u8"], strict=True)
-    assert list(result.series) == [float(network(Frame(one).tensor, Frame(other).tensor)) for one, other in pairs]
-    passes = []
     monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
     with (
-        network.stage1.register_forward_hook(lambda *_: passes.append(1)),
+        mock.patch.object(cpu_networks, "run_layers", wraps=cpu_networks.run_layers) as passes,
         feature_cache.caching_features(folder),
     ):
         for _ in range(3):
             assert measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"] == result
-    assert len(passes) == (3 + 1) * len(inputs["gt_u8"]) and not list(folder.glob(".oasis*"))  # the truth once
+    assert passes.call_count == (3 + 1) * len(inputs["gt_u8"])  # the ground truth once
+    assert not list(folder.glob(".oasis*"))
 
 
 def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared) -> None:

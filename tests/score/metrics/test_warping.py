@@ -1,5 +1,6 @@
 import json
 from functools import partial
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -12,7 +13,7 @@ from raft_recipe import official_state
 from safetensors.numpy import load_file
 
 from oasis.data import builtin, weights
-from oasis.score.metrics import flow, warping
+from oasis.score.metrics import feature_cache, flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
 from oasis.score.registry import find, metrics_of_family
 
@@ -222,6 +223,30 @@ def test_errors_by_dis_are_those_of_plain_code():
     )
     output = measured(["ewarp@dis-output-full-occ-x1000"], soft)["ewarp@dis-output-full-occ-x1000"]
     assert output.value == pytest.approx(plain(soft, soft), rel=1e-6)
+
+
+@pytest.mark.parametrize("pixels", [1, 100, 10_000])
+@pytest.mark.parametrize("shift", [0, 3.3, -7, 50])
+def test_strips_do_not_change_masks_or_errors(pixels, shift, monkeypatch):
+    monkeypatch.setattr(warping, "STRIP_PIXELS", pixels)
+    rng = np.random.default_rng(0)
+    forward = rng.normal(shift, 0.02 + abs(shift) / 20, (23, 17, 2)).astype(np.float32)
+    backward = rng.normal(-forward, 0.4).astype(np.float32)
+    hidden = warping.occlusion_mask(forward, backward)
+    assert 0 < hidden.mean() < 1 and np.array_equal(hidden, plain_occluded(forward, backward))
+    first, second = moving(2, 1, 1, (23, 17))
+    error = warping.Protocol(by="dis").error(Frame(first), Frame(second), warping.VisibleMotion(forward, hidden))
+    assert error == pytest.approx(((plain_warp(second / 255, forward) - first / 255) ** 2)[~hidden].mean(), rel=1e-9)
+
+
+def test_flows_of_the_ground_truth_are_shared_between_methods(tmp_path, monkeypatch):
+    gt, names = moving(3, 2, 1), ["ewarp_excess@dis-full-occ-x1000"]
+    outputs = [[frame // divisor for frame in gt] for divisor in (2, 3)]
+    expected = [measured(names, output, gt) for output in outputs]
+    monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
+    with feature_cache.caching_in(tmp_path), mock.patch.object(flow, "dis_flow", wraps=flow.dis_flow) as flows:
+        assert [measured(names, output, gt) for output in outputs] == expected
+    assert flows.call_count == 2 * 2  # two pairs, forward and backward
 
 
 def test_exact_motion_leaves_out_cuts_and_dis_does_not():
