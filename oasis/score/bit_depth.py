@@ -16,5 +16,5 @@ def describe(rows: Sequence[Score], fingerprint: Mapping[str, Any]) -> Iterator[
     if roles := fingerprint.get("high_bit_depth"):
         yield f"Frames of more than 8 bits ({roles}) were scored as 16-bit RGB"
     for note in NOTES:
-        if metrics := {row.measure for row in rows if row.reason == note}:
+        if metrics := {row.measure for row in rows if note in row.reason}:
             yield f"{', '.join(sorted(metrics))}: {note}"

@@ -232,11 +232,13 @@ class _AlignedClips:
     def _note_rounding(self, metric: Metric, result: Result, deep: Sequence[str]) -> Result:
         """Say in a result if the metric saw fewer bits than its clips have."""
         seen = {"output", "reference" if metric.needs_gt else "lq" if metric.needs == "input" else ""}
-        if result.status != "ok" or result.reason:
+        if result.status != "ok":
             return result
         if any(clip.lost_depth for name, clip in self.clips.items() if name in seen):
-            return replace(result, reason=bit_depth.BY_DECODER)
-        return replace(result, reason=bit_depth.BY_METRIC) if metric.rounds and seen.intersection(deep) else result
+            note = bit_depth.BY_DECODER
+        else:
+            note = bit_depth.BY_METRIC if metric.rounds and seen.intersection(deep) else ""
+        return replace(result, reason="; ".join(filter(None, (result.reason, note))))
 
     def _sketching(self, frames: Mapping[str, Iterable[Rgb]]) -> dict[str, SketchingFrames]:
         """Wrap the frames of the output and its reference so that iterating them builds their sketches."""
@@ -496,7 +498,7 @@ def _limit_frame_values(results: dict[str, Result], has_deep_gt: bool = False) -
             series = tuple(min(value, cap) for value in result.series)
             result = replace(result, value=statistics.fmean(series), series=series)
         if not math.isfinite(result.value):
-            raise NoScore(f"{name} is {result.value}, which cannot be averaged over clips")
+            result = _result_of_error(NoScore(f"{name} is {result.value} for this clip, which cannot be averaged"))
         values[name] = result
     return values
 

@@ -12,7 +12,7 @@ from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import records, tables
 from oasis.files.tables import Score
-from oasis.score import registry
+from oasis.score import registry, undefined_frames
 
 Kind = Literal["different", "unknown", "caution"]
 
@@ -158,11 +158,18 @@ def _only_in_one(what: str, first: set[str], second: set[str]) -> Iterator[Reaso
 
 
 def _differences_of_fields(measured: list[tuple[Score, Score]]) -> Iterator[Reason]:
+    if notes := undefined_frames.notes(row for pair in measured for row in pair):
+        yield Reason(kind="caution", text=shorten_list(set(notes)))
+    measured = [(_with_undefined_frames(left), _with_undefined_frames(right)) for left, right in measured]
     for field, text in _FIELDS_THAT_MUST_MATCH.items():
         label = "measure" if field == "version" else "clip"
         differing = {getattr(left, label) for left, right in measured if getattr(left, field) != getattr(right, field)}
         if differing:
             yield Reason(kind="different", text=f"{text} {shorten_list(differing)}")
+
+
+def _with_undefined_frames(row: Score) -> Score:
+    return replace(row, frames=row.frames + undefined_frames.count(row.reason))
 
 
 def _missing_values(pairs: list[tuple[Score, Score]]) -> Iterator[Reason]:

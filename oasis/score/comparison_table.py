@@ -7,7 +7,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.files import cells, tables
 from oasis.files.markdown import escape_with_backslashes, markdown_table
-from oasis.score import registry, significance
+from oasis.score import registry, significance, undefined_frames
 from oasis.score.scoring import ScoredMethod
 from oasis.score.summary import MetricMean
 
@@ -43,7 +43,9 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.suffix.lower() == ".md":
         escaped = [[escape_with_backslashes(cell) for cell in row] for row in rows]
-        files.write_text(path, markdown_table(header, escaped, "llr", padded_rule=True) + "\n")
+        notes = undefined_frames.notes(row for result in scored for row in result.outcome.scores)
+        paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_with_backslashes, notes)]
+        files.write_text(path, "\n\n".join(paragraphs) + "\n")
         return
     values = [[result.plan.method, result.plan.card.name, *map(_whole_mean, result.outcome.means)] for result in scored]
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))

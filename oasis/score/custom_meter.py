@@ -2,7 +2,10 @@
 
 import contextlib
 import copy
+import itertools
+import pickle
 import warnings
+import zlib
 from collections.abc import Sequence
 
 import torch
@@ -10,6 +13,8 @@ from jaxtyping import Float32
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.runs.seeding import seeded
+from oasis.runs.user_code import describe_error
 from oasis.score import registry
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.metric_conventions import RANGES, expected_range
@@ -21,32 +26,42 @@ def make_meter(name: str, metrics: Sequence[CustomMetric], setting: Setting) -> 
     custom = next((metric for metric in metrics if metric.name == name), None)
     if custom is None:
         raise Unavailable("its function is not known; name it as FILE.py:FUNCTION")
-    caller = _Caller(custom, setting.device)
+    caller = _Caller(custom, setting)
     if registry.find(name).single_frames:
         return Framewise({name: lambda output, reference: caller([output], [reference])}, setting)
     return _WholeClip(name, caller)
 
 
 class _Caller:
-    """Calls a metric function on frames, and validates its result."""
+    """Calls a metric function on frames, and validates its result.
 
-    def __init__(self, metric: CustomMetric, device: str) -> None:
+    Each clip gets a copy of the metric and each call a seed, so that values do not depend on what a worker ran before.
+    """
+
+    def __init__(self, metric: CustomMetric, setting: Setting) -> None:
         self.name = metric.name
-        self.function, self.scope, self.device = metric.load(), metric.scope(), device
+        self.function = metric.load()
+        self.scope = metric.scope()
+        self.device = setting.device
+        self.seeds = (zlib.crc32(f"{setting.clip!r} {call}".encode()) for call in itertools.count())
         self.value_range, evidence = expected_range(self.function)
         if evidence:
             warnings.warn(f"{self.name} gets frames in {self.value_range}, because {evidence}", stacklevel=1)
-        if isinstance(self.function, torch.nn.Module):
-            with contextlib.suppress(RuntimeError, TypeError):  # it cannot be copied
+        if isinstance(metric.source, str) or isinstance(self.function, torch.nn.Module):
+            with contextlib.suppress(RuntimeError, TypeError, ValueError, pickle.PickleError):  # it cannot be copied
                 self.function = copy.deepcopy(self.function)  # share no state with other clips or the user's module
-            self.function.to(device).eval()
+        if isinstance(self.function, torch.nn.Module):
+            self.function.to(self.device).eval()
 
     def __call__(self, outputs: Sequence[Frame], references: Sequence[Frame | None]) -> float:
         arguments = [self._tensor(outputs)]
         if registry.find(self.name).needs_gt:
             arguments.append(self._tensor([known(frame) for frame in references]))
-        with self.scope.entered():
-            result = self.function(*arguments)
+        try:
+            with self.scope.entered(), seeded(next(self.seeds)):
+                result = self.function(*arguments)
+        except SystemExit as error:
+            raise UserError(f"{self.name} tried to end the program: {describe_error(error)}") from error
         try:
             return float(result.item() if hasattr(result, "item") else result)
         except (TypeError, ValueError, RuntimeError) as error:

@@ -132,10 +132,13 @@ def _hashes_of(paths: Iterable[Path]) -> dict[Path, str]:
 
 
 def _import(source: str) -> _Loaded:
+    from oasis.runs.seeding import seeded  # imports torch
+
     location, _, attribute = source.rpartition(":")
     try:
-        module, scope = user_code.import_source(location)
-        with scope.entered():
+        with seeded():  # all workers get the same random weights
+            module, scope = user_code.import_source(location)
+        with scope.entered(), seeded():
             function = user_code.evaluate(module, attribute)
             function = function() if inspect.isclass(function) else function
     except (Exception, SystemExit) as error:  # user code can raise anything

@@ -13,7 +13,7 @@ import pandas as pd
 from oasis import files
 from oasis.errors import UserError
 from oasis.runs.arguments import check_arguments
-from oasis.score import arrays, bit_depth, registry
+from oasis.score import arrays, bit_depth, registry, undefined_frames
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device
 from oasis.score.request import Mean, Plan, ScoreRequest
@@ -68,7 +68,7 @@ def evaluate(
             dictionary by name. Defaults to the profile "basic", or "blind" (no-reference) without ground truth.
         per: What a row describes. "method": method, dataset, measure, the mean, low and high of its 95 % confidence
             interval (NaN for fewer than 3 clips), n_ok of n_expected clips, unit, better, and the reason for missing
-            values. "clip": the columns of scores.csv. "frame": those of frames.csv.
+            values or frames. "clip": the columns of scores.csv. "frame": those of frames.csv.
         rivals: Another name for `baselines`.
         method: The name of the method. Defaults to that of the outputs' folder.
         dataset: A name from `oasis datasets list`, or the path of a dataset card.
@@ -156,7 +156,8 @@ def _report_missing_values(scored: Sequence[ScoredMethod], strict: bool) -> None
         raise UserError(f"{failed.method}, {failed.clip}: {reason} (strict=False returns what can be scored)")
     for metric, row in {row.measure: row for row in reversed(rows)}.items():
         warnings.warn(f"{metric} has no value for {row.method}, {row.clip}: {row.reason}", stacklevel=3)
-    for line in bit_depth.describe([row for result in scored for row in result.outcome.scores], {}):
+    all_rows = [row for result in scored for row in result.outcome.scores]
+    for line in (*bit_depth.describe(all_rows, {}), *undefined_frames.notes(all_rows)):
         warnings.warn(line, stacklevel=3)
 
 
@@ -171,5 +172,7 @@ def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:
         metric = registry.find(mean.measure)
         row = {"method": scored.plan.method, "dataset": scored.plan.card.name}
         row |= {name: getattr(mean, name) for name in ("measure", "mean", "low", "high", "n_ok", "n_expected")}
-        rows.append(row | {"unit": metric.unit, "better": metric.better, "reason": mean.reason})
+        notes = undefined_frames.notes(score for score in scored.outcome.scores if score.measure == mean.measure)
+        reason = "; ".join(filter(None, (mean.reason, *notes)))
+        rows.append(row | {"unit": metric.unit, "better": metric.better, "reason": reason})
     return pd.DataFrame(rows).astype({"mean": float})

@@ -4,6 +4,7 @@
 linear lumas come from the six products of the R, G and B errors, and one SSIM map serves all borders.
 """
 
+import contextlib
 import functools
 import itertools
 import math
@@ -23,7 +24,7 @@ from oasis.runs import dist
 from oasis.runs.user_code import describe_bug
 from oasis.score import clip
 from oasis.score.metrics import pixel
-from oasis.score.metrics.meter import Frame, Setting
+from oasis.score.metrics.meter import Frame, NoScore, Setting
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.request import ClipJob, Plan
 from oasis.video import pixels
@@ -82,19 +83,20 @@ def _score_pairs(
     setting: Setting, pairs: Iterator[tuple[Frame, Frame]]
 ) -> dict[str, Float64[ndarray, "frames borders"]]:
     suits_tecogan = setting.frames >= 5 and min(setting.height, setting.width) >= 48
-    tecogan = pixel.make(TECOGAN, setting) if suits_tecogan else None
+    tecogan = {name: pixel.make([name], setting) for name in TECOGAN if suits_tecogan}
     by_frame = []
     for output, reference in pairs:
         by_frame.append(score_frame(output, reference))
-        if tecogan:
-            tecogan.add(output, reference)
+        for meter in tecogan.values():
+            meter.add(output, reference)
     if not by_frame:
         raise UserError("it has no frames")
     scores = {name: np.stack([frame[name] for frame in by_frame]) for name in PROTOCOLS}
-    if tecogan:
-        for name, result in tecogan.result().items():
-            scores[name] = np.full((len(result.series), len(BORDERS)), np.nan)
-            scores[name][:, 0] = result.series
+    for name, meter in tecogan.items():
+        with contextlib.suppress(NoScore):  # all frames are flat; the other protocols still apply
+            series = meter.result()[name].series
+            scores[name] = np.full((len(series), len(BORDERS)), np.nan)
+            scores[name][:, 0] = series
     return scores
 
 

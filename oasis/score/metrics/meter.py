@@ -20,9 +20,11 @@ from numpy import ndarray
 from numpy.typing import NDArray
 from torch import Tensor
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 from oasis.files.tables import Status
+from oasis.runs.failures import is_out_of_memory
 from oasis.runs.precision import disable_tf32, exact_float32
+from oasis.score import undefined_frames
 from oasis.score.registry import split_name
 from oasis.video import luma, pixels
 
@@ -77,6 +79,11 @@ class Frame:
     def grey(self) -> UInt8[ndarray, "h w"]:
         """Grey as OpenCV's RGB2GRAY, rounded: the input of flow algorithms."""
         return pixels.rgb_to_grey(self.rounded.rgb)
+
+    @property
+    def is_flat(self) -> bool:
+        """Whether the brightness is constant, up to rounding."""
+        return bool(np.ptp(self.grey) <= 1)
 
     @cached_property
     def stored(self) -> "Frame":
@@ -150,12 +157,16 @@ class Meter(Protocol):
 class Framewise:
     """A meter for metrics that are means of per-frame scores.
 
+    A frame whose score is undefined is left out, and named in the result's `reason`.
+
     Args:
         scores: For each metric, a function of an output `Frame` and its reference. It returns the score, or a string
-            that explains why the frame does not count.
+            that explains why the protocol does not count the frame.
         setting: The clip.
         first: Number of frames to skip at the start of each metric's frame selection.
     """
+
+    _allows_infinity = False
 
     def __init__(self, scores: Mapping[str, Callable[..., float | str]], setting: Setting, first: int = 0) -> None:
         self._scores = scores
@@ -163,34 +174,50 @@ class Framewise:
         self._index = 0
         self._frames = {name: scored_frames(name, setting)[first:] for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
+        self._undefined: dict[str, dict[int, str]] = {name: {} for name in scores}
+        self._errors: dict[str, str] = {}
         self._reasons = dict.fromkeys(scores, "none of the clip's frames is selected")
 
     def add(self, output: Frame, reference: Frame | None) -> None:
-        """Score the next frame. Raises `NoScore` if a score is NaN."""
-        self._add(output, reference)
+        """Score the next frame."""
+        self._add(FramePair(output, reference), output, reference)
 
-    def _add(self, *args: object) -> None:
-        for name, score in self._scores.items():
-            if self._index in self._frames[name]:
-                with exact_inference():
-                    value = score(*args)
-                if isinstance(value, str):
-                    self._reasons[name] = value
-                elif math.isnan(value):
-                    raise NoScore(f"{self._clip}: {name} of frame {self._index} is {value}, which is not a valid score")
-                else:
-                    self._values[name][self._index] = value
+    def _add(self, frames: "FramePair", *args: object) -> None:
+        for name in self._scores:
+            if self._index in self._frames[name] and (cause := self._score(name, frames, args)):
+                self._undefined[name][self._index] = cause
         self._index += 1
+
+    def _score(self, name: str, frames: "FramePair", args: Sequence[object]) -> str:
+        """Record the score of the current frame. Return why it is undefined, or "" if it is not."""
+        try:
+            with exact_inference():
+                value = self._scores[name](*args)
+        except Exception as error:
+            if not _means_undefined(error, frames):
+                raise
+            self._errors[name] = f"; {type(error).__name__}: {one_line(error, 200)}"
+            return frames.flatness() or type(error).__name__.lstrip("_")
+        if isinstance(value, str):
+            self._reasons[name] = value
+        elif math.isnan(value) or (math.isinf(value) and not self._allows_infinity):
+            return frames.flatness() or f"the score is {value}"
+        else:
+            self._values[name][self._index] = value
+        return ""
 
     def result(self) -> dict[str, Result]:
         """Return each metric's mean and per-frame values. Raises `NoScore` if no frame counts."""
-        for name, values in self._values.items():
-            if not values:
-                raise NoScore(f"{self._clip}: {name} has no usable pair of frames: {self._reasons[name]}")
-        return {
-            name: Result(value=self._mean(list(values.values())), series=tuple(values.values()), numbers=tuple(values))
-            for name, values in self._values.items()
-        }
+        return {name: self._result(name) for name in self._scores}
+
+    def _result(self, name: str) -> Result:
+        values = self._values[name]
+        note = undefined_frames.describe(name, self._undefined[name], len(self._frames[name]))
+        if not values:
+            reason = note or f"{name} has no usable pair of frames: {self._reasons[name]}"
+            raise NoScore(f"{self._clip}: {reason}{self._errors.get(name, '')}")
+        series = list(values.values())
+        return Result(value=self._mean(series), series=tuple(series), numbers=tuple(values), reason=note)
 
     def _mean(self, values: list[float]) -> float:
         return statistics.fmean(values)
@@ -201,6 +228,23 @@ class FramePair(NamedTuple):
 
     output: Frame
     reference: Frame | None
+
+    def flatness(self) -> str:
+        """Say which of the two is flat, the usual cause of an undefined score; "" if neither is."""
+        if self.output.is_flat:
+            return "flat output"
+        return "flat reference" if self.reference and self.reference.is_flat else ""
+
+
+def _means_undefined(error: Exception, frames: FramePair) -> bool:
+    """Return whether an error stands for an undefined score: a numerical one, or the rejection of a flat frame."""
+    if isinstance(error, UserError) or is_out_of_memory(error):
+        return False
+    if isinstance(error, (ArithmeticError, np.linalg.LinAlgError, torch.linalg.LinAlgError)):
+        return True
+    if isinstance(error, ValueError) and str(error) == "math domain error":
+        return True
+    return isinstance(error, AssertionError | ValueError | IndexError | RuntimeError) and bool(frames.flatness())
 
 
 PairScore = Callable[[int, FramePair, FramePair], float | str]
@@ -222,7 +266,7 @@ class Pairwise(Framewise):
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Score the next frame with the one before it."""
         now = FramePair(output, reference)
-        self._add(self._index, self._before, now)
+        self._add(now, self._index, self._before, now)
         self._before = now
 
 

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.score.metrics.meter import Frame, Framewise, NoScore, Result, Setting, known, scored_region
+from oasis.score.metrics.meter import Frame, Framewise, Result, Setting, known, scored_region
 from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS, pool_psnr, psnr_from_mse
 from oasis.score.registry import split_name
 from oasis.video import pixels
@@ -33,6 +33,7 @@ class Pixels(Framewise):
     """PSNR and SSIM, framewise."""
 
     _max_psnr = MAX_PSNR
+    _allows_infinity = True  # the PSNR of equal frames, which is capped later
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Score the next frame."""
@@ -199,8 +200,7 @@ def _y_pyiqa(frame: Frame) -> UInt8[ndarray, "h w"]:
 def _ssim_tecogan(output: Float[ndarray, "h w"], reference: Float[ndarray, "h w"]) -> float:
     peak = float(output.max() - output.min())
     if not peak:
-        reason = "its constants scale with the output's range"
-        raise NoScore(f"ssim@tecogan is undefined for a frame with constant luma, because {reason}")
+        return np.nan  # its constants scale with the output's range
     return ssim(output, reference, taps=FLAT_WINDOW, peak=peak, sample=True)
 
 

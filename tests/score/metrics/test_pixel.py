@@ -238,7 +238,7 @@ def test_names_and_borders() -> None:
 
 def test_tecogans_ssim_of_a_constant_frame_is_rejected() -> None:
     gt = np.full((5, 64, 64, 3), 7, np.uint8)
-    with raises_about("ssim@tecogan constant"):
+    with raises_about("ssim@tecogan flat"):
         measured(["ssim@tecogan"], gt, gt)
 
 

@@ -1,0 +1,35 @@
+"""The note that names the frames for which a metric is undefined. It is stored in the `reason` of a row."""
+
+import itertools
+import re
+from collections.abc import Iterable, Mapping
+
+from oasis.files.tables import Score
+
+MAX_RANGES = 20
+"""The number of frame ranges that a note lists; frames.csv shows which frames were scored."""
+
+
+def describe(metric: str, causes: Mapping[int, str], selected: int) -> str:
+    """Return the note for the `causes` by frame number, among so many `selected` frames; "" if there are none."""
+    if not causes:
+        return ""
+    ranges = []
+    for _, run in itertools.groupby(enumerate(causes), key=lambda item: item[1] - item[0]):
+        first, *others = (number for _, number in run)
+        ranges.append(f"{first}-{others[-1]}" if others else str(first))
+    listed = ", ".join(ranges[:MAX_RANGES]) + (" and later ones" if len(ranges) > MAX_RANGES else "")
+    noun = "frames" if len(causes) > 1 else "frame"
+    cause = ", or ".join(list(dict.fromkeys(causes.values()))[:3])
+    return f"{metric} is undefined for {noun} {listed} ({cause}): {len(causes)} of {selected} frames left out"
+
+
+def count(reason: str) -> int:
+    """Return the number of frames that were left out according to a row's `reason`."""
+    match = re.search(r": (\d+) of \d+ frames left out", reason)
+    return int(match[1]) if match else 0
+
+
+def notes(rows: Iterable[Score]) -> list[str]:
+    """Return a line for each value that leaves frames out, with its method and clip."""
+    return [f"{row.method}, {row.clip}: {row.reason}" for row in rows if row.status == "ok" and count(row.reason)]
