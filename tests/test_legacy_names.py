@@ -1,7 +1,9 @@
 """Every name that a package of an earlier version offered resolves, and takes the arguments of that version."""
 
+import argparse
+import dataclasses
+import hashlib
 import importlib
-import pkgutil
 import sys
 from fractions import Fraction
 from pathlib import Path
@@ -13,24 +15,12 @@ import torch
 import oasis
 from oasis.errors import UserError
 
-REMOVED = {
-    "oasis.adapters.Heads": "oasis.heads.watch",
-    "oasis.adapters.watching": "oasis.heads.watch",
-    "oasis.cli.SOUGHT": "oasis.cli.GROUPS",
-    "oasis.convert.Part": "oasis.train.convert.find_networks",
-    "oasis.convert.find": "oasis.train.convert.find_networks",
-    "oasis.convert.frames_encoder": "oasis.train.encoder.WanEncoder.encode_frames",
-    "oasis.fetch.Committed": "oasis.score.fetch.TESTSETS",
-    "oasis.peers.Clipwise": "oasis.load_model",
-    "oasis.upscale.peers.Clipwise": "oasis.load_model",
-}
-
 
 def package(name: str):
     return importlib.import_module(f"oasis.{name}")
 
 
-def test_every_name_resolves_and_only_the_listed_ones_refuse() -> None:
+def test_every_name_resolves() -> None:
     """The list has what each `__init__.py` of nine versions defined, or imported from OASIS, except inner modules."""
     lines = Path(__file__).with_name("legacy_names.txt").read_text(encoding="utf-8").splitlines()
     values = {
@@ -39,12 +29,6 @@ def test_every_name_resolves_and_only_the_listed_ones_refuse() -> None:
         for name in names
     }
     assert len(values) > 550
-    assert {name for name, value in values.items() if type(value).__name__ == "Removed"} == REMOVED.keys()
-    for name, successor in REMOVED.items():
-        assert pkgutil.resolve_name(successor)
-        for use in (lambda old: old(1), lambda old: old.layers, lambda old: old["Use"], list):
-            with pytest.raises(UserError, match=successor):
-                use(values[name])
 
 
 def test_7fc0f93_counts_attention() -> None:
@@ -211,3 +195,100 @@ def test_an_attention_backend_can_be_called_as_its_package_offered_it(name):
     output = getattr(attention, name)(q, k, v, [routing.GLOBAL], grid=attention.Grid(2, 2, 2))
     torch.testing.assert_close(output, torch.nn.functional.scaled_dot_product_attention(q, k, v))
     assert callable(attention.flex) and callable(attention.varlen)
+
+
+@pytest.mark.parametrize("kind", ["vace", "cogvideox-1.5"])
+def test_7fc0f93_watches_and_routes_heads(kind: str) -> None:
+    import mini_pipelines
+
+    from oasis import adapters
+    from oasis.routing import Pattern
+
+    model = mini_pipelines.transformer(kind)
+    inputs = mini_pipelines.forward(kind, dtype=torch.float32)
+    expected = model(**inputs)[0]
+    seen = {}
+    family = adapters.family_of(type(model).__name__, "here")
+    with adapters.watching(model, family, lambda layer, *qkv: seen.update({layer: qkv})) as heads:
+        for _ in range(2):
+            assert torch.equal(model(**inputs)[0], expected)
+            heads.end()
+    assert sorted(seen) == list(range(len(heads.layers))) and heads.layers[1].endswith("blocks.1")
+
+    q, k, v = (tensor[:, :, -heads.grid.tokens :] for tensor in seen[0])
+    routed = adapters.Heads(layers=("first", "second"), patterns=[[Pattern(kind="frame")] * 3])
+    routed.begin(heads.grid)
+    frame = torch.arange(heads.grid.tokens) // (heads.grid.h * heads.grid.w)
+    masked = torch.nn.functional.scaled_dot_product_attention(q, k, v, frame[:, None] == frame)
+    torch.testing.assert_close(routed.attend(0, q, k, v), masked)
+    with pytest.raises(UserError, match="second"):
+        routed.end()
+
+
+def test_ac4e9fa_builds_the_adapter_of_a_pipeline(tmp_path: Path) -> None:
+    import mini_pipelines
+
+    asked = oasis.adapters.Asked(timestep=7)
+    loaded = oasis.adapters.load(f"diffusers:{mini_pipelines.pipeline(tmp_path, 'wan')}", asked)
+    names = ("name", "part", "weights_sha256", "transformer", "vae", "scheduler", "prompt", "asked")
+    family = oasis.adapters.FAMILIES["WanTransformer3DModel"]
+    built = package("heads.subjects").Diffusers(family=family, **{name: getattr(loaded, name) for name in names})
+    assert built.about == loaded.description and built.about.timestep == 7
+
+
+def test_7fc0f93_finds_networks_and_encodes_frames(tmp_path: Path) -> None:
+    from safetensors.torch import save_file
+
+    from oasis import convert
+    from oasis.model.checkpoint import _UNIQUE_TENSORS
+    from oasis.model.configs import WAN_1_3B
+
+    paths = {naming: tmp_path / f"{naming}.safetensors" for naming in ("official", "diffusers")}
+    for naming, path in paths.items():
+        save_file({name: torch.zeros(1) for name in _UNIQUE_TENSORS[naming]}, path)
+    parts = convert.find(*paths.values(), None, WAN_1_3B)
+    assert parts == tuple(convert.Part(path, naming) for naming, path in paths.items())
+    digest = hashlib.sha256(paths["official"].read_bytes()).hexdigest()
+    assert parts[0].record() == {"names": "official", "files": {"official.safetensors": digest}}
+
+    encoder = convert.WanEncoder(dataclasses.replace(WAN_1_3B.vae, width=4, blocks=1))
+    latents = convert.frames_encoder(encoder, device="cpu")(np.full((1, 8, 8, 3), 255, np.uint8))
+    np.testing.assert_allclose(latents, encoder.encode(torch.ones(1, 3, 1, 8, 8))[0], atol=1e-4)
+
+
+def test_0af9d51_wraps_a_network_that_takes_clips() -> None:
+    from oasis import peers, upscale
+
+    model = peers.Clipwise("nearest", 2, torch.nn.Upsample(scale_factor=(1, 2, 2)), most=(5, 32, 64))
+    tiling = model.tiling(48, 48)
+    assert (tiling.frames, tiling.height, tiling.width) == (5, 32, 48)
+    frames = torch.randint(0, 256, (7, 3, 48, 48), dtype=torch.uint8)
+    output = torch.stack(list(upscale.upscale(model, frames, tiling)))
+    assert torch.equal(output, frames.repeat_interleave(2, 2).repeat_interleave(2, 3))
+
+
+def test_0af9d51_adds_commands_and_saves_a_model_card(tmp_path: Path) -> None:
+    from oasis import cli, convert
+    from oasis.model import load_model
+
+    parser = argparse.ArgumentParser()
+    commands = parser.add_subparsers()
+    cli.command(commands, "count", len, "count things")
+    cli.command(commands, square)
+    assert [parser.parse_args([name]).run for name in ("count", "square")] == [len, square]
+    assert list(cli.SOUGHT["Use"]) == ["upscale", "estimate"] and all(cli.SOUGHT["Use"].values())
+    digest = convert.save(load_model("random-tiny").model, tmp_path, trained=False, card="# Mine")
+    assert (tmp_path / "README.md").read_text() == "# Mine" and load_model(str(tmp_path)).weights_sha256 == digest
+
+
+def test_records_take_their_former_fields(tmp_path: Path) -> None:
+    from oasis import fetch, measures, video
+
+    assert fetch.TESTSETS["vid4"] == fetch.Committed(address=fetch.TESTSETS["vid4"].address, under="inputs/G")
+    assert str(measures.Agreement(share=0.81, low=0.64, high=0.9)) == "81 % (64 to 90)"
+    video.write(tmp_path / "in.mkv", torch.zeros(1, 3, 16, 24, dtype=torch.uint8), Fraction(25))
+    described = video.describe(tmp_path / "in.mkv")
+    names = ("path", "height", "width", "bits", "fps", "time_base", "tags", "colour", "frames")
+    fields = {name: getattr(described, name) for name in names}
+    source = video.Source(**fields, streams=(), codec="ffv1", rotation=90, mirrored=False)
+    assert (source.width, source.codec, source.decoder, source.rotation) == (24, "ffv1", "ffv1", 90)

@@ -11,16 +11,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from pkgutil import resolve_name
 from types import ModuleType
-from typing import Any, Literal, NoReturn
+from typing import Any, Literal
 
 from oasis.errors import UserError
 
 EXPORTS = {
     "adapters": """Asked=networks.pipelines.loading:DiffusersOptions heads.adapters:PREFIX load=@load_diffusers
-        networks.pipelines.families:FAMILIES networks.pipelines.families:Family Heads=!heads.watch
-        family_of=networks.pipelines.families:find_family watching=!heads.watch""",
-    "cli": """command=cli.parser:add_command nearest=cli.values:suggest_word status_of=cli.failures:exit_status
-        SOUGHT=!cli.GROUPS""",
+        networks.pipelines.families:FAMILIES networks.pipelines.families:Family compat._adapters:Heads
+        family_of=networks.pipelines.families:find_family compat._adapters:watching""",
+    "cli": "@command nearest=cli.values:suggest_word status_of=cli.failures:exit_status @SOUGHT",
     "data.cards": "Size=data.cards.dataset:FrameSize read=data.cards.dataset:read_card row=_summary_row",
     "files": "alone=locked_folder check_kind=check_file_or_folder replacing=replacing_file spare=check_overwrite",
     "heads": "model.loading:load_model",
@@ -33,14 +32,14 @@ EXPORTS = {
         Level=SumLevel Work=OperationCount costs=cost_rows levels=sums_by_level table=format_table @Backend
         @attention_flops @clip_operations @flex_blocks @keys_mean @layer_flops @routing_flops""",
     "networks": """Peer=networks.base:PublishedNetwork LoadedPeer=model.checkpoint:LoadedWeights known=is_published
-        Clipwise=!load_model""",
+        compat._adapters:Clipwise""",
     "report.sections": """NAME=SECTION_FILE ROWS=PREVIEW_ROWS TEXTS=TEXTS_FOLDER render=render_template slugs=file_names
         texts=read_texts write_book=write_report @verdict""",
     "runs": """RecordStore=Store SETTINGS=SETTINGS_FILE key=hash_of_values @agree @record_or_check_settings @sources
         finished=@run_jobs load_or_run_jobs=@run_jobs""",
     "runs.timing": "measure_phases=measure @quantile",
     "score.fetch": """bring=download bring_testset=download_testset check=data.check:check_dataset_copy @ready
-        needed=resolve_names table=list_downloads tried=check_example Committed=!score.fetch.TESTSETS""",
+        needed=resolve_names table=list_downloads tried=check_example Committed=DatasetArchive""",
     "score.metrics": """score.metrics.meter:Frame score.metrics.meter:Meter score.metrics.meter:Result @frames_of
         score.metrics.meter:Setting score.metrics.meter:Unavailable Group=score.metrics.groups:MeterGroup
         meters=score.metrics.groups:make_meters @BY_PROTOCOL @MODULES @TOGETHER""",
@@ -53,34 +52,19 @@ EXPORTS = {
         split_crop=@crop_of""",
     "studies.stability": "write=studies.stability.page:write_page",
     "train.convert": """Clips=ClipCrops Foreign=Naming Pair=train.dataset:CropPair Request=ConversionRequest @CARD
-        embed=embed_prompt hashes=hashes_of_videos train.encoder:WanEncoder Part=!train.convert.find_networks
-        find=!train.convert.find_networks frames_encoder=!train.encoder.WanEncoder.encode_frames""",
+        embed=embed_prompt hashes=hashes_of_videos train.encoder:WanEncoder compat._adapters:Part
+        compat._adapters:find compat._adapters:frames_encoder""",
     "video": """video.source:Source video.source:Tags video.target:Target segment_frames=count_frames @Frame @SUFFIXES
         @join @read @write_segment""",
 }
 """For each current module, words "old=new", or "new" if the name is the same.
 
-"new" is a name in that module, "module:name", "@shim", or "!successor" if what the name described no longer exists.
+"new" is a name in that module, "module:name" or "@shim".
 """
 
 
 def _get(name: str) -> Any:
     return resolve_name(f"oasis.{name}")
-
-
-class Removed:
-    """Can be imported in place of something that no longer exists, and names its successor when it is used."""
-
-    def __init__(self, name: str, successor: str) -> None:
-        self._message = f"{name} belonged to an implementation that was replaced; use oasis.{successor}"
-
-    def __getattr__(self, name: str) -> Any:
-        return object.__getattribute__(self, name) if name.startswith("_") else self()
-
-    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise UserError(self._message)
-
-    __getitem__ = __iter__ = __mro_entries__ = __call__
 
 
 class _Record(dict[str, Any]):
@@ -140,6 +124,20 @@ def _sources() -> Any:
     return function
 
 
+def _command(commands: Any, name: Any = None, run: Any = None, summary: str | None = None) -> Any:
+    """Add a subcommand. Later versions passed only the function, which provides the name and the summary."""
+    if summary is None:
+        return _get("cli.parser:add_command")(commands, run or name)
+    parser = commands.add_parser(name, help=summary, description=f"{summary[:1].upper()}{summary[1:]}.")
+    parser.set_defaults(run=run)
+    return parser
+
+
+def _summaries_by_group() -> dict[str, dict[str, str]]:
+    summaries = _get("cli:_MainParser")().commands
+    return {group: {name: summaries[name] for name in names.split()} for group, names in _COMMAND_GROUPS.items()}
+
+
 FUNCTIONS: dict[str, Callable[..., Any]] = {
     "agree": lambda folder, settings, *modules, before=None, **notes: FUNCTIONS["record_or_check_settings"](
         folder, settings, *modules, earlier_settings=before, **notes
@@ -147,6 +145,7 @@ FUNCTIONS: dict[str, Callable[..., Any]] = {
     "record_or_check_settings": lambda folder, settings, *modules, **notes: _get("runs:Store")(folder).check_settings(
         settings, *modules, **notes
     ),
+    "command": _command,
     "run_jobs": lambda function, jobs, folder, **how: _get("runs:Store")(folder).run_jobs(function, jobs, **how),
     "attention_flops": lambda pattern, grid, d: _flops([pattern], grid, d),
     "routing_flops": lambda table, grid, d: _flops(map(table.patterns.get, "".join(table.layers)), grid, d),
@@ -177,11 +176,18 @@ _VALUES: dict[str, Callable[[], Any]] = {
     "ONE_BY_ONE": lambda: {_family(metric) for metric in _metrics() if metric.single_frames},
     "PERCEPTUAL": lambda: _metrics("perceptual", "vmaf"),
     "PIXEL": lambda: _metrics("pixel"),
+    "SOUGHT": _summaries_by_group,
     "SUFFIXES": lambda: (".264", ".avi", ".h264", ".m4v", ".mkv", ".mov", ".mp4", ".webm"),
     "TEMPORAL": lambda: _metrics("warping", "temporal", "boundary"),
     "TOGETHER": lambda: ("dover", "boundary"),
     "USUAL": lambda: {_family(metric): metric.name for metric in _metrics() if metric.usual},
     "sources": _sources,
+}
+_COMMAND_GROUPS = {
+    "Use": "upscale estimate",
+    "Compare": "score fetch metrics datasets report",
+    "Heads": "profile route study",
+    "Train": "train convert degrade",
 }
 _METRIC_MODULES = "pixel perceptual vmaf dover warping temporal boundary"
 
@@ -220,6 +226,31 @@ def _convert(convert: Callable[..., Any], request: Any, out: Path, preset: str |
     return convert(request, out)
 
 
+def _save(save: Callable[..., str], model: Any, folder: Path, *, card: str | None = None, **options: Any) -> str:
+    digest = save(model, folder, **options)
+    if card is not None:
+        _get("files:write_text")(folder / "README.md", card)
+    return digest
+
+
+def _init_source(init: Callable[..., None], source: Any, **fields: Any) -> None:
+    if "codec" in fields:
+        fields.setdefault("decoder", fields["codec"])
+    init(source, **fields)
+
+
+def _init_pipeline(init: Callable[..., None], adapter: Any, **fields: Any) -> None:
+    if "vae" in fields:  # a family was not bound to its networks
+        family = fields["family"] if isinstance(fields["family"], type) else type(fields["family"])
+        fields["family"] = family(fields["transformer"], fields.pop("vae"), fields.pop("scheduler"))
+    init(adapter, **fields)
+
+
+def _layers(transformer: Any) -> dict[str, Any]:
+    modules = _get("heads.watching:attention_modules")(transformer)
+    return {name.removesuffix(".attn1"): module for name, module in modules.items()}
+
+
 class _Backend(ModuleType):
     """The module of an attention backend, whose package once offered the function of the same name instead."""
 
@@ -237,11 +268,15 @@ PATCHES: dict[str, dict[str, Callable[[Any], Any]]] = {
         "Recipe.from_json": lambda _: classmethod(lambda cls, text: cls(**json.loads(text))),
     },
     **{f"model.attention.{name}": {"__class__": lambda _: _Backend} for name in ("flex", "folded", "masked", "varlen")},
+    "heads.pipelines": {"DiffusersAdapter.__init__": _wrapping(_init_pipeline)},
+    "model.checkpoint": {"save": _wrapping(_save)},
     "networks": {"load": _wrapping(_load)},
+    "networks.pipelines.families": dict.fromkeys(("Wan.layers", "CogVideoX.layers"), lambda _: staticmethod(_layers)),
     "routing": {"Pattern.from_json": lambda _: classmethod(lambda c, data: c.read(_get("routing:Field")("", data)))},
     "runs.timing": {"measure": _wrapping(_measure)},
     "score.registry": {"IRREPRODUCIBLE": lambda columns: list(map(_Record, columns))},
     "train.convert": {"convert": _wrapping(_convert)},
     "upscale": {"upscale": _wrapping(_upscale)},
+    "video.source": {"Source.__init__": _wrapping(_init_source)},
 }
 """For each current module, what makes a name that still exists take its former arguments, or give its former result."""

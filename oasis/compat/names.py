@@ -17,7 +17,7 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
-from oasis.compat._exports import EXPORTS, PATCHES, Removed, shim
+from oasis.compat._exports import EXPORTS, PATCHES, shim
 
 _NETWORKS = {
     "published": "animesr basicvsr dove imdn realesrgan rlfn span",
@@ -461,12 +461,14 @@ KEYWORDS = {
     "cli.values": {"suggest_word": {"known": "choices", "words": "choices"}},
     "files": {"check_overwrite": {"ours": "may_replace"}},
     "heads.adapters": {"common_grid": {"subject": "adapter"}, "load": {"asked": "options"}},
+    "heads.pipelines": {"DiffusersAdapter": {"asked": "options"}},
     "redundancy.ranking.axes": {"apply_steps": {"calibrated": "network"}},
     "report.sections": {"write_report": {"chapters": "sections"}},
     "runs.store": {"log_cached": {"place": "folder", "kept": "cached"}},
     "runs.timing.rounds": {"StoppingRule": {"least": "min_rounds"}, "Measurement": {"p25": "", "p75": ""}},
     "score.metrics.meter": {"Setting": {"fps": ""}},
     "score.registry": {"agreement_sentence": {"measure_by_label": "metric_by_label"}},
+    "video.source": {"Source": dict.fromkeys(("streams", "codec", "rotation", "mirrored"), "")},
     "video.tensors": {"Clip": {"path": ""}},
 }
 """Current keyword by legacy keyword. "" stands for a former field of a class, which is kept as an attribute."""
@@ -474,6 +476,7 @@ MEMBERS = {
     "heads.description": {
         "VideoAdapter": "about=description at=at_timestep frame_of=first_frame_of_token pictures=background_images"
     },
+    "heads.pipelines": {"DiffusersAdapter": "asked=options vae=family.vae scheduler=family.scheduler"},
     "model.network": {"Network": "decode_in_tiles=set_decoder_tiles"},
     "model.tiling": {"Tiling": "smaller=halved"},
     "runs.timing.rounds": {"StoppingRule": "least=min_rounds"},
@@ -557,8 +560,8 @@ def _accepting(keywords: Mapping[str, str], function: Callable[..., Any]) -> Cal
 
 def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[[str], Any] | None, name: str) -> Any:
     if target := names.get(name):
-        if target[0] in "@!":
-            return shim(target[1:]) if target[0] == "@" else Removed(f"{module.__name__}.{name}", target[1:])
+        if target[0] == "@":
+            return shim(target[1:])
         return resolve_name(f"oasis.{target}") if ":" in target else getattr(module, target)
     if fallback:
         return fallback(name)

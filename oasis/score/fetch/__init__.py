@@ -9,6 +9,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from tqdm import tqdm
 
@@ -259,10 +260,18 @@ def _size_text(path: Path, stated: int | None) -> str:
     return f"{size / 1e6:.1f} MB" if size >= 1e5 else f"{size / 1e3:.0f} kB"
 
 
+class DatasetArchive(NamedTuple):
+    """The URL of a commit's tarball, whose hash may change, and the clips' folder inside it."""
+
+    address: str
+    under: str
+
+
 TESTSETS = {
-    "vid4": ("https://github.com/yhjo09/VSR-DUF/archive/f6b3c92b4fb746e9072953df4876168b1a83e449.tar.gz", "inputs/G"),
+    "vid4": DatasetArchive(
+        "https://github.com/yhjo09/VSR-DUF/archive/f6b3c92b4fb746e9072953df4876168b1a83e449.tar.gz", "inputs/G"
+    ),
 }
-"""For each test set, the URL of a commit's tarball (whose hash may change) and the clips' folder inside it."""
 
 
 def download_testset(name: str, downloads: Path) -> None:

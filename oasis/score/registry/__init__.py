@@ -43,7 +43,7 @@ class Agreement:
     share: float
     low: float
     high: float
-    among_good: int
+    among_good: int | None = None
     of: str = ""
 
     def __str__(self) -> str:
@@ -53,7 +53,7 @@ class Agreement:
     @property
     def count_among_good(self) -> str:
         """Return "24 of 46"."""
-        return f"{self.among_good} of {HUMAN_STUDY['pairs_of_good']}"
+        return f"{'?' if self.among_good is None else self.among_good} of {HUMAN_STUDY['pairs_of_good']}"
 
     @property
     def sentence(self) -> str:
