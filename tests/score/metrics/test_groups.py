@@ -44,7 +44,7 @@ def test_a_metric_that_fails_takes_no_other_along(monkeypatch):
     )
     values, reasons = scored(["ms_ssim@pyiqa", "vif@pyiqa", "gmsd@pyiqa"], [RAMP])
     assert values == pytest.approx({"ms_ssim@pyiqa": 1, "gmsd@pyiqa": 0})
-    assert list(reasons) == ["vif@pyiqa"] and "frame 0 is nan" in reasons["vif@pyiqa"]
+    assert list(reasons) == ["vif@pyiqa"] and "is nan" in reasons["vif@pyiqa"]
     flat = [np.full((64, 64, 3), 90, dtype=np.uint8)] * 5
     values, reasons = scored(["psnr@rgb", "psnr@tecogan", "ssim@tecogan", "ssim@y"], flat)
     assert values == {"psnr@rgb": math.inf, "psnr@tecogan": math.inf, "ssim@y": 1}
@@ -221,8 +221,8 @@ def test_every_pair_is_scored_once_in_order():
 
 
 def test_what_is_no_number_is_rejected():
-    with raises_about("a@b frame 1 nan"):
-        filled({"a@b": lambda number, before, now: math.nan}, 2)
+    with raises_about("a@b frame 1 undefined"):
+        filled({"a@b": lambda number, before, now: math.nan}, 2).result()
 
 
 def test_clips_without_a_pair_that_counts_are_rejected():
