@@ -1,16 +1,17 @@
 """Store the features of a long clip in bounded memory, by writing the rest to a temporary file."""
 
 import contextlib
+import io
 import os
 import tempfile
-from typing import IO, NamedTuple
+from typing import NamedTuple
 
 import torch
 from torch import Tensor
 
 from oasis.model.memory import free_bytes
 
-CPU_BUDGET = 2**29
+CPU_BUDGET = 2**28
 """The bytes of features that stay in the memory of a CPU."""
 
 
@@ -35,7 +36,7 @@ class SpillingStack:
     def __init__(self, budget: int | None) -> None:
         self._budget = budget
         self._entries: list[Tensor | _Spilled] = []
-        self._file: IO[bytes] | None = None
+        self._file: io.BufferedRandom | None = None
 
     def push(self, tensor: Tensor) -> None:
         """Store a tensor; raise OSError if the temporary folder cannot take it."""
@@ -63,7 +64,7 @@ class SpillingStack:
         assert self._file is not None
         tensor = torch.empty_like(entry.layout, device="cpu")
         start = self._file.seek(-tensor.nbytes, os.SEEK_END)
-        _bytes_of(tensor)[:] = self._file.read()
+        self._file.readinto(_bytes_of(tensor))
         self._file.seek(start)
         self._file.truncate()
         return tensor.to(entry.device)

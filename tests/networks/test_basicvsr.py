@@ -169,13 +169,15 @@ def test_strips_change_neither_pixels_nor_counted_flops(shallow: nn.Module, monk
     frames = moving(2, 17, 23)
     with FlopCounterMode(display=False) as before:
         whole = streamed(shallow, frames)
-    monkeypatch.setattr(basicvsr, "CPU_STRIP", (4, 7))
+    monkeypatch.setattr(basicvsr, "CPU_STRIP", (6, 7))
+    monkeypatch.setattr(basicvsr, "BLOCK_STRIP", (5, 11))
+    monkeypatch.setattr(basicvsr, "LARGE_FRAME", 100)
     sizes = []
     with shallow.network.fusion.register_forward_hook(lambda _, __, output: sizes.append(output.shape[2:])):
         torch.testing.assert_close(streamed(shallow, frames), whole, atol=1e-5, rtol=0)
     with FlopCounterMode(display=False) as after:
         streamed(shallow, frames)
-    assert max(sizes) == (8, 11) and after.get_total_flops() == before.get_total_flops()
+    assert set(sizes) == {(10, 10)} and after.get_total_flops() == before.get_total_flops()
 
 
 def test_only_large_features_go_to_the_temporary_folder(

@@ -5,7 +5,8 @@ Modules are named as in the official weights; the optical flow between neighbour
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise, product
 
 import torch
@@ -14,10 +15,10 @@ from einops import rearrange
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.model.feather import tile_spans
 from oasis.model.memory import is_plain_inference
 from oasis.networks.base import SCALE, Recurrent, conv3x3
 from oasis.networks.spilling import SpillingStack, memory_budget
-from oasis.video.regions import Box
 from oasis.video.warp import sample_along_flow
 
 WIDTH = 64
@@ -26,10 +27,14 @@ BLOCKS = 30
 LEVELS = 6
 """Levels of SPyNet's pyramid. The coarsest has 1/32 of the resolution."""
 SLOPE = 0.1
-CPU_STRIP = (60, 108)
+LARGE_FRAME = 2**16
+"""Frames of more input pixels are processed in strips."""
+CPU_STRIP = (45, 64)
 """The rows and columns of the input that are reconstructed at a time; each pixel takes 4 KB per feature map."""
-GPU_STRIP = (180, 480)
-_REACH = 2  # input pixels that the reconstruction reads on each side: 1 + 1/2 + 1/4 + 1/4
+GPU_STRIP = (360, 720)
+BLOCK_STRIP = (60, 720)
+"""The same for a residual block on a CPU, where larger feature maps cost a page fault for every 4 KB."""
+_REACH = 2  # input pixels on each side that a block reads (1 + 1), or the reconstruction (1 + 1/2 + 1/4 + 1/4)
 
 Frame = Float[Tensor, "1 3 h w"]
 Features = Float[Tensor, "1 c h w"]
@@ -79,7 +84,8 @@ class BasicVSR(nn.Module):
         past = past and (_to_unit_range(past[0]), past[1])
         for frame, future in zip(map(_to_unit_range, frames), ahead, strict=True):
             features = self.forward_trunk(frame, self._warp_features(past[1], frame, past[0]) if past else None)
-            yield _in_strips(self._reconstruct, frame, future, features) * 2 - 1, features
+            strip = GPU_STRIP if frame.is_cuda else CPU_STRIP
+            yield _in_strips(self._reconstruct, [frame, future, features], strip, SCALE) * 2 - 1, features
             past = frame, features
 
     def _warp_features(self, features: Features, frame: Frame, neighbour: Frame) -> Features:
@@ -94,22 +100,29 @@ class BasicVSR(nn.Module):
         return detail + F.interpolate(frame, scale_factor=4, mode="bilinear")
 
 
-def _in_strips(
-    reconstruct: Callable[[Frame, Features, Features], Tensor], frame: Frame, future: Features, past: Features
-) -> Float[Tensor, "1 3 y x"]:
-    """Reconstruct a large frame in strips, each with all the context that its pixels depend on."""
-    height, width = frame.shape[2:]
-    rows, columns = GPU_STRIP if frame.is_cuda else CPU_STRIP
-    if not is_plain_inference(past) or height * width <= 3 * rows * columns:
-        return reconstruct(frame, future, past)
-    output = frame.new_empty(len(frame), 3, SCALE * height, SCALE * width)
-    for top, left in product(range(0, height, rows), range(0, width, columns)):
-        strip = Box(top, min(top + rows, height), left, min(left + columns, width))
-        context = strip.grown(_REACH, height, width)
-        part = reconstruct(*(tensor[..., *context.slices()] for tensor in (frame, future, past)))
-        inside = Box(top - context.top, strip.bottom - context.top, left - context.left, strip.right - context.left)
-        output[..., *strip.slices(SCALE)] = part[..., *inside.slices(SCALE)]
+def _in_strips(layers: Callable[..., Tensor], inputs: Sequence[Tensor], size: tuple[int, int], scale: int) -> Tensor:
+    """Apply layers to large images in strips of `size`, each with all the context that its pixels depend on."""
+    height, width = inputs[0].shape[2:]
+    if not is_plain_inference(inputs[-1]) or height * width <= LARGE_FRAME:
+        return layers(*inputs)
+    output = None
+    for rows, columns in product(_spans(height, size[0]), _spans(width, size[1])):
+        part = layers(*(tensor[..., rows, columns] for tensor in inputs))
+        if output is None:
+            output = part.new_empty(len(part), scale * height, scale * width, part.shape[1]).permute(0, 3, 1, 2)
+        # The inexact lower and right edges are overwritten by the next strips.
+        top, left = (scale * _REACH if span.start else 0 for span in (rows, columns))
+        target = output[..., scale * rows.start : scale * rows.stop, scale * columns.start : scale * columns.stop]
+        target[..., top:, left:] = part[..., top:, left:]
+    assert output is not None
     return output
+
+
+def _spans(length: int, size: int) -> list[slice]:
+    """Return overlapping spans of one length, so that kernels and freed memory can be reused."""
+    count = math.ceil(length / size)
+    overlap = 2 * _REACH
+    return tile_spans(length, math.ceil(length / count) + overlap, overlap) if count > 1 else [slice(0, length)]
 
 
 class _PropagationTrunk(nn.Module):
@@ -136,7 +149,11 @@ class ResidualBlock(nn.Module):
 
     def forward(self, x: Features) -> Features:
         """Return refined features."""
-        return x + self.conv2(F.relu(self.conv1(x)))
+
+        def refine(part: Features) -> Features:
+            return part + self.conv2(F.relu(self.conv1(part)))
+
+        return _in_strips(refine, [x], BLOCK_STRIP, 1) if x.is_cpu else refine(x)
 
 
 class _SPyNet(nn.Module):
