@@ -2,31 +2,25 @@
 
 import contextlib
 import functools
-import multiprocessing
 import os
-import threading
 import warnings
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, ThreadPoolExecutor, wait
-from concurrent.futures.process import BrokenProcessPool
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import replace
 from pathlib import Path
-from typing import Generic, Literal, TypeVar
+from typing import Any, Literal, TypeVar
+from unittest import mock
 
 from oasis.errors import UserError
+from oasis.runs.executor import MAX_TRIES as MAX_TRIES
+from oasis.runs.executor import Executor, Task, local_resources
+from oasis.runs.executor import LostJob as LostJob
+from oasis.runs.executor import process_pool as process_pool
+from oasis.runs.placement import Needs, Placement, Resources
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
 Engine = Literal["local", "ray"]
-# How often a job may lose its worker before it is given up.
-MAX_TRIES = 3
-_LOST_MESSAGE = f"its worker process died {MAX_TRIES} times (killed or out of memory)"
-# A forked child of a process with threads (OpenCV, torch) can hang.
-_SPAWN = multiprocessing.get_context("spawn")
-
-
-class LostJob(Exception):
-    """A job whose worker died every time."""
 
 
 def run_jobs(
@@ -36,129 +30,153 @@ def run_jobs(
     workers: int = 1,
     engine: Engine = "local",
     device: str = "cpu",
+    needs: Sequence[Needs] | None = None,
 ) -> Iterator[tuple[int, Result | LostJob]]:
-    """Yield (job index, result) in order of completion. A job whose worker dies is retried, then gives `LostJob`.
+    """Yield (job index, result) in order of completion. For retries and errors, see `Executor.results`.
 
-    `function` and `jobs` must be picklable unless `workers` is 1 and `engine` "local", which stays in this process.
-    What `function` raises is raised here. Ray joins the cluster of `RAY_ADDRESS`, else one that runs on this machine,
-    else it starts one of `workers`. On a cluster every job whose `device` is a GPU has one to itself.
+    Args:
+        function: Called with each job. Both must be picklable unless they stay in this process.
+        jobs: The arguments.
+        workers: The largest number of local processes. One stays in this process.
+        engine: See `open_executor`.
+        device: With "cuda", all visible GPUs are used.
+        needs: What each job occupies. By default one core or, on a CUDA device, one GPU.
     """
-    if engine == "ray":
-        return _run_on_ray(function, jobs, workers, device)
-    if workers == 1:
-        return enumerate(map(function, jobs))
-    return _run_in_processes(function, jobs, workers)
+    if workers == 1 and engine == "local" and needs is None:
+        yield from enumerate(map(function, jobs))
+        return
+    needs = needs or [Needs(gpu=device.startswith("cuda"))] * len(jobs)
+    with open_executor(engine, local_resources(workers, device)) as executor:
+        for number, job in enumerate(jobs):
+            executor.submit(Task(functools.partial(function, job), needs[number], number))
+        yield from ((task.priority, result) for task, result in executor.results())
 
 
-def _run_in_processes(
-    function: Callable[[Job], Result], jobs: Sequence[Job], workers: int
-) -> Iterator[tuple[int, Result | LostJob]]:
-    waiting = deque(range(len(jobs)))
-    tries = Counter[int]()
-    running: dict[Future[Result | LostJob], int] = {}
-    processes = _Workers(function, min(workers, len(jobs)))
-    with contextlib.closing(processes), ThreadPoolExecutor(workers) as threads:
-        while waiting or running:
-            while waiting and len(running) < workers:  # no more, because jobs and results may be large
-                number = waiting.popleft()
-                tries[number] += 1
-                running[threads.submit(processes.run, jobs[number])] = number
-            for done in wait(running, return_when=FIRST_COMPLETED).done:
-                number = running.pop(done)
-                result = done.result()
-                if isinstance(result, LostJob) and tries[number] < MAX_TRIES:
-                    waiting.append(number)  # requeue rather than retry in the thread: Ctrl-C also kills workers
-                else:
-                    yield number, result
+def open_executor(engine: Engine, resources: Resources) -> contextlib.closing[Executor]:
+    """Return an executor, as a context manager.
+
+    Args:
+        engine: Ray joins the cluster of `RAY_ADDRESS`, or else one that runs on this machine, or else starts one.
+        resources: Those of this machine.
+    """
+    return contextlib.closing(RayExecutor(resources) if engine == "ray" else Executor(resources))
 
 
-class _Workers(Generic[Job, Result]):
-    """Worker processes, each in its own pool, so that a dying worker does not break other jobs."""
+class RayExecutor(Executor):
+    """Hands tasks and their needs to Ray, which places them. `resources` describes the largest node."""
 
-    def __init__(self, function: Callable[[Job], Result], count: int) -> None:
-        self._function = function
-        self._idle = [process_pool(1) for _ in range(count)]
-
-    def run(self, job: Job) -> Result | LostJob:
-        """Run a job on an idle worker, which must exist, and replace the worker if it dies."""
-        process = self._idle.pop()
+    def __init__(self, local: Resources) -> None:
         try:
-            return process.submit(self._function, job).result()
-        except BrokenProcessPool:
-            process = process_pool(1)
-            return LostJob(_LOST_MESSAGE)
-        finally:
-            self._idle.append(process)
+            import ray
+        except ImportError as error:
+            raise UserError("--engine ray needs the package ray: pip install 'oasis-vsr[ray]'") from error
+        self._has_connected = not ray.is_initialized()
+        if self._has_connected:
+            join_or_start_ray(local.workers)
+        self._nodes = [node for node in ray.nodes() if node["Alive"] and node["Resources"].get("CPU")]
+        self._references: dict[Future[Any], Any] = {}
+        largest = self._largest_node(gpu=bool(local.gpus))
+        cpus = int(largest["CPU"])
+        node = replace(
+            local,
+            workers=cpus,
+            cpus=cpus,
+            memory=int(largest.get("memory", local.memory)),
+            gpus=tuple(map(str, range(int(largest.get("GPU", 0))))) if local.gpus else (),
+            machines=max(1, ray.cluster_resources().get("CPU", 0) / cpus),
+        )
+        super().__init__(node)
+        self.placement = _Backlog(node)
+        self.worker_deaths = (
+            ray.exceptions.LocalRayletDiedError,
+            ray.exceptions.NodeDiedError,
+            ray.exceptions.ObjectLostError,
+            ray.exceptions.OutOfMemoryError,
+            ray.exceptions.WorkerCrashedError,
+        )
+
+    def on_every_node(self, call: Callable[[], Result]) -> Iterator[tuple[str, Result]]:
+        """Yield the host name of each node and what a call returns there. Raises UserError if the call fails."""
+        import ray
+        from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+        references = [
+            _remote(call, num_cpus=0, scheduling_strategy=NodeAffinitySchedulingStrategy(node["NodeID"], soft=False))
+            for node in self._nodes
+        ]
+        for node, reference in zip(self._nodes, references, strict=True):
+            try:
+                yield node["NodeManagerHostname"], ray.get(reference)
+            except ray.exceptions.RayError as error:
+                raise UserError(
+                    f"the Ray node {node['NodeManagerHostname']} cannot run jobs ({str(error).splitlines()[-1]}); "
+                    f"every node needs this version of OASIS, and {Path.cwd()} on shared storage"
+                ) from error
+
+    def runs_in_caller(self, task: Task) -> bool:
+        """Return whether a task runs in this process."""
+        return task.needs.in_caller
 
     def close(self) -> None:
-        for process in self._idle:
-            process.shutdown()
-
-
-def process_pool(workers: int) -> ProcessPoolExecutor:
-    """Return a reusable pool of worker processes, which start on demand."""
-    return ProcessPoolExecutor(workers, mp_context=_SPAWN, initializer=_exit_with_parent)
-
-
-def _exit_with_parent() -> None:
-    # Workers of a killed parent would otherwise wait for jobs forever, and keep their memory.
-    parent = multiprocessing.parent_process()
-    assert parent is not None
-
-    def exit_after_parent() -> None:
-        parent.join()
-        os._exit(1)
-
-    threading.Thread(target=exit_after_parent, daemon=True).start()
-
-
-def _run_on_ray(
-    function: Callable[[Job], Result], jobs: Sequence[Job], workers: int, device: str
-) -> Iterator[tuple[int, Result | LostJob]]:
-    try:
+        """Cancel the running tasks, and leave the cluster unless the caller had joined it."""
         import ray
-        from ray.exceptions import (
-            LocalRayletDiedError,
-            NodeDiedError,
-            ObjectLostError,
-            OutOfMemoryError,
-            WorkerCrashedError,
-        )
-    except ImportError as error:
-        raise UserError("--engine ray needs the package ray: pip install 'oasis-vsr[ray]'") from error
-    started = not ray.is_initialized()
-    if started:
-        join_or_start_ray(workers)
-    working_directory = Path.cwd()
 
-    @functools.wraps(function)  # Ray calls its workers by the function's name
-    def run_in_working_directory(job: Job) -> Result:
-        with contextlib.chdir(working_directory):  # workers have other working directories; relative paths must hold
-            return function(job)
-
-    gpus = int(device.startswith("cuda"))
-    try:
-        if gpus > ray.cluster_resources().get("GPU", 0):
-            warnings.warn("the Ray cluster has no GPU yet; --device cuda will wait for one", stacklevel=2)
-        # Without retries, because Ray would repeat a job that runs out of memory forever.
-        remote = ray.remote(num_cpus=1, num_gpus=gpus, max_retries=0)(run_in_working_directory)
-        tries = dict.fromkeys(range(len(jobs)), 1)
-        running = {remote.remote(job): number for number, job in enumerate(jobs)}
-        while running:
-            (done,), _ = ray.wait(list(running))
-            number = running.pop(done)
-            try:
-                result = ray.get(done)
-            except (WorkerCrashedError, OutOfMemoryError, NodeDiedError, LocalRayletDiedError, ObjectLostError):
-                if tries[number] < MAX_TRIES:
-                    tries[number] += 1
-                    running[remote.remote(jobs[number])] = number
-                    continue
-                result = LostJob(_LOST_MESSAGE)
-            yield number, result
-    finally:
-        if started:
+        for future, reference in list(self._references.items()):
+            if not future.done():
+                ray.cancel(reference, force=True)
+        if self._has_connected:
             ray.shutdown()
+
+    def _largest_node(self, *, gpu: bool) -> Mapping[str, float]:
+        offers = [node["Resources"] for node in self._nodes if not gpu or node["Resources"].get("GPU")]
+        return max(offers, key=lambda offer: (offer["CPU"], offer.get("memory", 0)), default={"CPU": 1})
+
+    def _start_on_worker(self, task: Task) -> Future[Any]:
+        needs = task.needs
+        node = self._largest_node(gpu=needs.gpu)
+        if needs.gpu and "GPU" not in node:
+            warnings.warn("the Ray cluster has no GPU yet; --device cuda will wait for one", stacklevel=2)
+        reference = _remote(
+            task.call,
+            num_cpus=node["CPU"] if needs.alone else min(needs.cpus, node["CPU"]),
+            num_gpus=int(needs.gpu),
+            memory=int(min(needs.memory, node.get("memory", 0))) or None,
+        )
+        future: Future[Any] = reference.future()
+        self._references[future] = reference
+        future.add_done_callback(self._references.pop)
+        return future
+
+    def _retry(self, task: Task, error: BaseException) -> LostJob | None:
+        return super()._retry(task, getattr(error, "cause", None) or error)  # Ray's wrapper prints a traceback
+
+
+class _Backlog(Placement[Task]):
+    """Holds back all but twice the tasks that the cluster can run, because Ray knows no priorities."""
+
+    def fits(self, needs: Needs) -> bool:
+        import ray
+
+        running = list(self.running.values())
+        if any(job.in_caller for job in (needs, *running)):  # this machine may be a node, and the task may be timed
+            return not running
+        capacity = ray.cluster_resources().get("GPU" if needs.gpu else "CPU", 1)
+        return bool(sum(job.gpu == needs.gpu for job in running) < 2 * capacity)
+
+
+def _remote(call: Callable[[], Any], **options: Any) -> Any:
+    """Start a call on Ray, with the working directory and the OASIS_* variables of this process."""
+    import ray
+
+    variables = {name: value for name, value in os.environ.items() if name.startswith("OASIS_")}
+    name = getattr(getattr(call, "func", call), "__name__", "oasis")  # Ray calls its workers by it
+    # Without retries, because Ray would repeat a job that runs out of memory forever.
+    return ray.remote(_call_in).options(name=name, max_retries=0, **options).remote(call, Path.cwd(), variables)
+
+
+def _call_in(call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:
+    with contextlib.chdir(folder), mock.patch.dict(os.environ, variables):
+        return call()
 
 
 def join_or_start_ray(workers: int) -> None:

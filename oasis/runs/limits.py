@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import gc
+import importlib
 import math
 import os
 import re
@@ -19,14 +20,14 @@ OWN_GROUPS = Path("/proc/self/cgroup")
 
 
 def available_cpus() -> int:
-    """Return the number of usable CPUs, given the process's affinity and its cgroup quota."""
+    """Return the number of usable CPUs, given the process's affinity and the quotas of its cgroup and Slurm job."""
     limits = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for group in _control_groups():
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):  # cgroup v2 and v1
             quota, period = _read_two_numbers(group, *names)
             if quota > 0:
                 limits.append(math.ceil(quota / period))
-    return min(limits)
+    return min(*limits, _slurm_cpus() or limits[0])
 
 
 def available_memory() -> int:
@@ -39,7 +40,19 @@ def available_memory() -> int:
                 stat = group / "memory.stat"
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
+    if megabytes := _slurm_number("MEM_PER_NODE") or _slurm_number("MEM_PER_CPU") * _slurm_cpus():
+        limits.append(megabytes * 2**20 - psutil.Process().memory_info().rss)  # not every cluster uses cgroups
     return max(0, min(limits))
+
+
+def visible_gpus() -> dict[str, int]:
+    """Return the bytes of memory of each GPU, by the value of `CUDA_VISIBLE_DEVICES` that selects it."""
+    cuda = importlib.import_module("torch").cuda  # by name: the other functions are used without torch
+    listed = os.environ.get("CUDA_VISIBLE_DEVICES", "").replace(",", " ").split()
+    return {
+        listed[index] if listed else str(index): cuda.get_device_properties(index).total_memory
+        for index in range(cuda.device_count())
+    }
 
 
 def peak_memory() -> int:
@@ -58,6 +71,15 @@ def release_memory() -> None:
     gc.collect()
     with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def _slurm_cpus() -> int:
+    return _slurm_number("CPUS_PER_TASK") or _slurm_number("CPUS_ON_NODE")
+
+
+def _slurm_number(name: str) -> int:
+    value = os.environ.get(f"SLURM_{name}", "")
+    return int(value) if value.isdecimal() else 0
 
 
 def _control_groups() -> Iterator[Path]:

@@ -3,7 +3,7 @@
 import contextlib
 import functools
 import warnings
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from oasis import files, runs
 from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary
+from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
 from oasis.score.cache import ScoreCache
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
@@ -49,7 +49,7 @@ def run(
     A run that was stopped and started again writes the same bytes as one that was not; neither the number of workers
     nor the engine changes them.
     """
-    state = _RunState(plan, out, per_frame)
+    state = ScoreRun(plan, out, per_frame)
     jobs = state.load_cached()
     state.cache.adopt_legacy_records()
     total = sum(len(job.measures) for job in plan.jobs)
@@ -69,18 +69,20 @@ def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
         warnings.warn(f"{path} has several video streams; using the default one", stacklevel=3)
 
 
-def _score_jobs(jobs: Sequence[ClipJob], state: "_RunState", workers: int, engine: dist.Engine) -> None:
+def _score_jobs(jobs: Sequence[ClipJob], state: "ScoreRun", workers: int, engine: dist.Engine) -> None:
     """Store results as they arrive, show progress, and rewrite the tables periodically."""
     total = sum(max(job.lengths, default=1) for job in jobs)
     unit = "frame" if all(job.lengths for job in jobs) else "clip"
+    requested = {job.clip: set(job.measures) for job in jobs}
     written = 0
     with tqdm(total=total, desc=f"scoring {state.plan.method}", unit=unit, disable=None, dynamic_ncols=True) as bar:
-        for job, scores in clip.score_clips(jobs, workers, engine, state.plan.device):
+        for job, scores in workload.score_clips(jobs, workers, engine, state.plan.device):
             state.add(job, scores)
             if len(state.results) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
                 state.write()
                 written = len(state.results)
-            bar.update(max(job.lengths, default=1))
+            if state.results[job.clip].values.keys() >= requested[job.clip]:  # its CPU and GPU metrics arrive apart
+                bar.update(max(job.lengths, default=1))
 
 
 _regions: dict[str, Region | None] = {}
@@ -137,7 +139,7 @@ def check_overwrite(plan: Plan, out: Path, table: Path | None = None, *, any_sco
 
 def preview(plan: Plan, out: Path) -> list[str]:
     """Describe what a run would do."""
-    remaining = _RunState(plan, out, per_frame=False).load_cached()
+    remaining = ScoreRun(plan, out, per_frame=False).load_cached()
     missing_values = sum(len(job.measures) for job in remaining)
     without_output = [job.clip for job in plan.jobs if job.output is None]
     return [
@@ -149,7 +151,9 @@ def preview(plan: Plan, out: Path) -> list[str]:
     ]
 
 
-class _RunState:
+class ScoreRun:
+    """The results of a plan so far, with their cache and their tables in the folder `out`."""
+
     def __init__(self, plan: Plan, out: Path, per_frame: bool) -> None:
         self.plan = plan
         self.out = out
@@ -163,20 +167,23 @@ class _RunState:
 
     def load_cached(self) -> list[ClipJob]:
         """Load the cached results, and return jobs for the metrics that are still missing."""
-        jobs = [replace(job, measures=self._load_clip(job)) for job in self.plan.jobs]
-        if not any(job.measures for job in jobs):  # a finished table keeps naming the code that computed it
-            with contextlib.suppress(OSError, ValueError, KeyError):
-                rows, fingerprint = tables.read_rows(self.out / "scores.csv", Score)
-                if rows == list(self.scores()):
-                    self.origin = {name: fingerprint["environment"][name] for name in self.origin}
+        jobs = [replace(job, measures=self.load_clip(job)) for job in self.plan.jobs]
+        if not any(job.measures for job in jobs):
+            self.keep_origin()
         return [job for job in jobs if job.measures]
 
-    def _load_clip(self, job: ClipJob) -> tuple[str, ...]:
-        """Load the cached results of a job, and return its other metrics."""
+    def keep_origin(self) -> None:
+        """Let a finished table keep naming the code that computed it."""
+        with contextlib.suppress(OSError, ValueError, KeyError):
+            rows, fingerprint = tables.read_rows(self.out / "scores.csv", Score)
+            if rows == list(self.scores()):
+                self.origin = {name: fingerprint["environment"][name] for name in self.origin}
+
+    def load_clip(self, job: ClipJob, hash_of: Callable[[Path], str] = folders.hash_clip_files) -> tuple[str, ...]:
+        """Load the cached results of a job, and return its other metrics. `hash_of` identifies its files."""
+        self.results.pop(job.clip, None)
         try:
-            self.hashes[job.clip] = {
-                name: folders.hash_clip_files(path) if path else "" for name, path in _paths_of_job(job).items()
-            }
+            self.hashes[job.clip] = {name: hash_of(path) if path else "" for name, path in _paths_of_job(job).items()}
         except (OSError, ValueError):  # unreadable; scoring reports the reason
             return job.measures
         values: dict[str, Result] = {}

@@ -1,0 +1,73 @@
+"""Divide the scoring of clips between CPU and GPU workers, within their memory."""
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from oasis import video
+from oasis.runs import dist
+from oasis.runs.placement import Needs
+from oasis.score import clip, decoded, registry
+from oasis.score.clip import ClipScores
+from oasis.score.metrics import costs
+from oasis.score.metrics.meter import Result
+from oasis.score.request import ClipJob
+
+WORKER_BYTES = 500_000_000
+"""The memory of an idle worker that has imported torch."""
+GPU_WORKER_BYTES = 3_000_000_000
+"""The RAM that is set aside for a worker with CUDA's libraries. It is an allowance, not a measurement."""
+
+
+def uses_gpu(metric: str, device: str) -> bool:
+    """Return whether a metric computes on a GPU. Built-in metrics without weights never do."""
+    return device != "cpu" and bool(registry.find(metric).weights or registry.find_custom(metric))
+
+
+def split_by_device(metrics: Sequence[str], device: str) -> list[tuple[str, ...]]:
+    """Return the metrics in one group per device, so that a GPU never waits for a CPU metric."""
+    groups = (tuple(name for name in metrics if uses_gpu(name, device) == on_gpu) for on_gpu in (True, False))
+    return [group for group in groups if group]
+
+
+def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *, has_gt: bool) -> Needs:
+    """Estimate what a group from `split_by_device` needs for an output of `size` (frames, height, width)."""
+    frames, height, width = size
+    clips = (1 + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
+    resident = [costs.memory(name, 1, 1, 1) for name in metrics]
+    temporary = max(costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True))
+    working = sum(resident) + temporary  # the metrics take turns on each frame
+    if uses_gpu(metrics[0], device):
+        return Needs(memory=GPU_WORKER_BYTES + clips, gpu=True, gpu_memory=working)
+    return Needs(memory=WORKER_BYTES + clips + working)
+
+
+def score_group(job: ClipJob) -> ClipScores:
+    """Score a clip with a group from `split_by_device`. The CPU's group never initialises CUDA."""
+    return clip.score_clip(job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu"))
+
+
+def failed_scores(job: ClipJob, reason: object) -> ClipScores:
+    """Return the outcome of a job in which every metric failed."""
+    return ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(reason))))
+
+
+def score_clips(
+    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine = "local", device: str = "cpu"
+) -> Iterator[tuple[ClipJob, ClipScores]]:
+    """Yield the scores of each job and device in order of completion. All metrics of a lost job fail."""
+    parts = [replace(job, measures=group) for job in jobs for group in split_by_device(job.measures, device)]
+    workers = max(1, min(workers, len(parts)))
+    is_serial = workers == 1 and engine == "local"
+    needs = [Needs() if is_serial else _needs_of_job(part) for part in parts]
+    for number, scores in dist.run_jobs(score_group, parts, workers=workers, engine=engine, device=device, needs=needs):
+        yield parts[number], failed_scores(parts[number], scores) if isinstance(scores, dist.LostJob) else scores
+
+
+def _needs_of_job(job: ClipJob) -> Needs:
+    size = (1, 1, 1)
+    with contextlib.suppress(OSError, ValueError):  # scoring reports what is wrong with the file
+        if job.output is not None:
+            info = video.clip_info(job.output)
+            size = (info.frames, info.height, info.width)
+    return needs_of(job.measures, size, job.device, has_gt=job.has_reference)
