@@ -6,12 +6,14 @@ Start at `runner`, which takes a `request` (from `api` or the command line) thro
 2. Methods. `method_selection` turns each argument into a method, whose interface is in `method_types`: a network that
    OASIS loads (`network_choices`), a folder of outputs, Python code (`python_method`) or a command (`command_method`).
    `isolation` runs Python files in fresh processes, and `method_hashes` detects changes to it.
-3. Plan. `required_weights` downloads weights, `forecast` estimates the run, `folder_checks` protects the user's files.
-4. Measurements. `scores` has the metrics, `timing` the timing protocol (with `stopwatch`), `method_profiling` the
-   parameters and FLOPs (with `fvcore_count`) and the time of user models. `routing_fidelity` compares head routings.
-5. Output. `output_folder` writes rows and tables, `previews` the report's images, and `paper_outputs` the PDFs, with
-   crops from `qualitative_regions`.
+   Every model runs through `inference`, by its `protocol`.
+3. Costs. `method_profiling` counts (with `content_flops` and `fvcore_count`) and times (`timing`) the models.
+4. Plan. `rows` finds what is cached, `planner` estimates the methods, `plan` makes the jobs, and `forecast` estimates
+   them. `required_weights`, `folder_checks` and `cluster` check what the run needs.
+5. Execute. `execution` gives the jobs to an executor of `oasis.runs`; `scores` and `previews` are what workers call.
+6. Tabulate. `tabulation` writes finished rows into the `output_folder`, and `paper_outputs` the PDFs, with crops from
+   `qualitative_regions`. `routing_fidelity` compares head routings.
 
-A new kind of method subclasses `method_types.UserCodeMethod`, as `command_method` does, and gets a branch in
+A new kind of method subclasses `method_types.Method`, as `command_method` does, and gets a branch in
 `method_selection`. A new network or model file format belongs in `oasis.networks`, whose loader the benchmark uses.
 """

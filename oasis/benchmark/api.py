@@ -13,6 +13,7 @@ from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.errors import UserError
 from oasis.runs.arguments import check_arguments
+from oasis.runs.dist import Engine
 from oasis.score.api_arguments import parse_metrics
 from oasis.score.devices import choose_device
 
@@ -35,6 +36,10 @@ def bench(
     timing: bool = True,
     reported: Path | str | None = None,
     figure: Sequence[str] | str = (),
+    dtype: str | Mapping[str, str] | None = None,
+    tile: str | Mapping[str, str] | None = None,
+    engine: Engine = "local",
+    delete_outputs: bool = False,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -60,13 +65,18 @@ def bench(
         out: The folder for the tables and the cache, from which an interrupted run resumes.
         device: Defaults to CUDA if available.
         fetch: Download missing weights first.
-        workers: Processes for scoring. With more than one, a script needs ``if __name__ == "__main__"``.
+        workers: The most jobs at a time, so at least the number of GPUs to use. With more than one, a script needs
+            ``if __name__ == "__main__"``.
         version: A cache key for methods in memory, or a key per method name. Their outputs are reused only while the
             key and the weights stay the same. Without a key they always run again.
         cache: If False, every method runs again.
         timing: If False, models are not timed on a 32x180x320 clip; the table shows their time on the dataset.
         reported: A CSV file of results from other papers, which are added to the table and marked.
         figure: Regions for the qualitative figure, as ``CLIP[:FRAME[:X,Y,WxH]]``.
+        dtype: The precision of all models, or of each by its name: "float32", "bfloat16" or "float16".
+        tile: Their chunks and tiles, likewise: frames x height x width, such as "17x180x320", or "whole".
+        engine: "ray" runs inference and scoring on a Ray cluster.
+        delete_outputs: Delete each output that the benchmark made, once it is scored and previewed.
 
     Returns:
         The table, which can be printed and saved.
@@ -83,7 +93,6 @@ def bench(
     names, functions = parse_metrics(metrics or None, workers=1)
     if functions:
         raise UserError("metrics has a function, but the benchmark takes only names; score with it in oasis.evaluate")
-    versions = version if isinstance(version, Mapping) else {} if version is None else {"": version}
     request = BenchRequest(
         data=_existing(data),
         methods=None if methods is None else (),
@@ -97,11 +106,21 @@ def bench(
         may_download=fetch,
         cache=cache,
         timed=timing,
-        versions=tuple((str(name), str(key)) for name, key in versions.items()),
+        versions=_by_method(version),
+        dtypes=tuple((name, value.removeprefix("torch.")) for name, value in _by_method(dtype)),
+        tiles=_by_method(tile),
+        engine=engine,
+        delete_outputs=delete_outputs,
         reported=_existing(reported),
         figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),
     )
     return Bench(request, folder, folder / "work", workers, partial(tqdm.write, file=sys.stderr)).run()
+
+
+def _by_method(option: str | Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:
+    if isinstance(option, Mapping):
+        return tuple((str(name), str(value)) for name, value in option.items())
+    return () if option is None else (("", str(option)),)
 
 
 def _existing(path: Path | str | None) -> Path | None:

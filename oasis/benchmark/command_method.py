@@ -10,9 +10,10 @@ from functools import cached_property
 from pathlib import Path
 
 from oasis import runs, video
+from oasis.benchmark.inference import Written
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_hashes import hashes_of_named_files
-from oasis.benchmark.method_types import UserCodeMethod, Written
+from oasis.benchmark.method_types import Method
 from oasis.benchmark.stopwatch import Stopwatch
 from oasis.data import clips
 from oasis.errors import UserError
@@ -22,8 +23,13 @@ SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 LAST_LINES = 3
 
 
-class CommandMethod(UserCodeMethod):
-    """A command that runs without a shell, in the folder where the benchmark was started."""
+class CommandMethod(Method):
+    """A command that runs without a shell, in the folder where the benchmark was started.
+
+    It runs on one clip at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
+    """
+
+    runs_in_caller = True
 
     def __init__(self, name: str, title: str, command: str) -> None:
         super().__init__(name, title)
@@ -59,7 +65,7 @@ class CommandMethod(UserCodeMethod):
         shutil.rmtree(out, ignore_errors=True)
         output_dir.rename(out)
         shutil.rmtree(scratch)
-        return out / written[0].relative_to(output_dir), elapsed, None
+        return Written(out / written[0].relative_to(output_dir), elapsed)
 
 
 def _split_command(command: str) -> list[str]:

@@ -1,6 +1,7 @@
 """Keep a benchmark from replacing or removing the user's files in its output and work folders."""
 
 import contextlib
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +14,9 @@ WORK_ENTRIES = (
     *("pictures", "scores", "sets", "speeds.json", "times"),
 )
 """Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
+FEATURES = ".oasis-features"
+"""The subfolder of the work folder in which methods share what metrics compute from the ground truth."""
+_PARTIAL_OUTPUTS = f"outputs/*/*/.*.{'[0-9a-f]' * 8}.mkv"
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
 
 
@@ -45,7 +49,17 @@ def using_folders(out: Path, work: Path) -> Iterator[None]:
         out.mkdir(parents=True, exist_ok=True)
         (out / _OUTPUT_MARKER).touch()
         (work / _WORK_MARKER).touch()
-        yield
+        _remove_temporary_files(work)  # those of a killed run
+        try:
+            yield
+        finally:
+            _remove_temporary_files(work)
+
+
+def _remove_temporary_files(work: Path) -> None:
+    shutil.rmtree(work / FEATURES, ignore_errors=True)
+    for path in (*work.glob(_PARTIAL_OUTPUTS), *work.glob(f"first-[0-9]*/{_PARTIAL_OUTPUTS}")):
+        path.unlink(missing_ok=True)
 
 
 def _at_risk_in_output(out: Path) -> list[Path]:

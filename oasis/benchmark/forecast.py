@@ -1,124 +1,178 @@
-"""Estimate the time and disk space of a benchmark run, from clip sizes and then from measured times."""
+"""Forecast the time, memory and disk space of a plan, by placing its jobs as the executor will."""
 
-from collections.abc import Iterable, Iterator, Sequence
+import heapq
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from graphlib import TopologicalSorter
 
-from oasis.benchmark.inputs import PreparedDataset
-from oasis.benchmark.method_types import Method, NetworkMethod
-from oasis.report.board.columns import family
-from oasis.runs import limits
+from oasis.benchmark.plan import STORED_BYTES, Job, Settings
+from oasis.report.board.datasets import PROVISIONAL
 from oasis.runs.formatting import format_duration
-from oasis.score import registry
-from oasis.score.metrics import feature_cache
+from oasis.runs.placement import Placement, Resources
+from oasis.score import workload
+from oasis.score.metrics import costs
 
-FRAME = 720 * 1280
-"""Output pixels per frame to which the following constants refer."""
 NETWORK_SECONDS = {
-    "bicubic": 0.05,
-    "tiny-routed": 5.0,
-    "tiny": 6.5,
-    "basicvsr": 8.0,
+    "bicubic": 0.02,
+    "tiny-routed": 3.0,
+    "tiny": 4.5,
+    "basicvsr": 5.0,
     "dat": 30.0,
     "realesrgan": 40.0,
     "realesr": 1.0,
     "animesr": 2.0,
     "imdn": 1.2,
-    "rlfn": 0.7,
-    "span": 0.8,
+    "rlfn": 0.5,
+    "span": 0.7,
 }
-"""Seconds per frame on two cores, by prefix of the network's name. Used until the network has been timed."""
-METRIC_SECONDS = {
-    "psnr": 0.04,
-    "ssim": 0.15,
-    "lpips": 1.0,
-    "dists": 15.0,
-    "clipiqa": 5.0,
-    "niqe": 1.1,
-    "sharpness": 0.02,
-}
-"""Seconds per frame on one core, by metric family. For DISTS, a few methods share the ground-truth features."""
-OTHER_METRIC_SECONDS = 0.5
-FILE_SECONDS = 0.1
-"""Seconds to write a frame and read it back."""
-STORED_BYTES = 0.6 * FRAME
+"""Seconds per 1280x720 frame on two cores, by prefix of the network's name. Used until the network has been timed."""
+UNKNOWN_SECONDS = 1.0
+"""What is assumed for other methods until their first job ends."""
 HEADS_SECONDS = 150.0
 
 
-class Step(NamedTuple):
-    """One method on one dataset, with the metrics whose weights are available."""
+def typical_seconds(network: str, threads: int) -> float | None:
+    """Return a published network's seconds per 1280x720 frame on a CPU, or None if they are unknown."""
+    on_two_cores = next((seconds for start, seconds in NETWORK_SECONDS.items() if network.startswith(start)), None)
+    return on_two_cores and on_two_cores * (2 / threads) ** 0.7  # the speed-up is sublinear
 
-    method: Method
-    prepared: PreparedDataset
-    metrics: tuple[str, ...]
 
-    @property
-    def frames(self) -> float:
-        """The amount of output, in frames of `FRAME` pixels."""
-        return self._count_frames(slice(None))
+@dataclass
+class Estimate:
+    """The seconds until the end and until the provisional tables, and the peak bytes of RAM and of new files."""
 
-    def measured_frames(self, metric: str) -> float:
-        """Return how many of these frames a metric scores. An -everyN metric scores the first frame of every clip."""
-        taken = registry.split_frames(metric)[1]
-        return self._count_frames(taken if isinstance(taken, slice) else slice(None))
-
-    def _count_frames(self, taken: slice) -> float:
-        sizes = self.prepared.sizes.values()
-        return sum(len(range(size.frames)[taken]) * size.height * size.width * size.scale**2 for size in sizes) / FRAME
+    seconds: float = 0.0
+    provisional_seconds: float = 0.0
+    memory: int = 0
+    disk: float = 0.0
 
 
 @dataclass
 class Forecast:
-    """A time estimator. `measured` holds each method's seconds per frame of `FRAME` pixels on this machine."""
+    """Estimates the jobs that are left. Each finished job corrects the estimates of similar ones."""
 
-    device: str
-    workers: int
-    measured: dict[str, float] = field(default_factory=dict)
+    jobs: Sequence[Job]
+    settings: Settings
+    resources: Resources
+    finished: set[Job] = field(default_factory=set)
+    _planned: dict[Hashable, float] = field(default_factory=lambda: defaultdict(float))
+    _measured: dict[Hashable, float] = field(default_factory=lambda: defaultdict(float))
 
-    def seconds_for_frame(self, method: Method) -> float | None:
-        """Return a method's seconds per frame, or None if unknown."""
-        if method.name in self.measured or not method.gets_input:
-            return self.measured.get(method.name, 0.0)
-        if not isinstance(method, NetworkMethod) or method.choice.is_path or self.device != "cpu":
-            return None
-        known = (seconds for start, seconds in NETWORK_SECONDS.items() if method.choice.model.startswith(start))
-        on_two_cores = next(known, None)
-        return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # sublinear speed-up
+    def finish(self, job: Job, seconds: float | None = None) -> None:
+        """Record the end of a job, with its duration if it did all the planned work."""
+        self.finished.add(job)
+        if seconds is not None:
+            self._planned[_similarity_key(job)] += job.seconds
+            self._measured[_similarity_key(job)] += seconds
 
-    def seconds(self, steps: Iterable[Step]) -> float:
-        """Return the estimated seconds of these steps, excluding the run time of methods whose speed is unknown."""
-        total = 0.0
-        for step in steps:
-            upscaling = step.frames * ((self.seconds_for_frame(step.method) or 0.0) + FILE_SECONDS)
-            rates = {name: METRIC_SECONDS.get(family(name), OTHER_METRIC_SECONDS) for name in step.metrics}
-            scoring = sum(rates[name] * step.measured_frames(name) for name in step.metrics)
-            total += upscaling + scoring / min(self.workers, len(step.prepared.sizes))
-        return total
+    def seconds_of(self, job: Job) -> float:
+        """Return the corrected estimate of one job."""
+        key = _similarity_key(job)
+        return job.seconds * (self._measured[key] / self._planned[key] if self._planned[key] else 1)
 
-    def describe(self, steps: Sequence[Step], *, studies_heads: bool, free_bytes: int) -> Iterator[str]:
-        """Yield sentences about the estimated time and disk space."""
-        total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
-        needed = STORED_BYTES * sum(step.frames for step in steps if step.method.gets_input)
-        space = f"{max(needed / 1e9, 0.1):.1f} GB of disk space ({free_bytes / 1e9:.0f} GB are free)"
-        yield f"estimated: about {total} and {space}"
-        if first := [step for step in steps if step.prepared.provisional]:
-            yield f"a provisional table of all methods will be ready after about {format_duration(self.seconds(first))}"
-        untimed = dict.fromkeys(step.method.title for step in steps if self.seconds_for_frame(step.method) is None)
-        if untimed:
-            yield f"the estimate excludes the run time of these methods, which is not known yet: {', '.join(untimed)}"
-        if (cached := _cached_bytes(steps)) > 1e9 and self.device == "cpu":
-            spared = feature_cache.SPARED_BYTES / 1e9
-            yield f"DISTS temporarily caches up to {cached / 1e9:.0f} GB more, but leaves at least {spared:.0f} GB free"
-        if needed > free_bytes:
+    def estimate(self, running: Mapping[Job, float] | None = None) -> Estimate:
+        """Estimate the rest of the run. `running` has the seconds that each started job has run."""
+        estimate = Estimate()
+        memory = 0
+        disk = 0.0
+        for now, job, change in self.simulate(running or {}):
+            memory += change * job.needs.memory
+            disk += self._disk_change(job, change)
+            estimate.memory = max(estimate.memory, memory)
+            estimate.disk = max(estimate.disk, disk)
+            estimate.seconds = now / self.resources.machines
+            if job.item.dataset.endswith(PROVISIONAL):
+                estimate.provisional_seconds = estimate.seconds
+        return estimate
+
+    def simulate(self, running: Mapping[Job, float]) -> Iterator[tuple[float, Job, int]]:
+        """Yield the time at which each remaining job starts (+1) and ends (-1) on one machine."""
+        numbers = {job: number for number, job in enumerate(self.jobs) if job not in self.finished}
+        order = TopologicalSorter({job: [other for other in job.after if other in numbers] for job in numbers})
+        order.prepare()
+        placement = Placement[Job](self.resources)
+        ends: list[tuple[float, int, Job]] = []
+        now = 0.0
+        while order.is_active():
+            for job in ready_jobs(order):
+                if job.kind == "finish":
+                    order.done(job)
+                    yield now, job, -1
+                else:
+                    placement.add(job, job.needs, numbers[job])
+            for job in placement.start():
+                heapq.heappush(ends, (now + max(0.0, self.seconds_of(job) - running.get(job, 0.0)), numbers[job], job))
+                yield now, job, 1
+            if ends:
+                now, _, job = heapq.heappop(ends)
+                placement.finish(job)
+                order.done(job)
+                yield now, job, -1
+
+    def _disk_change(self, job: Job, change: int) -> float:
+        item = job.item
+        if item.inference is None:
+            return 0.0
+        stored = STORED_BYTES * len(item.frames) * item.frame_area
+        if job.kind == "upscale":
+            return change * item.inference.disk + (stored if change > 0 else 0.0)
+        return -stored if job.kind == "finish" and self.settings.deletes_outputs else 0.0
+
+    def describe(self, *, extra_seconds: float, free_bytes: int) -> Iterator[str]:
+        """Yield the plan's jobs for each table, and its estimated cost."""
+        counts = defaultdict[str, Counter[str]](Counter)
+        for job in self.jobs:
+            counts[job.item.dataset][job.kind] += 1
+        for dataset, count in counts.items():
+            cached = f"{count['finish'] - count['upscale']} of {count['finish']} outputs need no inference"
+            yield f"plan for {dataset}: {count['upscale']} inference and {count['score']} scoring jobs ({cached})"
+        estimate = self.estimate()
+        yield (
+            f"estimated: about {format_duration(estimate.seconds + extra_seconds)}, "
+            f"{_gigabytes(estimate.memory + workload.WORKER_BYTES)} of memory at the peak, and "
+            f"{_gigabytes(estimate.disk)} of disk space ({free_bytes / 1e9:.0f} GB are free)"
+        )
+        if seconds := estimate.provisional_seconds:
+            yield f"a provisional table of all methods will be ready after about {format_duration(seconds)}"
+
+    def obstacles(self, free_bytes: int) -> Iterator[str]:
+        """Yield what cannot fit into memory or onto the disk, each with a remedy."""
+        for job in self.jobs:
+            needs = job.needs
+            if needs.gpu and needs.gpu_memory > self.resources.gpu_memory > 0:
+                yield self._describe_lack(job, needs.gpu_memory, self.resources.gpu_memory, "GPU memory")
+            elif not needs.gpu and needs.memory - workload.WORKER_BYTES > self.resources.memory:
+                yield self._describe_lack(job, needs.memory, self.resources.memory, "memory")
+        if (disk := self.estimate().disk) > free_bytes:
+            option = "fewer --workers" if self.settings.deletes_outputs else "--delete-outputs"
             yield (
-                "the disk will fill up before the run ends; put --work on another disk, or use less data with "
-                "--limit or --clips"
+                f"the outputs need about {_gigabytes(disk)} of disk space, but {_gigabytes(free_bytes)} are free; pass "
+                f"{option}, put --work on another disk, or use less data with --limit or --clips"
             )
 
+    def _describe_lack(self, job: Job, needed: int, available: int, what: str) -> str:
+        item = job.item
+        culprit = item.method
+        remedy = "split it with --tile FRAMESxHEIGHTxWIDTH, shorten the clips with --limit, or leave the method out"
+        if metrics := set(job.metrics) - self.settings.skipped:
+            culprit = max(sorted(metrics), key=lambda name: costs.memory(name, *item.scored_size))
+            remedy = "pass --metrics without it, or with another of its protocols (`oasis metrics` lists them)"
+        return (
+            f"{culprit} needs about {_gigabytes(needed)} of {what} for the clip {item.clip}, but "
+            f"{_gigabytes(available)} are available; {remedy}"
+        )
 
-def _cached_bytes(steps: Sequence[Step]) -> float:
-    """Return the peak size in bytes of the cached ground-truth features."""
-    if len({step.method for step in steps}) < 2:
-        return 0.0
-    frames = (step.measured_frames(name) for step in steps for name in step.metrics if family(name) == "dists")
-    return max(frames, default=0.0) * FRAME * feature_cache.BYTES_PER_PIXEL
+
+def ready_jobs(order: "TopologicalSorter[Job]") -> Iterator[Job]:
+    """Yield the jobs that can start, including those that become ready while the caller handles the others."""
+    while ready := order.get_ready():
+        yield from ready
+
+
+def _similarity_key(job: Job) -> Hashable:
+    return job.kind, job.item.method if job.kind == "upscale" else job.metrics
+
+
+def _gigabytes(size: float) -> str:
+    return f"{max(size / 1e9, 0.1):.1f} GB"

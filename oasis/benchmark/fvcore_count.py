@@ -27,10 +27,10 @@ def count_with_fvcore(network: nn.Module, size: tuple[int, int, int]) -> int:
 
     Attention, for which it has no rule, is counted as dense products.
     """
-    device = next(network.buffers(), torch.zeros(())).device
+    like = next(network.parameters(), torch.zeros(()))
     with warnings.catch_warnings(), torch.no_grad():
         warnings.simplefilter("ignore")  # tracing warns of every Python number
-        analysis = flop_count_analysis(network, (torch.zeros(1, 3, *size, device=device),))
+        analysis = flop_count_analysis(network, (like.new_zeros(1, 3, *size),))
         analysis.unsupported_ops_warnings(False).uncalled_modules_warnings(False)
         analysis.set_op_handle(_ATTENTION, _attention_multiply_adds)
         return round(2 * float(analysis.total()))

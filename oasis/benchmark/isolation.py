@@ -142,7 +142,7 @@ def call_isolated(context: str, function: Callable[..., T], *arguments: Any, kee
     _client.last_output = output
     if isinstance(reply, int):
         how = f"was killed by {signal.Signals(-reply).name}" if reply < 0 else f"exited with status {reply}"
-        raise UserError(f"{context}: its process {how}" + ", probably for lack of memory" * (reply == -signal.SIGKILL))
+        raise UserError(f"{context}: its process {how}" + ", probably out of memory" * (reply == -signal.SIGKILL))
     result, error = reply
     if error is not None:
         raise error

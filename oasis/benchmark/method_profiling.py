@@ -1,10 +1,10 @@
-"""Parameters and FLOPs of the networks in a benchmark, and the runtime of the user's own models.
+"""The parameters, FLOPs and runtime of the models in a benchmark, each by its protocol.
 
-`runner` times built-in networks before the run. This module times the user's models afterwards, when they are known to
-work. Both follow the protocol in `timing`. Code named by path gets a process of its own.
+Built-in networks are timed against each other, and the user's models one by one, because code that is named by path
+gets a process of its own.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -13,117 +13,150 @@ import torch
 
 import oasis
 from oasis import runs
-from oasis.benchmark import isolation, timing
+from oasis.benchmark import content_flops, timing
 from oasis.benchmark.fvcore_count import count_with_fvcore
-from oasis.benchmark.method_types import Method, NetworkMethod
+from oasis.benchmark.inputs import PreparedDataset
+from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod
 from oasis.benchmark.output_folder import ResultsFolder
+from oasis.benchmark.protocol import Protocol
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.stopwatch import machine_is_idle
 from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
 from oasis.model.oasis import Oasis
-from oasis.networks import loader
-from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import Size, count_clip, format_size
+from oasis.profiling.clips import Size, format_size
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
-from oasis.stack.capabilities import capabilities_of
 
 SMALL = (5, 48, 80)
 """The clip on which fvcore counts an OASIS model, as a cross-check."""
 FULL_SIZE_MODEL = "random-wan-1.3b"
 FULL_SIZE = (33, 180, 320)
-_TOLERANCE = 0.1
-"""A short piece is timed instead of the whole clip only if their FLOPs per frame differ by less than this fraction."""
 
 
 @dataclass(kw_only=True)
-class _Costs:
-    """The cached costs of one method. `machine` describes where `timings` were measured."""
+class MethodCosts:
+    """What counting and timing found for one method.
+
+    Attributes:
+        parameters: Those that inference uses.
+        flops: For the timed clip, which is random.
+        reads_values: Whether the model's work may depend on the content.
+        remark: What limits the count.
+        timings: The timed calls of a user's model.
+        machine: Where they were measured.
+        failures: Why it could not be counted or timed.
+        seconds: The time per 320x180 input frame, if it was timed.
+        flops_by_dataset: The FLOPs per such frame, for the datasets on which they differ from those of random input.
+    """
 
     parameters: int | None = None
     flops: int | None = None
+    reads_values: bool = False
     remark: str = ""
     timings: list[timing.TimedCall] = field(default_factory=list)
     machine: dict[str, Any] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
+    seconds: float | None = None
+    flops_by_dataset: dict[str, float] = field(default_factory=dict)
 
-    @classmethod
-    def from_record(cls, record: dict[str, Any]) -> "_Costs":
-        timings, had_key_frames = [], record.pop("timed_on", "")  # legacy records timed them on another dataset
-        for fields in () if had_key_frames else record.get("timings", ()):
-            fields.pop("backend", None)
-            if "extra_info" in fields:  # a legacy record, in pytest-benchmark's format
-                fields = fields["extra_info"] | {"seconds": fields["stats"]["median"]}
-            timings.append(timing.TimedCall(**fields))
-        return cls(**record | {"timings": timings})
+    def caveats(self, title: str, dataset: str) -> Iterator[str]:
+        """Yield what the reader of a dataset's table must know about these numbers."""
+        yield from (f"{title} {failure.partition(':')[0]}" for failure in self.failures)
+        if dataset in self.flops_by_dataset:
+            sample = f"up to {content_flops.MAX_FRAMES} frames of these clips"
+            yield f"The FLOPs of {title} depend on the content, and were counted on {sample}"
+        elif self.reads_values:
+            yield f"{title} reads tensor values, so its FLOPs and time may depend on the content"
+        if self.remark:
+            yield f"The FLOPs of {title} {self.remark}"
 
 
-def profile_methods(methods: Sequence[Method], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
-    """Count all methods, time the user's own, and add the rows to the results.
+def profile_methods(
+    methods: Sequence[Method], datasets: Sequence[PreparedDataset], request: BenchRequest, results: ResultsFolder
+) -> dict[str, MethodCosts]:
+    """Count and time all models, and add the rows to the results. The numbers are cached in the work folder.
 
-    A method that cannot be counted or timed keeps empty cells, and the user is told why.
+    A model that cannot be counted or timed keeps empty cells, and the user is told why.
 
     Args:
         methods: All methods of the run.
-        request: The settings of the run.
+        datasets: Its datasets.
+        request: Its settings.
         results: The output folder.
-        work: The work folder, in which the numbers are cached.
+
+    Returns:
+        The costs of each model by its name.
     """
-    # A command can only be timed from file to file, and then the table shows that time for every method.
-    has_command = any(method.gets_input and method.profiled is None for method in methods)
-    is_timed = request.timed and not has_command
-    ours = [method for method in methods if isinstance(method, NetworkMethod) and method.choice.ours]
-    counts = _count_by_component(ours, work, full_size=request.studies_heads) if ours else []
+    work = datasets[0].work
     names = [method.name for method in methods]
-    custom_names = [method.name for method in methods if not isinstance(method, NetworkMethod)]
-    outdated = custom_names if request.timed else names  # the method behind a name may have changed
-    results.put_rows([], {}, tables.Timing, request.device, outdated)
-    for method in methods:
-        if method in ours or method.profiled is None:
-            continue
-        costs = _cached_costs(method, request, results, work, timed=is_timed and method.name in custom_names)
+    results.put_rows([], {}, tables.Timing, request.device, names)  # the method behind a name may have changed
+    models = [method for method in methods if isinstance(method, ModelMethod)]
+    networks = [method for method in models if isinstance(method, NetworkMethod)]
+    seconds = _time_networks(networks, request, results, work)
+    # A command can only be timed from file to file, and then the table shows that time for every method.
+    is_timed = request.timed and all(method in models for method in methods if method.gets_input)
+    ours = [network for network in networks if network.choice.ours]
+    counts = _count_by_component(ours, work, full_size=request.studies_heads) if ours else []
+    by_name = {network.name: MethodCosts() for network in ours}
+    for method in (method for method in models if method not in ours):
+        costs = _cached_costs(method, request, results, work, timed=is_timed and method not in networks)
         if costs.flops is not None:
             counts.append(_total_row(method.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
-        _put_costs(method, costs, results, request.device)
+        if costs.reads_values:
+            costs.flops_by_dataset = content_flops.count_on_datasets(method, datasets)
+        seconds |= _put_timings(method, costs, results, request.device)
+        by_name[method.name] = costs
     results.put_rows(counts, _count_settings(), tables.Cost, request.device, names)
+    return {name: replace(costs, seconds=seconds.get(name)) for name, costs in by_name.items()}
 
 
-def _put_costs(method: Method, costs: _Costs, results: ResultsFolder, device: str) -> None:
+def _time_networks(
+    networks: Sequence[NetworkMethod], request: BenchRequest, results: ResultsFolder, work: Path
+) -> dict[str, float]:
+    networks = [network for network in networks if request.timed and not network.summary.has_key_frames]
+    if not networks:
+        return {}
+    names = [network.name for network in networks]
+    results.log(f"timing {', '.join(names)} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
+    path = timing.time_networks(networks, request.device, work, attention=request.studies_heads)
+    rows, fingerprint = tables.read_rows(path, tables.Timing)
+    results.put_rows(rows, fingerprint, tables.Timing, request.device, names)
+    return timing.seconds_per_frame(rows)
+
+
+def _put_timings(method: Method, costs: MethodCosts, results: ResultsFolder, device: str) -> dict[str, float]:
     for failure in costs.failures:
         results.log(f"{method.title} {failure}")
-    if costs.remark:
-        results.remarks += (f"The FLOPs of {method.title} {costs.remark}",)
-    if costs.parameters is not None:
-        results.put_card(replace(method.card(), parameters=costs.parameters))
-    if costs.timings:
-        rows, busy = timing.timing_rows(costs.timings, device)
+    rows, busy = timing.timing_rows(costs.timings, device)
+    if rows:
         results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [method.name])
+    return timing.seconds_per_frame(rows)
 
 
-def _cached_costs(method: Method, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool) -> _Costs:
+def _cached_costs(
+    method: ModelMethod, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool
+) -> MethodCosts:
     turns = timing.TURNS if timed else 0
     machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
-    model = method.profiled
-    settings = _count_settings() | {"turns": turns, "machine": machine}
+    settings = _count_settings() | {"turns": turns, "machine": machine, "protocol": str(method.protocol)}
     key = runs.hash_of_values(name=method.name, method=method.identity, **settings)[:16]
     store = runs.Store(work / "costs")
     if request.cache and (record := store.get(key)):
-        costs = _Costs.from_record(record)
+        costs = MethodCosts(**record | {"timings": [timing.TimedCall(**call) for call in record["timings"]]})
         was_busy = bool(costs.timings) and all(call.busy for call in costs.timings)
         if not (was_busy and machine_is_idle()):
             return costs
     action, advice = ("counting and timing", timing.HOW_TO_SKIP) if timed else ("counting", "")
     results.log(f"{action} {method.title} for a clip of {timing.describe_size()}{advice}")
-    arguments = (model, method.name, request.device, timing.SIZE, turns)
     try:
-        is_path = isinstance(model, ModelSpec)
-        costs = isolation.call_isolated(method.title, _measure, *arguments) if is_path else _measure(*arguments)
+        costs = method.call(method.title, _measure, method.protocol, method.name, request.device, timing.SIZE, turns)
     except ValueError as error:  # its process died
-        return _Costs(failures=[f"could not be profiled: {error}"])
+        return MethodCosts(failures=[f"could not be profiled: {error}"])
     if costs.timings:
         costs.machine = timing.describe_machine(request.device)
     if not costs.failures:
@@ -131,45 +164,33 @@ def _cached_costs(method: Method, request: BenchRequest, results: ResultsFolder,
     return costs
 
 
-def _measure(model: ModelSpec | LoadedModel | None, name: str, device: str, size: Size, turns: int) -> _Costs:
+def _measure(loaded: LoadedModel, protocol: Protocol, name: str, device: str, size: Size, turns: int) -> MethodCosts:
     """Count a model's FLOPs on the timed clip, and time it unless `turns` is 0 or it uses key frames."""
-    assert model is not None
-    loaded = loader.load(model, device=device) if isinstance(model, ModelSpec) else model
     try:
-        costs = _count(loaded, size)
+        costs = _count(loaded, protocol, size)
     except ValueError as error:
-        costs = _Costs(failures=[f"could not be counted: {describe_error(error)}"])
+        costs = MethodCosts(failures=[f"could not be counted: {describe_error(error)}"])
     if not turns or loaded.capabilities.key_frames:
         return costs
     try:
         with reporting_errors("could not be timed in memory"):
-            calls = timing.model_calls(name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops))
-            costs.timings = timing.time_calls(calls, turns, device)
+            costs.timings = timing.time_calls(timing.model_calls(name, loaded, protocol, size), turns, device)
     except ValueError as error:
         costs.failures.append(str(error))
     return costs
 
 
-def _count(loaded: LoadedModel, size: Size) -> _Costs:
-    model = loaded.model
-    calls = model.tiling(*size[1:]).calls(size) if loaded.capabilities.is_oasis else {size: 1}
-    profiles = [(profile_loaded(loaded, call), number) for call, number in calls.items()]
-    flops, first = sum(profile.flops * number for profile, number in profiles), profiles[0][0]
+def _count(loaded: LoadedModel, protocol: Protocol, size: Size) -> MethodCosts:
+    profiles = [(profile_loaded(loaded, call), number) for call, number in protocol.calls(size).items()]
+    flops = sum(profile.flops * number for profile, number in profiles)
+    first = profiles[0][0]
     if first.estimated and not flops:
-        return _Costs()  # it computes outside PyTorch
+        return MethodCosts()  # it computes outside PyTorch
     remarks = ["are estimated from a smaller input"] if first.estimated else []
     if first.missing_operators:
         remarks.append(f"do not include {', '.join(first.missing_operators)}")
-    return _Costs(parameters=first.parameters, flops=flops, remark=" and ".join(remarks))
-
-
-def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
-    """Return `timing.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
-    pieces, capabilities = timing.pieces(model, size), capabilities_of(model)
-    if not flops or capabilities.gives_single_frames or capabilities.is_oasis or size in pieces:
-        return pieces
-    extrapolated_flops = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
-    return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}
+    remark = " and ".join(remarks)
+    return MethodCosts(parameters=first.parameters, flops=flops, reads_values=first.reads_values, remark=remark)
 
 
 def _count_by_component(networks: Sequence[NetworkMethod], work: Path, *, full_size: bool) -> list[tables.Cost]:
@@ -186,7 +207,7 @@ def _count_by_component(networks: Sequence[NetworkMethod], work: Path, *, full_s
         summary = (row for row in rows if row.layer < 0 and (row.phase in ("dit", "total") or ": " not in row.part))
         tables.write_rows(path, tables.Cost, summary, settings)
 
-    counted = {network.name: network.identity for network in networks}
+    counted = {network.name: [network.identity, str(network.protocol)] for network in networks}
     key = runs.hash_of_values(networks=counted, full_size=full_size, **settings)
     return tables.read_rows(runs.Store(work / "costs").file(f"{key[:16]}.csv", write), tables.Cost)[0]
 
@@ -198,8 +219,8 @@ def _count_settings() -> dict[str, Any]:
 def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
     network, size = method.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
-    tiled = cost.operations(network.config, size, method.choice.table, tiling=network.tiling(*size[1:]))
-    yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=4)
+    tiled = cost.operations(network.config, size, method.choice.table, tiling=method.protocol.tiling)
+    yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=network.dtype.itemsize)
     if not with_fvcore:
         return
     untiled = cost.operations(network.config, SMALL, method.choice.table)

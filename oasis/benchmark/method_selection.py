@@ -10,7 +10,7 @@ from pathlib import Path
 from oasis import networks
 from oasis.benchmark import network_choices
 from oasis.benchmark.command_method import INPUT, OUTPUT, CommandMethod
-from oasis.benchmark.method_types import Method, NetworkMethod, OutputsMethod
+from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod, OutputsMethod
 from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError
@@ -34,20 +34,48 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
     choices = network_choices.choose_networks(builtin_names, request.model, heads)
-    methods: list[Method] = [NetworkMethod(choice, request.device) for choice in choices]
-    for title, source in (*(("", name) for name in code), *request.named):
-        methods += _resolve(title, source, request, heads)
+    methods = _networks(choices, request)
+    overridden = {key for key, _ in (*request.dtypes, *request.tiles)}
+    for name in code:
+        methods += _resolve("", name, request, heads)
+    for index, (title, source) in enumerate(request.named):
+        methods += _resolve(title, source, _with_overrides_of(request, index, title), heads)
+        if {index, methods[-1].title} & overridden and not isinstance(methods[-1], ModelMethod):
+            raise UserError(f"--dtype and --tile apply to models, and {methods[-1].title} is none; leave them out")
     for method in methods:
         method.uses_cache = request.cache
-    if unused := dict(request.versions).keys() - {"", *(method.title for method in methods)}:
-        titles = ", ".join(method.title for method in methods)
-        raise UserError(f"version has the key {min(unused)!r}, which is not a method; use one of {titles}")
+    _check_names(methods, request)
+    return methods
+
+
+def _check_names(methods: list[Method], request: BenchRequest) -> None:
+    titles = [method.title for method in methods]
+    known = {"", *titles, *dict(request.named), *range(len(request.named))}
+    known |= {method.name for method in methods if isinstance(method, NetworkMethod)}
+    for option, pairs in (("version", request.versions), ("dtype", request.dtypes), ("tile", request.tiles)):
+        if unused := [key for key, _ in pairs if key not in known]:
+            raise UserError(
+                f"{option} has the key {unused[0]!r}, which is not a method; use one of {', '.join(titles)}"
+            )
     counts = Counter([GT_NAME, *(method.name.casefold() for method in methods)])
     if duplicate := next((method for method in methods if counts[method.name.casefold()] > 1), None):
         raise UserError(f"the name {duplicate.title!r} is already taken; give each method a unique name with NAME=WHAT")
     if not methods:
         raise UserError("no method was given; name at least one")
-    return methods
+
+
+def _with_overrides_of(request: BenchRequest, index: int, title: str) -> BenchRequest:
+    """Return a request in which the --dtype and --tile of one entry of `named` are the default."""
+    chosen = request.overrides(index, title)
+    return replace(
+        request,
+        dtypes=(*request.dtypes, ("", chosen.dtype)) if chosen.dtype else request.dtypes,
+        tiles=(*request.tiles, ("", chosen.tile)) if chosen.tile else request.tiles,
+    )
+
+
+def _networks(choices: list[network_choices.NetworkChoice], request: BenchRequest) -> list[Method]:
+    return [NetworkMethod(choice, request.device, request.overrides(choice.title, choice.name)) for choice in choices]
 
 
 def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
@@ -62,7 +90,8 @@ def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Pat
     default = source.name if isinstance(source, LoadedModel) else getattr(source, "__name__", type(source).__name__)
     title = title or default
     versions = dict(request.versions)
-    return [FunctionMethod(file_name(title), title, source, request.device, versions.get(title, versions.get("")))]
+    version = versions.get(title, versions.get(""))
+    return [FunctionMethod(file_name(title), title, source, request.device, version, request.overrides(title))]
 
 
 def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
@@ -76,17 +105,17 @@ def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Pat
             "--method that names your code (file.py:Name) or an ONNX file"
         )
     title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
-    return [IsolatedMethod(file_name(title), title, spec, request.device)]
+    return [IsolatedMethod(file_name(title), title, spec, request.device, request.overrides(title))]
 
 
 def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
     text = os.path.expanduser(source)
     if _is_reduced_user_code(text):
         title = title or Path(text).resolve().name
-        return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device)]
+        return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device, request.overrides(title))]
     if _is_network(source):
         choices = network_choices.choose_networks([text], request.model, heads)
-        return [NetworkMethod(choice, request.device) for choice in _renamed(choices, title)]
+        return _networks(_renamed(choices, title), request)
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
         return [CommandMethod(file_name(title), title, text)]

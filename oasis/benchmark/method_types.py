@@ -1,34 +1,55 @@
-"""The interface of a benchmark method, built-in networks, folders of outputs, and the base class for user code."""
+"""The interface and output cache of a benchmark method, and the methods that need no user code."""
 
 import contextlib
+import secrets
 import shutil
+import warnings
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self, TypeVar
+
+import torch
 
 from oasis import files, runs, video
-from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
-from oasis.benchmark.drift_check import record_drift
-from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
+from oasis.benchmark import inference, isolation, legacy_outputs
+from oasis.benchmark.datasets import ClipSize, Dataset, is_lossy, plain_name
+from oasis.benchmark.drift_check import recorded_drift
+from oasis.benchmark.inference import Written
+from oasis.benchmark.inputs import Clip, Selection, copy_frames, hash_if_readable
 from oasis.benchmark.network_choices import NetworkChoice
+from oasis.benchmark.protocol import DEFAULTS, Overrides, Protocol, protocol_of
 from oasis.benchmark.request import Log
-from oasis.benchmark.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.stopwatch import Elapsed
 from oasis.data import clips, layout
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
-from oasis.upscale.job import FinishedSegments
-from oasis.upscale.planning import UpscaleOptions, upscale_file
+from oasis.networks.loading.custom import FunctionModule
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX
+from oasis.profiling.flops import is_external
+from oasis.runs import limits
+from oasis.upscale.memory import requirements
 from oasis.video import folders
+
+T = TypeVar("T")
 
 
 class Output(NamedTuple):
-    """A clip's output: its path (None if missing), its run time if known, whether it was cached, and any error.
+    """A method's output for a clip.
 
-    With key frames, `computed` is the share of its pixels that went through the network.
+    Attributes:
+        path: The file, or None if there is no output.
+        elapsed: The run time, if known.
+        cached: Whether an earlier run made it.
+        error: Why there is no output.
+        computed: With key frames, the share of its pixels that went through the network.
+        drift: The frame from which it drifts from its input, if it does.
+        sha256: The hash of the file, if the benchmark made it.
+        is_deleted: Whether the file was deleted after it was scored.
     """
 
     path: Path | None
@@ -36,10 +57,9 @@ class Output(NamedTuple):
     cached: bool = False
     error: str = ""
     computed: float | None = None
-
-
-Written = tuple[Path, Elapsed, float | None]
-"""The `path`, `elapsed` and `computed` of a new `Output`."""
+    drift: int | None = None
+    sha256: str = ""
+    is_deleted: bool = False
 
 
 class Method(ABC):
@@ -49,17 +69,20 @@ class Method(ABC):
     """Whether the benchmark runs the method itself, and therefore knows its input."""
     uses_cache = True
     """Whether outputs of an earlier run may be reused."""
-    profiled: ModelSpec | LoadedModel | None = None
-    """The model to count and time, if there is one. A spec must be loaded in a process of its own.
-
-    If a method that gets input has none, all user methods are timed with file I/O, so that they compare.
-    """
+    runs_in_caller = False
+    """Whether it must run in the calling process. Other methods are pickled for the workers."""
     skipped_sets: frozenset[str] = frozenset()
 
     def __init__(self, name: str, title: str) -> None:
-        self.name, self.title = name, title
+        self.name = name
+        self.title = title
 
-    @cached_property
+    @property
+    def protocol(self) -> Protocol | None:
+        """How its model runs, or None if the benchmark does not call a model."""
+        return None
+
+    @property
     def identity(self) -> str:
         """A hash that changes with the method. Only a method without code may override `identity_on` instead."""
         raise NotImplementedError
@@ -69,15 +92,83 @@ class Method(ABC):
         return self.identity
 
     @abstractmethod
+    def write_output(self, clip: Clip) -> Written:
+        """Produce the output for a clip."""
+
     def output(self, clip: Clip, log: Log) -> Output:
         """Return the output for a clip, computing it unless it is cached. Raises UserError if the method fails."""
+        cached = self.cached_output(clip)
+        if cached is not None and not cached.is_deleted:
+            return cached
+        folder = clip.output_path(self.name).parent
+        folder.mkdir(parents=True, exist_ok=True)
+        path, elapsed, computed = (
+            self._write_selection(clip, clip.selection) if clip.selection else self.write_output(clip)
+        )
+        record = self._cache_key(clip) | {
+            "path": str(path.relative_to(folder)),
+            "made": hash_if_readable(path),
+            "lap": elapsed,
+            "computed": computed,
+        }
+        self._records(clip).put(clip.stem, record)
+        return self._output_of(record, clip)
+
+    def _write_selection(self, clip: Clip, selection: Selection) -> Written:
+        path = self.output(selection.clip, warnings.warn).path
+        assert path is not None
+        return self._copy(path, selection.frames, clip)
+
+    def _copy(self, path: Path, frames: Sequence[int], clip: Clip) -> Written:
+        target = clip.output_path(self.name, suffix="") / "frames"  # `copy_frames` keeps a record beside its result
+        return Written(copy_frames(path, frames, target, clip.matrix))
+
+    def cached_output(self, clip: Clip) -> Output | None:
+        """Return the output of an earlier run of this method on this input, if there is one. Nothing is written."""
+        record = self._record(clip) if self.uses_cache else {}
+        if not record or record != record | self._cache_key(clip):
+            return None
+        output = self._output_of(record, clip)._replace(cached=True)
+        return output if output.is_deleted or (output.path and hash_if_readable(output.path) == output.sha256) else None
+
+    def delete_output(self, clip: Clip) -> None:
+        """Delete the output of a clip from the work folder. Its record stays, so its scores remain cached."""
+        record = self._record(clip)
+        self._records(clip).put(clip.stem, record | {"drift": self._output_of(record, clip).drift, "deleted": True})
+        clip.output_path(self.name).unlink(missing_ok=True)
+        shutil.rmtree(clip.output_path(self.name, suffix=""), ignore_errors=True)
+
+    def _cache_key(self, clip: Clip) -> dict[str, Any]:
+        return {"of": [self.identity, hash_if_readable(clip.whole.lq)]}
+
+    def _records(self, clip: Clip) -> runs.Store:
+        return runs.Store(clip.output_path(self.name).parent / "checked")
+
+    def _record(self, clip: Clip) -> dict[str, Any]:
+        return self._records(clip).get(clip.stem) or {}
+
+    def _output_of(self, record: dict[str, Any], clip: Clip) -> Output:
+        path = clip.output_path(self.name).parent / record["path"]
+        return Output(
+            path,
+            elapsed=Elapsed(*record["lap"]) if record.get("lap") else None,
+            computed=record.get("computed"),
+            drift=record["drift"] if record.get("deleted") else recorded_drift(clip, path),
+            sha256=record["made"],
+            is_deleted=bool(record.get("deleted")),
+        )
+
+    def input_files(self) -> list[Path]:
+        """Return the files that a worker reads for this method, other than published weights."""
+        return []
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
 
-    def release(self) -> None:  # noqa: B027
+    def release(self) -> None:
         """Free any resources held between clips."""
+        release_models()
 
     def applies_to(self, dataset: Dataset) -> bool:
         """Return whether the method gets a row in the dataset's table."""
@@ -113,58 +204,161 @@ class Method(ABC):
         return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by=ran_by, note="")
 
 
-class NetworkMethod(Method):
-    """A network that `oasis upscale` runs."""
+UserCodeMethod = Method
+"""The former base class of methods with cached outputs."""
 
-    def __init__(self, choice: NetworkChoice, device: str) -> None:
-        super().__init__(choice.name, choice.title)
-        self.choice, self.device = choice, device
 
-    @cached_property
+@dataclass(frozen=True, kw_only=True)
+class ModelSummary:
+    """What the benchmark needs to know about a model that may live in another process."""
+
+    spec: ModelSpec | None
+    name: str
+    weights_sha256: str
+    protocol: Protocol
+    scale: int
+    parameters: int | None
+    assumed: tuple[str, ...]
+    has_key_frames: bool
+    is_user_code: bool
+    card: MethodCard | None = None
+
+    @classmethod
+    def of(cls, loaded: LoadedModel, overrides: Overrides) -> Self:
+        """Summarise a model."""
+        is_function = isinstance(getattr(loaded.model, "network", None), FunctionModule)
+        counts_parameters = not is_function and not any(map(is_external, loaded.model.modules()))
+        return cls(
+            spec=loaded.spec,
+            name=loaded.model.name,
+            weights_sha256=loaded.weights_sha256,
+            protocol=protocol_of(loaded, overrides.tile),
+            scale=loaded.model.scale,
+            parameters=sum(weight.numel() for weight in loaded.model.parameters()) if counts_parameters else None,
+            assumed=loaded.assumed,
+            has_key_frames=bool(loaded.capabilities.key_frames),
+            is_user_code=loaded.capabilities.is_user_code,
+        )
+
+
+class ModelMethod(Method):
+    """A model that the benchmark runs by its protocol. Subclasses differ in where and how they load it."""
+
+    summary: ModelSummary
+
+    def __init__(self, name: str, title: str, device: str, overrides: Overrides) -> None:
+        super().__init__(name, title)
+        self.device = device
+        self.overrides = overrides
+
+    @property
+    def protocol(self) -> Protocol:
+        """How the model runs."""
+        return self.summary.protocol
+
+    @abstractmethod
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Return `function(model, *arguments)`. `context` starts the error message if the model's process dies."""
+
+    def write_output(self, clip: Clip) -> Written:
+        """Upscale a clip. The time excludes loading."""
+        arguments = (self.protocol, clip, clip.output_path(self.name), self.title)
+        return self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
+
+    def _write_selection(self, clip: Clip, selection: Selection) -> Written:
+        return self.write_output(clip)._replace(elapsed=None)  # it stores no other frames
+
+    def requirements(self, sizes: set[ClipSize]) -> dict[ClipSize, tuple[int, int]]:
+        """Return the estimated bytes of memory and of temporary files for clips of each size."""
+        estimates = self.call(f"{self.title} cannot be loaded", _requirements, self.protocol, sizes)
+        isolation.release()  # the trace may have left meta tensors in the model's global caches
+        return estimates
+
+    def caveats(self, dataset: Dataset) -> list[str]:
+        """Return the loader's warnings, and a caveat if the output is downscaled."""
+        doubts = [line.removeprefix("warning: ") for line in self.summary.assumed if line.startswith("warning: ")]
+        if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
+            doubts.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
+        return [doubt.partition("; ")[0] for doubt in doubts]
+
+    def _cache_key(self, clip: Clip) -> dict[str, Any]:
+        return super()._cache_key(clip) | {"protocol": asdict(self.protocol), "device": self.device.partition(":")[0]}
+
+
+def _requirements(loaded: LoadedModel, protocol: Protocol, sizes: set[ClipSize]) -> dict[ClipSize, tuple[int, int]]:
+    return {size: requirements(loaded.model, protocol.tiling, *size[:3]) for size in sizes}
+
+
+_resident: dict[tuple[str, NetworkChoice], LoadedModel] = {}
+"""The network that this process used last. Only one is kept, so that memory does not grow with the methods."""
+
+
+def release_models() -> None:
+    """Free the models that this process holds between clips."""
+    isolation.release()
+    if _resident:
+        _resident.clear()
+        limits.release_memory()
+    if torch.cuda.is_initialized():
+        torch.cuda.empty_cache()
+
+
+class NetworkMethod(ModelMethod):
+    """A network that OASIS loads without user code."""
+
+    def __init__(self, choice: NetworkChoice, device: str, overrides: Overrides = DEFAULTS) -> None:
+        super().__init__(choice.name, choice.title, device, overrides)
+        self.choice = choice
+        self._token = secrets.token_hex(8)
+
+    @property
     def loaded(self) -> LoadedModel:
-        """The network, loaded once."""
-        return self.choice.load(self.device)
+        """The network. Until the head profile has written its routing, that is the dense one."""
+        has_routing = self.choice.routing is not None and self.choice.routing.exists()
+        choice = self.choice if has_routing else replace(self.choice, routing=None)
+        if (self._token, choice) not in _resident:
+            release_models()
+            _resident[self._token, choice] = choice.load(self.device, self.overrides.dtype)
+        return _resident[self._token, choice]
 
     @cached_property
+    def summary(self) -> ModelSummary:  # type: ignore[override]
+        """What is known about the network. Its weights may have to be downloaded before this is read."""
+        return replace(ModelSummary.of(self.loaded, self.overrides), card=self.choice.card(self.loaded))
+
+    @property
     def identity(self) -> str:
         """A hash of its weights and its routing."""
-        recipe = Path(self.choice.model, "reduced.json")
-        extra = self.choice.routing or (recipe if self.choice.is_path and recipe.is_file() else None)
-        routing = files.sha256(extra) if extra else ""
-        return runs.hash_of_values(name=self.loaded.model.name, weights=self.loaded.weights_sha256, routing=routing)
+        extra = self.choice.routing or (Path(self.choice.model, "reduced.json") if self.choice.is_path else None)
+        routing = files.sha256(extra) if extra and extra.is_file() else ""
+        return runs.hash_of_values(name=self.summary.name, weights=self.summary.weights_sha256, routing=routing)
 
-    @cached_property
-    def profiled(self) -> LoadedModel:  # type: ignore[override]
-        """The model to count and time."""
-        return self.loaded
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with the network, in this process."""
+        return function(self.loaded, *arguments)
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Load a file or folder now, so that one that does not fit is rejected before any work."""
         if self.choice.is_path and self.choice.routing is None:
-            yield from self.skip_other_scales(self.loaded.model.scale, sets, may_downscale=True)
-            yield from self.loaded.assumed
+            yield from self.skip_other_scales(self.summary.scale, sets, may_downscale=True)
+            yield from self.summary.assumed
 
     def card(self) -> MethodCard:
         """Return the method card."""
-        return self.choice.card(self.loaded)
+        assert self.summary.card is not None
+        return self.summary.card
 
-    def output(self, clip: Clip, log: Log) -> Output:
-        """Upscale a clip losslessly. A clip that is resumed from an earlier run has no run time."""
-        out, network = clip.output_path(self.name), self.loaded
-        if not self.uses_cache:
-            out.unlink(missing_ok=True)
-            shutil.rmtree(FinishedSegments.beside(out).folder, ignore_errors=True)
-        was_begun = bool(FinishedSegments.beside(out).notes())
-        options = UpscaleOptions(scale=min(clip.size.scale, network.model.scale), streams="none", restarts=False)
-        stopwatch = Stopwatch()
-        result = upscale_file(network, clip.lq, out, options, log=log)
-        times = runs.Store(out.parent / "checked")
-        if result.new:
-            times.put(clip.stem, {"lap": None if was_begun else stopwatch.elapsed()})
-        record_drift(network.model, clip, out)
-        elapsed = (times.get(clip.stem) or {}).get("lap")
-        computed = result.record.get("computed") if network.capabilities.key_frames else None
-        return Output(out, Elapsed(*elapsed) if elapsed else None, cached=not result.new, computed=computed)
+    def input_files(self) -> list[Path]:
+        """Return its file or folder."""
+        return [Path(self.choice.model.removeprefix(DIFFUSERS_PREFIX))] if self.choice.is_path else []
+
+    def _record(self, clip: Clip) -> dict[str, Any]:
+        record = super()._record(clip)
+        out = clip.output_path(self.name)
+        if "of" in record or not out.exists():
+            return record
+        legacy = legacy_outputs.upscale_record(self.loaded, self.protocol, clip, out)
+        return record | legacy | self._cache_key(clip) if legacy else {}
 
 
 class OutputsMethod(Method):
@@ -229,37 +423,18 @@ class OutputsMethod(Method):
                 return [f"The outputs of {self.title} are lossily compressed"]
         return []
 
-    def output(self, clip: Clip, log: Log) -> Output:
-        """Return the output, cut to the length of the clip."""
+    def input_files(self) -> list[Path]:
+        """Return its folder."""
+        return [self.folder]
+
+    def cached_output(self, clip: Clip) -> Output | None:
+        """Return the user's file, unless only some of its frames are scored."""
         path = self.paths[clip.dataset].get(clip.name)
-        if path is not None and clip.is_truncated:
-            path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""), clip.matrix)
-        return Output(path)
+        return super().cached_output(clip) if path and (clip.is_truncated or clip.selection) else Output(path)
 
-
-class UserCodeMethod(Method):
-    """User code, whose outputs are cached until its `identity` or its input changes."""
-
-    @abstractmethod
     def write_output(self, clip: Clip) -> Written:
-        """Produce the output for a clip."""
+        """Cut the user's file to the length of the clip."""
+        return self._copy(self.paths[clip.dataset][clip.name], range(clip.size.frames), clip)
 
-    def output(self, clip: Clip, log: Log) -> Output:
-        """Return the cached output, or compute a new one."""
-        folder = clip.output_path(self.name).parent
-        input_hashes = [self.identity, hash_if_readable(clip.lq)]
-        is_cached = True
-
-        def run() -> dict[str, Any]:
-            nonlocal is_cached
-            is_cached = False
-            folder.mkdir(parents=True, exist_ok=True)
-            path, elapsed, computed = self.write_output(clip)
-            return {"path": str(path.relative_to(folder)), "lap": elapsed, "computed": computed}
-
-        def fingerprint(record: Mapping[str, Any]) -> dict[str, Any]:
-            path = record.get("path")  # missing if a built-in network had this name before
-            return {"of": input_hashes, "made": path and hash_if_readable(folder / path)}
-
-        record = runs.Store(folder / "checked").refresh(clip.stem, run, fingerprint, force=not self.uses_cache)
-        return Output(folder / record["path"], Elapsed(*record["lap"]), is_cached, computed=record.get("computed"))
+    def _cache_key(self, clip: Clip) -> dict[str, Any]:
+        return {"source": [hash_if_readable(self.paths[clip.dataset][clip.name]), clip.matrix]}

@@ -1,4 +1,4 @@
-"""The networks that the benchmark runs through `oasis upscale`: OASIS, published networks, and weight files."""
+"""The networks that OASIS loads without user code: OASIS, published networks, and weight files."""
 
 import os
 from collections.abc import Sequence
@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Literal
 
 from oasis import networks
+from oasis.benchmark.protocol import diffusion_dtype
 from oasis.data import weights
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
@@ -66,9 +67,11 @@ class NetworkChoice:
             return RoutingTable.load(self.routing)
         return packaged_routing(self.model) if self.model == "tiny-routed" else None
 
-    def load(self, device: str) -> LoadedModel:
+    def load(self, device: str, dtype: str | None = None) -> LoadedModel:
         """Load the network on a device. Raises `MissingWeights` if its weights were not downloaded."""
-        return loader.load(self.model, device=device, dtype="float32" if self.ours else None, routing=self.table)
+        if dtype is None and kind_of(self.model) in ("oasis", "diffusers"):
+            dtype = diffusion_dtype(device)
+        return loader.load(self.model, device=device, dtype=dtype, routing=self.table)
 
     def card(self, loaded: LoadedModel | None) -> MethodCard:
         """Return its card, without the number of parameters if it could not be loaded."""

@@ -34,7 +34,7 @@ TABLES = ("table.tex", "table.md", "table.csv")
 class ResultsFolder:
     """The output folder `out`.
 
-    `written` holds the score files of this run; `order`, `reported` and `remarks` are as in `BenchResult`.
+    `written` holds the score files of this run; `order` and `reported` are as in `BenchResult`.
     """
 
     out: Path
@@ -42,7 +42,6 @@ class ResultsFolder:
     written: set[Path] = field(default_factory=set)
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
-    remarks: tuple[str, ...] = ()
 
     def scores_path(self, method: str, dataset: str) -> Path:
         """Return the path of a method's score file for a dataset."""
@@ -76,6 +75,8 @@ class ResultsFolder:
         elif path in stated and stated[path].made_by != conditions.made_by:
             what = f"scores of {method} on {dataset} from a different version or with different metrics"
             self._set_aside([path], what)
+        elif path in stated and _has_other_protocol(path, stated[path], scored, conditions):
+            self._set_aside([path], f"scores of {method} on {dataset} by another protocol than {conditions.protocol}")
         before = path.read_bytes() if path.exists() else None
         path.parent.mkdir(parents=True, exist_ok=True)
         tables.write_rows(path, tables.Score, scored.rows, conditions.added_to(scored.fingerprint))
@@ -150,10 +151,18 @@ class ResultsFolder:
         every_row = rows.load(results, self.out / "methods")
         write_leaderboard(every_row, self.out, self.out / "frames")
         run_rows = every_row.of_files([rows.path_in_report(path, results) for path in self.written])
-        result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported, self.remarks)
+        result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported)
         for name in TABLES:
             result.save(self.out / name)
         return result
+
+
+def _has_other_protocol(path: Path, stored: Conditions, scored: Scored, conditions: Conditions) -> bool:
+    """Compare protocols or, for a file of a version that recorded none, the pixels that were scored."""
+    if stored.protocol or not conditions.protocol:
+        return stored.protocol != conditions.protocol
+    before = {row.output_sha256 for row in tables.read_rows(path, tables.Score)[0] if row.status == "ok"}
+    return not before <= {row.output_sha256 for row in scored.rows}
 
 
 def _weights_of_fidelity(path: Path) -> str | None:

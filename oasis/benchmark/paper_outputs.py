@@ -58,6 +58,14 @@ class Paper:
             message = f"{path}: the rows for {', '.join(sorted(unused))} are not shown"
             warnings.warn(f"{message}; this run has {', '.join(self.regions)}", stacklevel=2)
 
+    def shown_clips(self) -> set[tuple[str, str]]:
+        """Return the datasets and clips that figures show if outputs are deleted: the chosen ones, or the first."""
+        return {
+            (prepared.dataset, region.clip)
+            for prepared in self.datasets
+            for region in self.regions[prepared.dataset] or [Region(next(iter(prepared.sizes)))]
+        }
+
     def with_figures(self, result: BenchResult, work: Path) -> BenchResult:
         """Write the qualitative figures and the quality-against-runtime plot into OUT/figures.
 
@@ -88,13 +96,15 @@ class Paper:
         for clip in prepared.clips:
             outputs = self.outputs[prepared.dataset, clip.name]
             methods = sorted(outputs, key=lambda method: order.index(method.name))
-            if methods and (region is None or region.clip == clip.name):
+            is_complete = bool(outputs) and all(map(Path.exists, outputs.values()))
+            if is_complete and (region is None or region.clip == clip.name):
                 titled = {_title(method, methods): outputs[method] for method in methods}
                 comparisons[clip.name] = Comparison(
                     name=clip.name, size=clip.size, lq=clip.lq, gt=clip.gt, outputs=titled
                 )
                 identities.append([[method.title, method.identity_on(prepared.original)] for method in methods])
         if not comparisons:
+            self.log(f"{path.name} is not drawn in this run, because outputs are missing or were deleted")
             return []
         key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region))
 

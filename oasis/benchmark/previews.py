@@ -1,5 +1,7 @@
 """Preview images for the HTML report: the centre crop of a frame, and an x-t slice."""
 
+import contextlib
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
@@ -8,8 +10,8 @@ from einops import repeat
 from PIL import Image
 
 from oasis import files, runs, video
-from oasis.benchmark.inputs import hash_if_readable
-from oasis.report.board.site import SLICE
+from oasis.benchmark.inputs import Clip, hash_if_readable
+from oasis.report.board.site import GT_NAME, SLICE
 
 MAX_SIZE = (288, 480)
 """Maximum height and width of a preview."""
@@ -25,12 +27,52 @@ def write_previews(clip: Path, folder: Path, name: str, checked: runs.Store) -> 
     The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
     downwards.
     """
-    paths = folder / f"{name}.png", folder / f"{name}{SLICE}.png"
-    key = runs.hash_of_values(picture=paths[0].parts[-3:])
-    is_missing = not all(path.exists() for path in paths)
-    checked.refresh(
-        key, lambda: _render_previews(clip, paths), lambda _: {"of": hash_if_readable(clip)}, force=is_missing
-    )
+    paths = _paths(folder, name)
+    if not _is_current(clip, paths, checked):
+        _render_previews(clip, paths)
+        checked.put(_key(paths), {"of": hash_if_readable(clip)})
+
+
+def write_clip_previews(clip: Clip, method: str, output: Path) -> None:
+    """Write the previews of an output and of its ground truth into the work folder, where they outlive the output."""
+    for name, source in _sources(clip, method, output):
+        with contextlib.suppress(ValueError):  # an unreadable clip is reported in its scores
+            write_previews(source, _folder(clip), name, runs.Store(_folder(clip)))
+
+
+def are_current(clip: Clip, method: str, output: Path | None) -> bool:
+    """Return whether `write_clip_previews` has nothing to do."""
+    folder = _folder(clip)
+    sources = _sources(clip, method, output)
+    return all(_is_current(source, _paths(folder, name), runs.Store(folder)) for name, source in sources)
+
+
+def copy_previews(clip: Clip, method: str, folder: Path) -> None:
+    """Copy the previews of an output and of its ground truth into a folder of the report."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for name in (method, GT_NAME) if clip.gt else (method,):
+        for path in filter(Path.exists, _paths(_folder(clip), name)):
+            files.write_bytes(folder / path.name, path.read_bytes())
+
+
+def _sources(clip: Clip, method: str, output: Path | None) -> Iterator[tuple[str, Path]]:
+    return ((name, path) for name, path in ((GT_NAME, clip.gt), (method, output)) if path and path.exists())
+
+
+def _folder(clip: Clip) -> Path:
+    return clip.work / "pictures" / clip.dataset / clip.stem
+
+
+def _paths(folder: Path, name: str) -> tuple[Path, Path]:
+    return folder / f"{name}.png", folder / f"{name}{SLICE}.png"
+
+
+def _key(paths: tuple[Path, Path]) -> str:
+    return runs.hash_of_values(image=paths[0].parts[-3:])
+
+
+def _is_current(clip: Path, paths: tuple[Path, Path], checked: runs.Store) -> bool:
+    return all(map(Path.exists, paths)) and checked.get(_key(paths)) == {"of": hash_if_readable(clip)}
 
 
 def _render_previews(clip: Path, paths: tuple[Path, Path]) -> None:

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from oasis.benchmark.protocol import Overrides
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.runs.dist import Engine
 from oasis.score import registry
 from oasis.score.align import policy
 
@@ -37,6 +39,10 @@ class BenchRequest:
         versions: Cache keys of in-memory methods by title; "" applies to all.
         reported: A CSV file of results from other papers.
         figure: Regions for the qualitative figure.
+        dtypes: Precisions by a method's title or by its index in `named`; "" applies to all models.
+        tiles: Values of --tile, likewise.
+        engine: Whether jobs run on this machine or on a Ray cluster.
+        delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
     """
 
     data: Path | None = None
@@ -56,6 +62,10 @@ class BenchRequest:
     versions: tuple[tuple[str, str], ...] = ()
     reported: Path | None = None
     figure: tuple[str, ...] = ()
+    dtypes: tuple[tuple[str | int, str], ...] = ()
+    tiles: tuple[tuple[str | int, str], ...] = ()
+    engine: Engine = "local"
+    delete_outputs: bool = False
 
     def __post_init__(self) -> None:
         for option, value, minimum in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
@@ -63,6 +73,16 @@ class BenchRequest:
                 raise UserError(f"{option} is {value!r}; it must be an integer of at least {minimum}")
         registry.parse_names(self.metrics or "basic")
         policy.parse_policy(self.align or "none")
+        for key, _ in (*self.dtypes, *self.tiles):
+            self.overrides(key)
+
+    def overrides(self, *keys: str | int) -> Overrides:
+        """Return the precision and tiles that were chosen under one of these keys, or else for all models."""
+
+        def chosen(values: dict[str | int, str]) -> str | None:
+            return next((values[key] for key in keys if key != "" and key in values), values.get(""))
+
+        return Overrides(chosen(dict(self.dtypes)), chosen(dict(self.tiles)))
 
     @property
     def allowed(self) -> policy.Policy:

@@ -4,44 +4,39 @@ Outputs, scores and times are cached in the work folder, keyed on what they depe
 run with more methods, datasets or weights computes only what is missing.
 """
 
-import contextlib
+import errno
 import itertools
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
-from statistics import fmean
-
-from tqdm import tqdm
 
 from oasis import files, runs
-from oasis.benchmark import previews, required_weights, timing
+from oasis.benchmark import execution, forecast, method_profiling, required_weights
+from oasis.benchmark.cluster import check_cluster
 from oasis.benchmark.datasets import find_datasets, unused_folders
-from oasis.benchmark.drift_check import recorded_drift
 from oasis.benchmark.folder_checks import check_folders, using_folders
-from oasis.benchmark.forecast import Forecast, Step
 from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.method_types import Method, NetworkMethod, Output
+from oasis.benchmark.method_types import NetworkMethod, release_models
 from oasis.benchmark.network_choices import RECOMMENDED
 from oasis.benchmark.output_folder import ResultsFolder
 from oasis.benchmark.paper_outputs import Paper
+from oasis.benchmark.planner import Planner
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
-from oasis.benchmark.scores import Scored, metrics_for, plans_on_common_region, score_outputs, score_plan, with_reasons
-from oasis.benchmark.stopwatch import Elapsed
+from oasis.benchmark.rows import Row, table_rows
+from oasis.benchmark.scores import metrics_for
+from oasis.benchmark.tabulation import Tabulation
 from oasis.data.clips import summarise_names
-from oasis.errors import UserError, one_line
-from oasis.files import tables
-from oasis.report.board.columns import describe_protocol
-from oasis.report.board.conditions import Conditions
+from oasis.errors import UserError
 from oasis.report.board.datasets import input_name, title
-from oasis.report.board.site import GT_NAME
-from oasis.runs import limits
-from oasis.runs.formatting import format_duration
-from oasis.score import bit_depth
-from oasis.score.metrics.feature_cache import caching_features
+from oasis.runs import allocator, dist, limits
+from oasis.runs.executor import Executor, local_resources
+from oasis.runs.placement import Resources
+from oasis.score.devices import describe_device
 
 
 @dataclass
@@ -53,15 +48,13 @@ class Bench:
     work: Path
     workers: int
     log: Log
-    problems: dict[str, list[str]] = field(default_factory=dict, init=False)
     failed_downloads: set[str] = field(default_factory=set, init=False)
-    working_methods: set[Method] = field(default_factory=set, init=False)
+    costs: dict[str, method_profiling.MethodCosts] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
         """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
         request = self.request
         self.results = ResultsFolder(self.out, self.log)
-        self.forecast = Forecast(request.device, self.workers)
         check_folders(self.out, self.work)
         self.methods = choose_methods(request, self.heads)
         output_folders = [
@@ -89,26 +82,88 @@ class Bench:
             yield f"Not recognised as a dataset, so skipped: {summarise_names(unused)}. Pass one as --data to use it."
 
     def dry_run(self) -> None:
-        """Print the plan and its estimated cost, without computing or writing anything."""
-        self._select_available_and_log_plan()
+        """Print the plan for this machine and its estimated cost, without computing or writing anything."""
+        self._drop_unavailable()
+        if obstacle := self._log_plan(local_resources(self.workers, self.request.device)):
+            self.log(f"warning: the run would be rejected here: {obstacle}")
+        release_models()
 
     def run(self) -> BenchResult:
-        """Run all steps. Raises UserError if the folder is locked, or if a method fails on its first clip."""
-        with using_folders(self.out, self.work):
-            if self.request.may_download:
-                self._download_weights()
-            self._select_available_and_log_plan()
-            self.results.order = tuple(method.name for method in self.methods)
-            self.results.reported = self.paper.reported
-            self._time_networks()
-            steps = self._steps()
-            for prepared, dataset_steps in itertools.groupby(steps, key=lambda step: step.prepared):
-                self._fill_table(prepared, list(dataset_steps), steps)
-            self._profile_methods()
-            if self.request.studies_heads:
+        """Plan, execute and tabulate.
+
+        Raises:
+            UserError: If the folder is locked, a job cannot fit, or a method fails on its first clip.
+            OSError: If the disk is full. The run resumes when space has been freed.
+        """
+        resources = local_resources(self.workers, self.request.device)
+        try:
+            with using_folders(self.out, self.work), dist.open_executor(self.request.engine, resources) as executor:
+                self._prepare(executor)
+                rows = self._execute(executor)
+                return self._finish(rows)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            advice = "free some space or add --delete-outputs, and repeat the command to resume"
+            raise OSError(error.errno, f"{error.strerror}; {advice}", error.filename) from error
+        finally:
+            release_models()
+
+    def _prepare(self, executor: Executor) -> None:
+        """Download weights, reject what cannot run, and count and time the models while no job is running."""
+        if self.request.may_download:
+            self._download_weights()
+        self._drop_unavailable()
+        if isinstance(executor, dist.RayExecutor):
+            inputs = [path for dataset in self.datasets for path in dataset.paths]
+            inputs += [path for method in self.methods for path in method.input_files()]
+            check_cluster(executor, self.work, inputs)
+        if obstacle := self._log_plan(executor.resources):
+            raise UserError(obstacle)
+        if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
+            self._profile_heads()
+        allocator.keep_freed_memory()  # as in the jobs
+        self._profile_methods()
+
+    def _execute(self, executor: Executor) -> list[Row]:
+        """Run the jobs, and update the tables after each row."""
+        rows = self._rows(self.prepared_datasets)
+        planned = self.planner.forecast(rows, executor.resources)
+        for row in rows:
+            row.scores.cache.adopt_legacy_records()
+            folder = next(iter(row.clips.values())).output_path(row.method.name).parent
+            runs.log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
+        release_models()
+        limits.release_memory()
+        executor.limit_workers(planned.resources.workers)
+        open_rows = Counter(row.prepared.dataset for row in rows)
+        for row in execution.Execution(planned, rows, executor, self.log, self.paper.shown_clips()).finished_rows():
+            prepared = row.prepared
+            has_changed = self.tabulation.add(row)
+            open_rows[prepared.dataset] -= 1
+            is_complete = not open_rows[prepared.dataset]
+            if is_complete and not prepared.provisional:
+                self.results.drop_provisional(prepared.dataset)
+            if has_changed and open_rows.total():
                 self._publish()
-                self._study_heads()
-            return self.paper.with_figures(self._publish(), self.work)
+            if is_complete and prepared.provisional:
+                self.log(f"A provisional table of {title(prepared.dataset)} is in {self.out / 'leaderboard.md'}")
+        executor.close()
+        return rows
+
+    def _finish(self, rows: Sequence[Row]) -> BenchResult:
+        """Study the heads, and write the final tables and figures."""
+        if self.request.studies_heads:
+            self._publish()
+            self._study_heads()
+        for row in rows:
+            for clip, path in row.scored_outputs().items():
+                self.paper.outputs[row.prepared.dataset, clip][row.method] = path
+        result = self.paper.with_figures(self._publish(), self.work)
+        for row, (dataset, clip) in itertools.product(rows, self.paper.shown_clips()):
+            if self.request.delete_outputs and row.prepared.dataset == dataset:
+                execution.delete_if_scored(row, clip)
+        return result
 
     @cached_property
     def heads(self) -> Path:
@@ -118,7 +173,7 @@ class Bench:
 
     @property
     def networks(self) -> list[NetworkMethod]:
-        """The methods that are networks of `oasis upscale`."""
+        """The methods that OASIS loads without user code."""
         return [method for method in self.methods if isinstance(method, NetworkMethod)]
 
     def _download_weights(self) -> None:
@@ -137,8 +192,18 @@ class Bench:
         missing = filter(required_weights.missing_weights, dict.fromkeys(itertools.chain(*self.metrics.values())))
         return {name: required_weights.why_missing(name, name in self.failed_downloads) for name in missing}
 
-    def _select_available_and_log_plan(self) -> None:
-        """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
+    @cached_property
+    def planner(self) -> Planner:
+        """Makes the plan."""
+        return Planner(self.request, self.costs, self.skipped_metrics)
+
+    @cached_property
+    def tabulation(self) -> Tabulation:
+        """Writes the finished rows."""
+        return Tabulation(self.results, self.costs, self.skipped_metrics)
+
+    def _drop_unavailable(self) -> None:
+        """Drop the networks whose weights are missing."""
         for method in self.networks:
             if required_weights.missing_weights(model := method.choice.model):
                 reason = required_weights.why_missing(model, model in self.failed_downloads)
@@ -146,15 +211,31 @@ class Bench:
                     raise UserError(f"{model} cannot run: {reason}")
                 self.log(f"{model} is skipped: {reason}")
                 self.methods.remove(method)
+        self.results.order = tuple(method.name for method in self.methods)
+        self.results.reported = self.paper.reported
+
+    def _log_plan(self, resources: Resources) -> str | None:
+        """Print the datasets, methods, devices, jobs and estimated cost. Return why the plan cannot fit, if so."""
         for prepared in self.prepared_datasets:
             self.log(_describe(prepared))
         self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
         for line in (*self.remarks, *required_weights.describe_skipped_metrics(self.skipped_metrics)):
             self.log(line)
-        steps = self._with_provisional(self.prepared_datasets)
+        rows = self._rows([replace(prepared, generates=False) for prepared in self.prepared_datasets])
+        planned = self.planner.forecast(rows, resources)
+        self.log(_describe_resources(self.request.device, planned.resources))
+        for method in self.methods:
+            if method.protocol:
+                self.log(f"{method.title}: {method.protocol}")
         free = limits.free_disk(self.work)
-        for line in self.forecast.describe(steps, studies_heads=self.request.studies_heads, free_bytes=free):
+        extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
+        for line in planned.describe(extra_seconds=extra, free_bytes=free):
             self.log(line)
+        to_run = {job.item.method for job in planned.jobs if job.kind == "upscale"}
+        unknown = [method for method in self.methods if self.planner.seconds_per_frame(method) is None]
+        if titles := ", ".join(method.title for method in unknown if method.name in to_run):
+            self.log(f"the estimate is a guess until these methods have run: {titles}")
+        return next(planned.obstacles(free), None)
 
     @cached_property
     def prepared_datasets(self) -> list[PreparedDataset]:
@@ -164,167 +245,24 @@ class Bench:
             for dataset in self.datasets
         ]
 
-    def _with_provisional(self, unfinished: Sequence[PreparedDataset]) -> list[Step]:
-        """Return the steps on the first frames of the unfinished datasets, for provisional tables, then all others."""
-        first_frames = filter(None, (prepared.provisional_subset() for prepared in unfinished))
-        return [step for prepared in (*first_frames, *self.prepared_datasets) for step in self._steps_of(prepared)]
-
-    def _steps_of(self, prepared: PreparedDataset) -> list[Step]:
-        names = tuple(name for name in self.metrics[prepared.original.name] if name not in self.skipped_metrics)
-        return [Step(method, prepared, names) for method in self.methods if method.applies_to(prepared.original)]
-
-    def _steps(self) -> list[Step]:
-        """Order the steps: provisional tables first, and within a table the user's methods, then the fastest."""
+    def _rows(self, datasets: Sequence[PreparedDataset]) -> list[Row]:
+        """Return all rows: provisional tables first, and within a table the user's methods, then the fastest."""
         custom = [method for method in self.methods if not isinstance(method, NetworkMethod)]
-        networks = sorted(self.networks, key=lambda network: self.forecast.seconds_for_frame(network) or 0.0)
-        self.methods = [*custom, *networks]
-        unfinished = [
-            prepared
-            for prepared in self.prepared_datasets
-            if not all(map(self._is_published, self._steps_of(prepared)))
-        ]
-        return self._with_provisional(unfinished)
-
-    def _made_by(self, step: Step) -> str:
-        """Return a hash of the method, the metrics and the alignment policy behind a step's scores."""
-        dataset = step.prepared.original
-        method = step.method.identity_on(dataset)
-        if self.request.allowed.common:  # the scored region depends on the other methods
-            method += "".join(sorted(other.method.identity_on(dataset) for other in self._steps_of(step.prepared)))
-        return runs.hash_of_values(method=method, measures=self.metrics[dataset.name], align=self.request.align)
-
-    def _is_published(self, step: Step) -> bool:
-        return self.results.has(step.method.name, step.prepared.dataset, step.prepared.content, self._made_by(step))
-
-    def _time_networks(self) -> None:
-        """Time the networks. If a network's routing comes from a head profile, that is computed first."""
-        if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
-            self._profile_heads()
-        networks = [one for one in self.networks if self.request.timed and not one.loaded.capabilities.key_frames]
-        if not networks:
-            return
-        names = ", ".join(network.name for network in networks)
-        self.log(f"timing {names} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
-        path = timing.time_networks(networks, self.request.device, self.work, attention=self.request.studies_heads)
-        rows, fingerprint = tables.read_rows(path, tables.Timing)
-        self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
-        self.forecast.measured |= timing.seconds_per_frame(rows)
-
-    def _fill_table(self, prepared: PreparedDataset, steps: Sequence[Step], all_steps: list[Step]) -> None:
-        """Run and score every method on a dataset, updating the tables after each."""
-        with caching_features(self.work) if len(steps) > 1 else contextlib.nullcontext():
-            for step, outputs, scored in self._scored_steps(prepared, steps, all_steps):
-                has_changed = self._record_step(step, outputs, scored)
-                if step is steps[-1] and not prepared.provisional:
-                    self.results.drop_provisional(prepared.dataset)
-                if has_changed and step is not all_steps[-1]:
-                    self._publish()
-        if prepared.provisional:
-            self.log(f"A provisional table of {title(prepared.dataset)} is in {self.out / 'leaderboard.md'}")
-
-    def _scored_steps(
-        self, prepared: PreparedDataset, steps: Sequence[Step], all_steps: list[Step]
-    ) -> Iterator[tuple[Step, list[Output], Scored]]:
-        """Run and score one method after another; under --align common, run all of them before any is scored."""
-        if not self.request.allowed.common or len(steps) == 1:
-            for step in steps:
-                outputs = self._run_method(step, all_steps)
-                scored = score_outputs(step.method, prepared, outputs, self.request, self.workers, self.log)
-                yield step, outputs, scored
-            return
-        by_method = {step.method: self._run_method(step, all_steps) for step in steps}
-        plans = plans_on_common_region(by_method, prepared, self.request, self.log)
-        for step in steps:
-            yield step, by_method[step.method], score_plan(plans[step.method], prepared, self.workers)
-
-    def _run_method(self, step: Step, all_steps: list[Step]) -> list[Output]:
-        """Return the outputs of all clips. A failure on the method's first clip is raised, and others are recorded."""
-        method, prepared = step.method, step.prepared
-        remaining = [later for later in all_steps[all_steps.index(step) :] if not self._is_published(later)]
-        if step in remaining:
-            what = ", ".join(filter(None, (title(prepared.dataset), prepared.part, method.title)))
-            self.log(f"{what}: about {format_duration(self.forecast.seconds(remaining))} left in total")
-        outputs = []
-        for clip in tqdm(prepared.clips, desc=method.title, unit="clip", disable=None, leave=False):
-            try:
-                outputs.append(method.output(clip, self.log))
-                self.working_methods.add(method)
-            except ValueError as error:
-                if method not in self.working_methods and method.gets_input:
-                    raise
-                outputs.append(Output(None, error=one_line(error)))
-        method.release()
-        folder = prepared.clips[0].output_path(method.name).parent
-        runs.log_cached(folder, sum(output.cached for output in outputs), len(outputs))
-        return outputs
-
-    def _record_step(self, step: Step, outputs: Sequence[Output], scored: Scored) -> bool:
-        """Write the rows and sample frames of a method on a dataset; return whether the rows changed."""
-        method, prepared = step.method, step.prepared
-        errors = {clip.name: output.error for clip, output in zip(prepared.clips, outputs, strict=True)}
-        protocol = describe_protocol(prepared.original.card, self.metrics[prepared.original.name])
-        scored = with_reasons(scored, errors, self.skipped_metrics)
-        self._note_failures(step, scored)
-        elapsed = _total_time(outputs)
-        if elapsed and method not in self.networks:
-            self.forecast.measured[method.name] = elapsed.seconds / step.frames
-        conditions = Conditions(
-            part=prepared.part,
-            caveats=(
-                *filter(None, [protocol]),
-                *prepared.caveats(),
-                *method.caveats(prepared.original),
-                *self._warn_of_drift(step, outputs),
-                *bit_depth.describe(scored.rows, scored.fingerprint),
-            ),
-            seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
-            busy=elapsed is not None and elapsed.busy,
-            computed=_computed_share(prepared, outputs),
-            material=prepared.content,
-            made_by=self._made_by(step),
-        )
-        self.results.put_card(method.card())
-        has_changed = self.results.put_scores(scored, conditions)
-        self._record_images(step, outputs, {row.clip for row in scored.rows if row.status == "ok"})
-        return has_changed
-
-    def _warn_of_drift(self, step: Step, outputs: Sequence[Output]) -> list[str]:
-        """Warn of the clips on which a method's output drifts, and return a caveat for the table."""
-        places = [
-            f"{clip.name} (from frame {frame})"
-            for clip, output in zip(step.prepared.clips, outputs, strict=True)
-            if step.method.gets_input and output.path and (frame := recorded_drift(clip, output.path)) is not None
-        ]
-        if not places:
-            return []
-        caveat = f"The output of {step.method.title} drifts from its input on {', '.join(places)}"
-        self.log(f"warning: {caveat}. It is scored as it is; `oasis upscale` would restart the network's state.")
-        return [caveat]
-
-    def _note_failures(self, step: Step, scored: Scored) -> None:
-        """Print each distinct failure. Those of full clips replace those of the provisional table."""
-        failed = dict.fromkeys((row.clip, row.reason) for row in scored.rows if row.status == "failed")
-        where = f"{step.prepared.original.name}, {step.method.name}"
-        self.problems[where] = [f"FAILED {where}, {clip}: {reason}" for clip, reason in failed]
-        for problem in self.problems[where]:
-            self.log(problem)
-
-    def _record_images(self, step: Step, outputs: Sequence[Output], scored_clips: set[str]) -> None:
-        """Write previews of the clips that have a score, and note their outputs for the qualitative figure."""
-        checked = runs.Store(self.work / "pictures")
-        for clip, output in zip(step.prepared.clips, outputs, strict=True):
-            if output.path is None or clip.name not in scored_clips:
-                continue
-            self.paper.outputs[step.prepared.dataset, clip.name][step.method] = output.path
-            folder = self.results.frames_folder(step.prepared.dataset) / clip.name
-            if clip.gt is not None:
-                previews.write_previews(clip.gt, folder, GT_NAME, checked)
-            previews.write_previews(output.path, folder, step.method.name, checked)
+        methods = [*custom, *sorted(self.networks, key=lambda network: self.planner.seconds_per_frame(network) or 0.0)]
+        provisional: list[Row] = []
+        complete: list[Row] = []
+        for prepared in datasets:
+            rows = table_rows(methods, prepared, self.request)
+            complete += rows
+            published = (
+                self.results.has(row.method.name, prepared.dataset, prepared.content, row.made_by) for row in rows
+            )
+            if (subset := prepared.provisional_subset()) and not all(published):
+                provisional += table_rows(methods, subset, self.request)
+        return provisional + complete
 
     def _profile_methods(self) -> None:
-        from oasis.benchmark import method_profiling
-
-        method_profiling.profile_methods(self.methods, self.request, self.results, self.work)
+        self.costs |= method_profiling.profile_methods(self.methods, self.prepared_datasets, self.request, self.results)
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark import routing_fidelity
@@ -340,7 +278,7 @@ class Bench:
         self.results.put_fidelity(path, self.request.device)
 
     def _publish(self) -> BenchResult:
-        problems = list(itertools.chain(*self.problems.values()))
+        problems = list(itertools.chain(*self.tabulation.problems.values()))
         return self.results.publish(problems, all_metrics=self.request.metrics is not None)
 
 
@@ -351,17 +289,7 @@ def _describe(prepared: PreparedDataset) -> str:
     return f"{name}: {' '.join(filter(None, (count, dataset.description)))}; {prepared.frames} frames"
 
 
-def _computed_share(prepared: PreparedDataset, outputs: Sequence[Output]) -> float | None:
-    """Return the share of all input pixels that key frames left to the network, or None without key frames."""
-    shares = [output.computed for output in outputs if output.computed is not None]
-    pixels = [clip.size.frames * clip.size.height * clip.size.width for clip in prepared.clips]
-    return round(fmean(shares, pixels), 4) if len(shares) == len(outputs) else None
-
-
-def _total_time(outputs: Sequence[Output]) -> Elapsed | None:
-    """Return the total time of all outputs, or None if any is unknown."""
-    durations = [output.elapsed for output in outputs if output.elapsed]
-    if len(durations) < len(outputs):
-        return None
-    seconds = sum(duration.seconds for duration in durations)
-    return Elapsed(seconds, sum(duration.other_cpu_seconds for duration in durations))
+def _describe_resources(device: str, resources: Resources) -> str:
+    jobs = "one job" if resources.workers == 1 else f"up to {resources.workers} jobs"
+    nodes = f" on each of {resources.machines:.3g} nodes" if resources.machines > 1 else ""
+    return f"device: {describe_device(device)}; {jobs} at a time within {resources.memory / 1e9:.0f} GB of RAM{nodes}"

@@ -1,24 +1,30 @@
 """Score the outputs of the methods of a benchmark, with the code behind `oasis score`."""
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from oasis.benchmark.datasets import BUILTIN, Dataset
 from oasis.benchmark.inputs import Clip, PreparedDataset
-from oasis.benchmark.method_types import Method, Output
-from oasis.benchmark.request import BenchRequest, Log
+from oasis.benchmark.method_types import Method
+from oasis.benchmark.request import BenchRequest
+from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board.columns import dataset_metrics
-from oasis.score import registry
-from oasis.score.align.check import Mismatch
-from oasis.score.align.policy import Policy, parse_policy
-from oasis.score.clip import compared_frames, find_region
-from oasis.score.request import ClipJob, KnownClip, Plan, plan_known_clips
-from oasis.score.scoring import score_method
+from oasis.score import registry, workload
+from oasis.score.align.policy import parse_policy
+from oasis.score.clip import ClipScores, find_region
+from oasis.score.metrics import feature_cache
+from oasis.score.request import ClipJob, KnownClip, Plan, Region, plan_known_clips
 
-PIXELS_FOR_A_WORKER = 20e6
-"""Fewer output pixels than this are scored faster than a worker process starts."""
+
+class Outcome(NamedTuple):
+    """The scores of a clip, and the misalignment in spite of which it was scored, if any."""
+
+    scores: ClipScores
+    mismatch: str = ""
 
 
 @dataclass(frozen=True)
@@ -37,88 +43,52 @@ def metrics_for(dataset: Dataset, request: BenchRequest) -> tuple[str, ...]:
     return tuple(name for name in requested if dataset.card.has_gt or not registry.find(name).needs_gt)
 
 
-def score_outputs(
-    method: Method, prepared: PreparedDataset, outputs: Sequence[Output], request: BenchRequest, workers: int, log: Log
-) -> Scored:
-    """Score the outputs of one method, in the order of the clips, reusing cached values.
-
-    If the benchmark ran the method, no files can have been mixed up, so a shift or a colour change is the method's own:
-    it is reported and scored uncorrected. Outputs that the user supplied fail the alignment check instead.
-    """
-    plan = _plan(method, prepared, outputs, request, request.allowed)
-    scored = score_plan(plan, prepared, workers)
-    failed = {row.clip for row in scored.rows if row.status == "failed"}
-    if _is_misaligned(method, [job for job in plan.jobs if job.clip in failed], log):
-        uncorrected = _plan(method, prepared, outputs, request, replace(request.allowed, as_is=True))
-        return score_plan(uncorrected, prepared, workers)
-    return scored
-
-
-def plans_on_common_region(
-    outputs: Mapping[Method, Sequence[Output]], prepared: PreparedDataset, request: BenchRequest, log: Log
-) -> dict[Method, Plan]:
-    """Plan the scoring of several methods on the pixels and frames that all of their outputs show (--align common)."""
-    plans = {}
-    for method, method_outputs in outputs.items():
-        plans[method] = _plan(method, prepared, method_outputs, request, request.allowed)
-        if _is_misaligned(method, plans[method].jobs, log):
-            plans[method] = _plan(method, prepared, method_outputs, request, replace(request.allowed, as_is=True))
-    jobs = [job for plan in plans.values() for job in plan.jobs if job.output]
-    regions = [(job.clip, job.output, find_region(job)) for job in jobs]
-
-    def with_others(job: ClipJob) -> ClipJob:
-        others = [(path, region) for clip, path, region in regions if clip == job.clip and path and path != job.output]
-        return replace(job, others=tuple(path for path, _ in others), regions=tuple(region for _, region in others))
-
-    return {method: replace(plan, jobs=tuple(map(with_others, plan.jobs))) for method, plan in plans.items()}
-
-
-def score_plan(plan: Plan, prepared: PreparedDataset, workers: int) -> Scored:
-    """Score one method on one dataset, with a cache in the work folder."""
-    pixels = sum(size.frames * size.height * size.width * size.scale**2 for size in prepared.sizes.values())
-    out = prepared.work / "scores" / prepared.dataset / plan.method
-    outcome = score_method(plan, out, workers=workers if pixels > PIXELS_FOR_A_WORKER else 1)
-    return Scored(list(outcome.scores), outcome.fingerprint)
-
-
-def _plan(
-    method: Method, prepared: PreparedDataset, outputs: Sequence[Output], request: BenchRequest, allowed: Policy
-) -> Plan:
+def plan_scoring(method: Method, prepared: PreparedDataset, clips: Sequence[Clip], request: BenchRequest) -> Plan:
+    """Return the scoring plan of a method on a dataset, still without the outputs."""
+    allowed = request.allowed
     if prepared.original.name == BUILTIN and not allowed.unregistered:
         allowed = replace(allowed, as_is=True)
-    known = [_known_clip(method, clip, output) for clip, output in zip(prepared.clips, outputs, strict=True)]
+    known = [_known_clip(method, clip) for clip in clips]
     card = replace(prepared.original.card, name=prepared.dataset)
     names = metrics_for(prepared.original, request)
+    if prepared.selected and (temporal := [name for name in names if not registry.find(name).single_frames]):
+        raise UserError(f"{temporal[0]} needs consecutive frames, so it cannot score selected ones; leave it out")
     return plan_known_clips(method.name, card, known, names, align=str(allowed), device=request.device)
 
 
-def _is_misaligned(method: Method, jobs: Sequence[ClipJob], log: Log) -> bool:
-    """Return whether a method that the benchmark ran fails the alignment check in a way that `as-is` accepts."""
-    for job in jobs if method.gets_input else ():
-        allowed = parse_policy(job.policy)
-        mismatch = None if allowed.as_is or allowed.unregistered else _mismatch(job)
-        if mismatch and not _mismatch(replace(job, policy=str(replace(allowed, as_is=True)))):
-            log(f"{method.title} on {job.clip}: {mismatch.finding}; it is scored without correction")
-            return True
-    return False
+def uncorrected(job: ClipJob) -> ClipJob:
+    """Return a job that accepts a shift or a colour change, and scores it as it is."""
+    allowed = parse_policy(job.policy)
+    return job if allowed.unregistered else replace(job, policy=str(replace(allowed, as_is=True)))
 
 
-def _mismatch(job: ClipJob) -> Mismatch | None:
-    try:
-        with compared_frames(job):
-            return None
-    except Mismatch as error:
-        return error
-    except Exception:  # any other failure is reported in the rows of the clip
-        return None
+def score(job: ClipJob, features: Path | None, *, was_run: bool) -> Outcome:
+    """Score one output.
+
+    Args:
+        job: The clip, with the metrics of one device.
+        features: A folder in which the work on the ground truth is shared with other methods.
+        was_run: Whether the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
+            change is scored uncorrected. Outputs that the user supplied fail the alignment check instead.
+    """
+    with feature_cache.caching_in(features) if features else contextlib.nullcontext():
+        scores = workload.score_group(job)
+        if scores.mismatch and was_run and uncorrected(job) != job:
+            again = workload.score_group(uncorrected(job))
+            if not again.mismatch:
+                return Outcome(again, scores.mismatch)
+    return Outcome(scores)
 
 
-def _known_clip(method: Method, clip: Clip, output: Output) -> KnownClip:
+def find_output_region(job: ClipJob, *, was_run: bool) -> Region | None:
+    """Return the part of the reference that an output covers, under the policy by which `score` will accept it."""
+    return find_region(job) or (find_region(uncorrected(job)) if was_run else None)
+
+
+def _known_clip(method: Method, clip: Clip) -> KnownClip:
     """Return the files of a clip; supplied outputs are checked against our input only without ground truth."""
     lq = clip.lq if method.gets_input or clip.gt is None else None
-    return KnownClip(
-        name=clip.name, output=output.path, truth=clip.gt, lq=lq, scale=clip.size.scale, frames=clip.size.frames
-    )
+    return KnownClip(name=clip.name, output=None, truth=clip.gt, lq=lq, scale=clip.size.scale, frames=clip.size.frames)
 
 
 def with_reasons(scored: Scored, by_clip: Mapping[str, str], by_metric: Mapping[str, str]) -> Scored:

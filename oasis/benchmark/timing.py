@@ -4,9 +4,10 @@ Every model upscales the same random clip from 8-bit frames in memory to 8-bit f
 in `TURNS` interleaved rounds. On a CPU the whole clip would take minutes, so each distinct piece of it is timed and
 counted as often as it occurs. Rounds during which other processes loaded the machine are left out.
 
-What key frames save depends on the content, so a table with such a model shows the times on its dataset instead.
+A table with a model whose work depends on the content, as with key frames, shows the times on its dataset instead.
 """
 
+import contextlib
 import statistics
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -19,16 +20,21 @@ import numpy as np
 import torch
 
 import oasis
-from oasis import runs, upscale
+from oasis import runs
+from oasis.benchmark import inference
 from oasis.benchmark.method_types import NetworkMethod
 from oasis.benchmark.network_choices import NetworkChoice
+from oasis.benchmark.protocol import Protocol
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
+from oasis.errors import UserError
 from oasis.files import tables
 from oasis.model.attention import attend
-from oasis.profiling.clips import Size, format_size
+from oasis.networks.loader import LoadedModel
+from oasis.profiling.clips import Size, count_clip, format_size
 from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import timing
+from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state, processor_name
 from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.runs.user_code import reporting_errors
@@ -39,6 +45,8 @@ SIZE = (32, 180, 320)
 """Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
+_TOLERANCE = 0.1
+"""A short piece stands for a longer clip only if their FLOPs per frame differ by less than this fraction."""
 TURNS = MIN_ROUNDS
 HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
@@ -87,33 +95,43 @@ def describe_size() -> str:
     return f"{SIZE[0]} frames of {SIZE[2]}x{SIZE[1]}"
 
 
-def pieces(network: Network, size: Size) -> Mapping[Size, float]:
+def pieces(network: Network, protocol: Protocol, size: Size) -> Mapping[Size, float]:
     """Return the sizes on which a network is timed for a clip of `size`, and how often each counts."""
     frames, height, width = size
+    capabilities = capabilities_of(network)
     if network.device.type != "cpu":
         return {size: 1}
-    if capabilities_of(network).gives_single_frames:
+    if capabilities.gives_single_frames:
         return {(FRAME_PIECE, height, width): frames / FRAME_PIECE}
-    if capabilities_of(network).is_tiled:
-        return network.tiling(height, width).calls(size)
-    length = network.padded((CLIP_PIECE, height, width))[0]
-    return {(length, height, width): network.padded(size)[0] / length} if length < frames else {size: 1}
+    piece = (network.padded((CLIP_PIECE, height, width))[0], height, width)
+    if protocol.tiling or capabilities.is_tiled or piece[0] >= frames:
+        return protocol.calls(size)
+    count = network.padded(size)[0] / piece[0]
+    return {piece: count} if capabilities.is_resumable or _grows_linearly(network, piece, count, size) else {size: 1}
 
 
-def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[Size, float]) -> Calls:
+def _grows_linearly(network: Network, piece: Size, count: float, size: Size) -> bool:
+    with contextlib.suppress(UserError), reporting_errors("counting"):  # the FLOP count reports its failures
+        flops = count_clip(network, size).count.total
+        return abs(count * count_clip(network, piece).count.total - flops) <= _TOLERANCE * flops
+    return True
+
+
+def model_calls(name: str, loaded: LoadedModel, protocol: Protocol, size: Size) -> Calls:
     """Return a call for each piece of a clip of `size`."""
-    call = TimedCall(subject=name, what="model", case=size, dtype=str(network.dtype).removeprefix("torch."))
+    call = TimedCall(subject=name, what="model", case=size, dtype=protocol.dtype)
+    one_scene = replace(protocol, cuts=False)  # every random frame would look like a cut
 
-    @torch.no_grad()
+    @exact_float32()
     def upscale_piece(frames: torch.Tensor) -> None:
-        for _ in upscale.upscale(network, frames, network.tiling(*size[1:]), restarts=False):
+        for _ in inference.upscale(loaded, one_scene, frames):
             pass
 
     def random_frames(length: int, height: int, width: int) -> torch.Tensor:
         generator = torch.Generator().manual_seed(0)
         return torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
 
-    counted = [(random_frames(*piece), count) for piece, count in piece_counts.items()]
+    counted = [(random_frames(*piece), count) for piece, count in pieces(loaded.model, protocol, size).items()]
     return {partial(upscale_piece, frames): replace(call, count=count) for frames, count in counted}
 
 
@@ -223,7 +241,7 @@ def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *,
     def write_rows(path: Path) -> None:
         calls: Calls = {}
         for network in networks:
-            calls |= model_calls(network.name, network.loaded.model, SIZE, pieces(network.loaded.model, SIZE))
+            calls |= model_calls(network.name, network.loaded, network.protocol, SIZE)
         before = machine_state(device)
         with reporting_errors(f"{', '.join(network.name for network in networks)} could not be timed{HOW_TO_SKIP}"):
             timed_calls = time_calls(calls, TURNS, device)
@@ -243,11 +261,7 @@ def _cache_key(networks: Sequence[NetworkMethod], device: str, *, attention: boo
     return runs.hash_of_values(
         weights=[network.identity for network in networks],
         methods=[_with_absolute_paths(network.choice) for network in networks],
-        pieces=[
-            {"subject": network.name, "size": size, "count": count}
-            for network in networks
-            for size, count in pieces(network.loaded.model, SIZE).items()
-        ],
+        protocols=[str(network.protocol) for network in networks],
         attention=[
             {"subject": label, "patterns": shares, "grid": [length, *FRAME]}
             for length in (LENGTHS if attention else ())

@@ -2,15 +2,23 @@
 
 import argparse
 import re
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from oasis.cli.models import add_model_options, model_options
-from oasis.cli.options import DEVICE_OPTION, Commands, add_command, dataclass_from_arguments
+from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
 from oasis.errors import UserError
 from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
     from oasis.benchmark.request import MethodSource
+
+
+class _PerMethod(argparse.Action):
+    """Stores a value under the index of the --method that precedes it, or under "" if none does."""
+
+    def __call__(self, parser: Any, namespace: argparse.Namespace, values: Any, option: str | None = None) -> None:
+        key = len(namespace.method) - 1 if namespace.method else ""
+        setattr(namespace, self.dest, (*(getattr(namespace, self.dest) or ()), (key, values)))
 
 
 def add(commands: Commands) -> None:
@@ -32,7 +40,7 @@ def add(commands: Commands) -> None:
                            folders (default, without --method: oasis, bicubic, and the networks that were fetched)
         --out OUT=runs/bench  folder for the tables, the HTML report and the per-clip scores
         --fetch            first download missing weights of metrics and of small networks
-        --dry-run          only list the datasets and methods, with estimated time and disk space
+        --dry-run          only print the plan, with its estimated time, memory and disk space
         --no-cache         run every method again instead of reusing its cached outputs
         --no-timing        skip the timing on a 32x180x320 clip, which can take minutes on a CPU; the table then
                            shows the time on the dataset itself, including file I/O
@@ -54,9 +62,26 @@ def add(commands: Commands) -> None:
                            benchmarked like a --method
         --work WORK        cache folder for clips, outputs and scores, from which an interrupted run resumes (default:
                            OUT/work)
-        --workers N={available_cpus()}      clips to score in parallel
+        --delete-outputs   delete each output that the benchmark made, once it is scored and previewed
+        --workers N={available_cpus()}      the most jobs at a time; fewer run if memory is short, and one per GPU
+        {ENGINE_OPTION}
         {DEVICE_OPTION}
     """)
+    protocol = parser.add_argument_group("protocol (after a --method for that one, otherwise for all models)")
+    protocol.add_argument(
+        "--dtype",
+        dest="dtypes",
+        action=_PerMethod,
+        choices=("float32", "bfloat16", "float16"),
+        help="precision (default: the model's; bfloat16 for OASIS and DOVE on a GPU)",
+    )
+    protocol.add_argument(
+        "--tile",
+        dest="tiles",
+        action=_PerMethod,
+        metavar="TxHxW",
+        help="frames per chunk and LQ pixels per tile, or 'whole' (default: whole, except for OASIS and key frames)",
+    )
     add_model_options(parser, "your own model (these options apply to the --method before them)")
 
 
@@ -83,6 +108,8 @@ def _bench(args: argparse.Namespace) -> int:
         cache=not args.no_cache,
         timed=not args.no_timing,
         figure=tuple(args.figure),
+        dtypes=args.dtypes or (),
+        tiles=args.tiles or (),
         sets=_names(args.sets),
         frames=args.limit,
         align=args.align or "",

@@ -53,6 +53,7 @@ class ModelProfile:
         modules: One row per module that has a cost; `pandas.DataFrame(profile.modules)` makes a table of them.
         uncounted: Number of calls of each operator without a FLOP formula.
         estimated: Whether the FLOPs were scaled up from a smaller frame size.
+        reads_values: Whether the model looks at tensor values, so that its FLOPs may depend on the content.
         notes: What a reader of the numbers should know.
         assumed: What the loader detected or assumed about the model.
         latency: The measured speed and memory; None unless `time=True`.
@@ -70,6 +71,7 @@ class ModelProfile:
     notes: tuple[str, ...] = ()
     assumed: tuple[str, ...] = ()
     latency: Latency | None = None
+    reads_values: bool = False
 
     @property
     def macs(self) -> int:
@@ -206,6 +208,7 @@ def profile_loaded(
         modules=tuple(_module_rows(model, count)),
         uncounted=count.uncounted,
         estimated=counted.estimated,
+        reads_values=counted.reads_values,
         notes=(*counted.notes, *_notes(count, size, model.padded(size))),
         assumed=loaded.assumed,
         latency=latency,

@@ -30,12 +30,14 @@ class ClipCount:
         count: FLOPs and parameters.
         notes: How the count was obtained, if not by tracing the whole clip.
         estimated: Whether it was scaled up from a smaller frame size.
+        reads_values: Whether the model looks at tensor values, so that its work may depend on the content.
         largest_bytes: A lower bound for the size of the largest tensor; 0 if unknown.
     """
 
     count: FlopCount
     notes: tuple[str, ...] = ()
     estimated: bool = False
+    reads_values: bool = False
     largest_bytes: int = 0
 
 
@@ -74,9 +76,14 @@ def count_clip(model: Any, size: Size) -> ClipCount:
         except UserError:
             raise
         except Exception as error:  # NumPy code, custom kernels and data-dependent shapes each fail in their own way
-            return _count_values(model, size, one_line(error, 120))
+            return replace(_count_values(model, size, one_line(error, 120)), reads_values=True)
     note = "The model reads tensor values; its branches were followed as on a small random clip."
-    return replace(counted, notes=(*counted.notes, note))
+    return replace(counted, notes=(*counted.notes, note), reads_values=True)
+
+
+def count_pass(model: Any, clip: Tensor) -> FlopCount:
+    """Count a real call of a model on a clip of shape `(1, 3, t, h, w)` in [-1, 1]. The model is not changed."""
+    return TrialCounter(copy_sharing_weights(model)).run(clip.to(model.device, model.dtype))
 
 
 def _count_shapes(model: Any, size: Size, answers: Answers) -> ClipCount:
@@ -130,7 +137,7 @@ def _count_values(model: Any, size: Size, reason: str) -> ClipCount:
     length, *sides = _at_most(size, TRIAL)
 
     def count(length: int) -> FlopCount:
-        return TrialCounter(copy_sharing_weights(model)).run(random_clip(model, (length, sides[0], sides[1])))
+        return count_pass(model, random_clip(model, (length, sides[0], sides[1])))
 
     pixels = height * width / (sides[0] * sides[1])
     if pixels == 1 and frames <= 8:

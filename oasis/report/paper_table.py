@@ -14,7 +14,7 @@ from oasis.files import cells, tables
 from oasis.report.board import datasets
 from oasis.report.board.cells import SIGNS, BoardTable, Cell, Column, Line
 from oasis.report.board.columns import WON_BY_BLUR, family
-from oasis.report.board.measured import measured_tables
+from oasis.report.board.measured import IS_MISSING, measured_tables
 from oasis.report.board.rows import Rows
 from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
@@ -120,6 +120,9 @@ def _caption(table: BoardTable) -> Iterator[str]:
     else:
         yield "Metrics are averaged over clips"
     yield from table.caveats
+    missing = [note.partition(IS_MISSING)[0] for note in table.notes if IS_MISSING in note]
+    if missing:
+        yield f"Not scored: {', '.join(missing)} (table.csv says why)"
     names_by_remark: dict[str, list[str]] = {}
     for column in table.columns:
         for remark in _remarks(column):
@@ -202,6 +205,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     first = scores.iloc[0]
     scored = scores[scores["status"] == "ok"]
     failed = scores[scores["status"] != "ok"]
+    notes = [f"{clip}: {reason}" for clip, reason in zip(scored["clip"], scored["reason"], strict=True) if reason]
     metric, _, protocol = first["measure"].partition("@")
     if len(scored) == expected:
         status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
@@ -218,7 +222,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
         "clips_of": datasets.clip_count(first["dataset"]) or expected,
         "frames": int(scored["frames"].sum()),
         "status": status,
-        "reason": next(iter(failed["reason"]), ""),
+        "reason": next(iter(failed["reason"]), "; ".join(notes)),
     }
 
 

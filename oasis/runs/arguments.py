@@ -35,6 +35,7 @@ _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
         lambda switch: switch in (True, False),
         "True or False",
     ),
+    "delete_outputs": (lambda switch: switch in (True, False), "True or False"),
     "align method modules pattern layout channels name weights_key": (lambda text: isinstance(text, str), "a string"),
     "axes figure names sets": (_is_names, "a string or a list of strings"),
     "data dataset out references reported source weights": (lambda path: os.fspath(path) is not None, "a path"),

@@ -220,13 +220,18 @@ def _wants_token(error: BaseException | None) -> bool:
 def start_local_ray(workers: int) -> None:
     """Start Ray for this machine alone."""
     import ray
-    from ray._private import ray_constants
 
-    # On Linux Ray listens on all interfaces, even if told to use 127.0.0.1, unless it thinks that there is no other
-    # machine.
-    cluster_allowed = ray_constants.ENABLE_RAY_CLUSTER
-    ray_constants.ENABLE_RAY_CLUSTER = False
-    try:
+    with ray_on_loopback():
         ray.init("local", num_cpus=workers, include_dashboard=False, log_to_driver=False)
-    finally:
-        ray_constants.ENABLE_RAY_CLUSTER = cluster_allowed
+
+
+@contextlib.contextmanager
+def ray_on_loopback() -> Iterator[None]:
+    """Keep the Ray nodes that start in a block off the network."""
+    with (
+        # On Linux Ray listens on all interfaces, even if told to use 127.0.0.1, unless it knows of no other machine.
+        mock.patch("ray._private.ray_constants.ENABLE_RAY_CLUSTER", False),
+        # Without a dashboard this server only gathers usage statistics, for which it asks cloud metadata services.
+        mock.patch("ray._private.services.start_api_server", return_value=("", None)),
+    ):
+        yield

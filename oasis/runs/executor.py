@@ -5,6 +5,7 @@ import multiprocessing
 import os
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
@@ -37,6 +38,7 @@ class Task:
     needs: Needs
     priority: int
     tries: int = field(default=0, init=False)
+    started: float = field(default=0.0, init=False)
 
 
 class Executor:
@@ -49,6 +51,11 @@ class Executor:
         self.placement = Placement[Task](resources)
         self._futures: dict[Future[Any], Task] = {}
         self._workers: list[_Worker] = []
+
+    def limit_workers(self, workers: int) -> None:
+        """Change how many tasks may run at a time."""
+        self.resources = replace(self.resources, workers=workers)
+        self.placement.resources = self.resources
 
     def submit(self, task: Task) -> None:
         """Queue a task. That is also allowed while `results` is being read."""
@@ -89,6 +96,7 @@ class Executor:
         """Start what fits, and return whether any result is outstanding."""
         for task in sorted(self.placement.start(), key=self.runs_in_caller):  # the workers get theirs first
             task.tries += 1
+            task.started = time.monotonic()
             future = _call_now(task) if self.runs_in_caller(task) else self._start_on_worker(task)
             self._futures[future] = task
         return bool(self._futures)

@@ -40,9 +40,7 @@ def available_memory() -> int:
                 stat = group / "memory.stat"
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
-    if megabytes := _slurm_number("MEM_PER_NODE") or _slurm_number("MEM_PER_CPU") * _slurm_cpus():
-        limits.append(megabytes * 2**20 - psutil.Process().memory_info().rss)  # not every cluster uses cgroups
-    return max(0, min(limits))
+    return max(0, min([*limits, *_slurm_memory()]))
 
 
 def visible_gpus() -> dict[str, int]:
@@ -71,6 +69,12 @@ def release_memory() -> None:
     gc.collect()
     with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def _slurm_memory() -> Iterator[int]:
+    """Yield what is left of a Slurm job's memory, if it has a limit. Not every cluster enforces that by cgroups."""
+    if megabytes := _slurm_number("MEM_PER_NODE") or _slurm_number("MEM_PER_CPU") * _slurm_cpus():
+        yield megabytes * 2**20 - psutil.Process().memory_info().rss
 
 
 def _slurm_cpus() -> int:

@@ -21,7 +21,6 @@ from oasis import video
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
-from oasis.runs import dist
 from oasis.runs.failures import is_out_of_memory
 from oasis.runs.user_code import describe_bug
 from oasis.score import bit_depth, custom_meter, pairing, registry
@@ -81,18 +80,6 @@ def score_clip(job: ClipJob) -> ClipScores:
     except Exception as error:  # whatever is wrong with one clip must not stop the others
         mismatch = error.finding if isinstance(error, check.Mismatch) else ""
         return ClipScores(values=_results_of_error(job.measures, error), mismatch=mismatch)
-
-
-def score_clips(
-    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine = "local", device: str = "cpu"
-) -> Iterator[tuple[ClipJob, ClipScores]]:
-    """Yield each job with its scores, in order of completion. If its worker is lost, all of its metrics fail."""
-    workers = max(1, min(workers, len(jobs)))
-    for number, scores in dist.run_jobs(score_clip, jobs, workers=workers, engine=engine, device=device):
-        job = jobs[number]
-        if isinstance(scores, dist.LostJob):
-            scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
-        yield job, scores
 
 
 @contextlib.contextmanager

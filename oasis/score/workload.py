@@ -35,9 +35,9 @@ def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *,
     frames, height, width = size
     clips = (1 + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
-    temporary = max(costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True))
-    working = sum(resident) + temporary  # the metrics take turns on each frame
-    if uses_gpu(metrics[0], device):
+    temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]
+    working = sum(resident) + max(temporary, default=0)  # the metrics take turns on each frame
+    if any(uses_gpu(name, device) for name in metrics):
         return Needs(memory=GPU_WORKER_BYTES + clips, gpu=True, gpu_memory=working)
     return Needs(memory=WORKER_BYTES + clips + working)
 
@@ -47,9 +47,9 @@ def score_group(job: ClipJob) -> ClipScores:
     return clip.score_clip(job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu"))
 
 
-def failed_scores(job: ClipJob, reason: object) -> ClipScores:
+def failed_scores(metrics: Sequence[str], reason: object) -> ClipScores:
     """Return the outcome of a job in which every metric failed."""
-    return ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(reason))))
+    return ClipScores(values=dict.fromkeys(metrics, Result(status="failed", reason=str(reason))))
 
 
 def score_clips(
@@ -61,7 +61,8 @@ def score_clips(
     is_serial = workers == 1 and engine == "local"
     needs = [Needs() if is_serial else _needs_of_job(part) for part in parts]
     for number, scores in dist.run_jobs(score_group, parts, workers=workers, engine=engine, device=device, needs=needs):
-        yield parts[number], failed_scores(parts[number], scores) if isinstance(scores, dist.LostJob) else scores
+        part = parts[number]
+        yield part, failed_scores(part.measures, scores) if isinstance(scores, dist.LostJob) else scores
 
 
 def _needs_of_job(job: ClipJob) -> Needs:

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 
 import imageio_ffmpeg
@@ -19,7 +19,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import inputs, method_profiling, stopwatch, timing
+from oasis.benchmark import inputs, stopwatch, timing
 from oasis.cli import main
 from oasis.data.degrade import recipes
 
@@ -140,7 +140,8 @@ def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip
 def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
     text = Path("runs/bench/table.tex").read_text(encoding="utf-8")
     assert all(word in text for word in (r"\toprule", r"\textbf{", r"\underline{", r"A \& B"))
-    assert "runs" not in text and "fetch" not in text and "LPIPS" not in text
+    assert "runs" not in text and "fetch" not in text
+    assert_mentions(text, "Not scored LPIPS table.csv")
     if not shutil.which("pdflatex"):
         pytest.skip("there is no pdflatex")
     paper = r"\documentclass[twocolumn]{article}\usepackage{booktabs,graphicx}\begin{document}\input{runs/bench/table}"
@@ -323,14 +324,6 @@ def test_calls_are_timed_in_interleaved_rounds_after_one_warm_up() -> None:
     timed_calls = timing.time_calls(calls, 2, "cpu")
     assert "".join(order) == "ababab" and all(call.seconds > 0 for call in timed_calls)
     assert [(call.subject, call.turn) for call in timed_calls] == [("a", 0), ("b", 0), ("a", 1), ("b", 1)]
-
-
-def test_timings_cached_in_the_format_of_pytest_benchmark_are_read() -> None:
-    fields = {"subject": "a", "what": "model", "case": [32, 180, 320], "dtype": "float32"}
-    legacy = {"extra_info": fields | {"turn": 1, "count": 8.0, "busy": True}, "stats": {"median": 0.4}}
-    cached = method_profiling._Costs.from_record({"flops": 7, "timings": [legacy]})
-    assert cached.timings == [replace(CALL, turn=1, count=8.0, busy=True, seconds=0.4)] and cached.flops == 7
-    assert method_profiling._Costs.from_record(asdict(cached)) == cached
 
 
 def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:

@@ -14,6 +14,7 @@ from PIL import Image
 from oasis import bench, video
 from oasis.benchmark import datasets
 from oasis.benchmark.inputs import PreparedDataset
+from oasis.benchmark.tabulation import Tabulation
 from oasis.data import cards, fingerprints
 from oasis.data.cards import DatasetCard, Layout
 from oasis.data.degrade import recipes
@@ -153,7 +154,8 @@ def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypa
         monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
     for download in downloads:
         download.unpack(Path("data"))
-    monkeypatch.setattr("oasis.benchmark.runner.Bench._fill_table", publishing_only_at_the_end)
+    add = Tabulation.add
+    monkeypatch.setattr(Tabulation, "add", lambda *arguments: add(*arguments) and False)  # publishes only at the end
     scales = {download.card.scale if download.has_lq else 4 for download in downloads}  # real pairs have one size
     methods = {f"x{scale}": {1: lambda frames: frames, 4: nearest}[scale] for scale in scales}
     result = bench(methods, data="data", metrics="psnr@rgb,sharpness")
@@ -163,11 +165,6 @@ def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypa
         assert scores.count()[download.dataset, "sharpness@laplacian"] == 2
         if download.card.has_gt:
             assert scores.mean()[download.dataset, "psnr@rgb"] == pytest.approx(download.expected_psnr(None), abs=1e-3)
-
-
-def publishing_only_at_the_end(self, prepared, steps, all_steps) -> None:
-    for step, outputs, scored in self._scored_steps(prepared, steps, all_steps):
-        self._record_step(step, outputs, scored)
 
 
 def test_doves_input_is_scored_with_doves_protocol_and_other_inputs_with_their_own() -> None:

@@ -10,10 +10,7 @@ from mini_models import moving
 from oasis import video
 from oasis.benchmark.datasets import find_datasets
 from oasis.benchmark.inputs import PreparedDataset
-from oasis.benchmark.method_types import NetworkMethod
-from oasis.benchmark.network_choices import choose_networks
 from oasis.score.align.policy import MATRICES, parse_policy
-from oasis.upscale.job import FinishedSegments
 
 
 def reds4(folder, frames, inputs="bi"):
@@ -43,10 +40,3 @@ def test_a_short_limit_gets_no_provisional_table(tmp_path):
     dataset = reds4(tmp_path, 32)
     subsets = [PreparedDataset(dataset, limit, tmp_path).provisional_subset() for limit in (None, 31, 30)]
     assert [subset and subset.frames for subset in subsets] == [10, 10, None]
-
-
-def test_a_clip_that_was_killed_before_its_first_segment_is_timed(tmp_path):
-    (clip,) = PreparedDataset(reds4(tmp_path, 2), None, tmp_path / "work").clips
-    method = NetworkMethod(choose_networks(["bicubic"], "tiny", tmp_path)[0], "cpu")
-    FinishedSegments.beside(clip.output_path(method.name)).folder.mkdir(parents=True)
-    assert method.output(clip, print).elapsed.seconds > 0

@@ -3,17 +3,16 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from messages import raises_about
 
 from oasis.runs import dist
+from oasis.runs.placement import Needs
 
 pytestmark = pytest.mark.slow
 
@@ -112,24 +111,51 @@ def test_a_job_that_always_kills_its_worker_is_lost_and_the_others_are_not() -> 
     assert "died" in str(answers[1])
 
 
-def test_a_run_that_is_stopped_starts_no_job_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    started: list[int] = []
-    result = {0: Future[int](), 1: Future[int]()}
-    result[0].set_result(0)
+def sleep_or_wait_for_sleeper(job: tuple[str, bool]) -> None:
+    folder, sleeps = job
+    if sleeps:
+        sleep(folder)
+    assert soon(lambda: bool(os.listdir(folder)))
 
-    class Dying:
-        def submit(self, function: object, job: int) -> Future[int]:
-            started.append(job)
-            return result[job]
 
-        def shutdown(self) -> None: ...
+def test_a_run_that_is_stopped_ends_its_jobs_and_starts_none_again(tmp_path: Path) -> None:
+    answers = dist.run_jobs(sleep_or_wait_for_sleeper, [(str(tmp_path), False), (str(tmp_path), True)], workers=2)
+    assert next(answers) == (0, None)
+    answers.close()
+    (sleeper,) = os.listdir(tmp_path)
+    assert not is_alive(int(sleeper))
 
-    monkeypatch.setattr(dist, "process_pool", lambda workers: Dying())
-    answers = dist.run_jobs(square, [0, 1], workers=2)
-    assert next(answers) == (0, 0)
-    threading.Timer(0.1, result[1].set_exception, [BrokenProcessPool()]).start()
-    answers.close()  # type: ignore[attr-defined]
-    assert sorted(started) == [0, 1]
+
+def run_out_of_memory(job: tuple[str, str]) -> list[str]:
+    """Return the jobs that run beside this one. "large" fails on its first try, and "huge" on every try."""
+    folder, name = job
+    is_first_try = not Path(folder, name).exists()
+    with Path(folder, name).open("a") as tries:
+        tries.write("x")
+    if name == "huge" or (name == "large" and is_first_try):
+        raise RuntimeError("CUDA out of memory")
+    Path(folder, f"{name}.running").touch()
+    time.sleep(0.3)
+    Path(folder, f"{name}.running").unlink()
+    return [path.stem for path in Path(folder).glob("*.running")]
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_job_that_runs_out_of_memory_is_tried_again_alone(workers: int, tmp_path: Path) -> None:
+    jobs = [(str(tmp_path), name) for name in ("a", "large", "b", "huge", "c")]
+    answers = dict(dist.run_jobs(run_out_of_memory, jobs, workers=workers, needs=[Needs()] * 5))
+    assert answers[1] == [] and isinstance(answers[3], dist.LostJob) and "CUDA out of memory" in str(answers[3])
+    assert [len((tmp_path / name).read_text()) for _, name in jobs] == [1, 2, 1, 2, 1]
+
+
+def visible_gpu(_: int) -> tuple[int, str]:
+    return os.getpid(), os.environ["CUDA_VISIBLE_DEVICES"]
+
+
+def test_each_declared_gpu_gets_one_worker_that_sees_only_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oasis.runs.limits.visible_gpus", lambda: {"3": 10**9, "GPU-a1": 10**9})
+    workers = {answer for _, answer in dist.run_jobs(visible_gpu, range(12), workers=64, device="cuda")}
+    assert sorted(gpu for _, gpu in workers) == ["3", "GPU-a1"]
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.report.board import datasets
-from oasis.score import registry
+from oasis.score import registry, undefined_frames
 
 _SENTENCES = {
     "other version": "{rows} from a different version of the metric",
@@ -93,11 +93,12 @@ def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
     compared = scores["measure"].map(lambda name: registry.find(name).needs_gt).to_numpy(np.bool_)
     has_input = (scores["lq_sha256"] != "").to_numpy()
     has_region = ok & ~scores["region"].isin(("", "none")).to_numpy()
+    with_undefined = scores.assign(frames=scores["frames"] + scores["reason"].map(undefined_frames.count).astype(int))
     tests = {
         "other version": scores["version"].to_numpy() != current,
         "other reference": _differs_from_majority(scores, ok & compared, ["dataset", "clip"], "reference_sha256"),
         "other input": _differs_from_majority(scores, has_input, ["dataset", "clip"], "lq_sha256"),
-        "other frames": _differs_from_majority(scores, ok, ["dataset", "measure", "clip"], "frames"),
+        "other frames": _differs_from_majority(with_undefined, ok, ["dataset", "measure", "clip"], "frames"),
         "other region": _differs_from_majority(scores, has_region, ["dataset", "clip"], "region"),
     }
     codes = np.select(list(tests.values()), [REASONS.index(reason) for reason in tests])  # the first that is true

@@ -16,18 +16,22 @@ class Conditions:
     Attributes:
         part: An addition to the title if the clips are incomplete, such as "first 10 frames".
         caveats: Sentences that must accompany the numbers.
+        protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         busy: Whether other programs were running during the timing.
         computed: The share of the pixels that key frames left to the network; None without key frames.
+        flops: FLOPs per 320x180 frame of these clips, if they depend on the content.
         material: A hash of the clips, with which `oasis bench` recognises its cached rows.
         made_by: A hash of the method and metrics, for the same purpose.
     """
 
     part: str = ""
     caveats: tuple[str, ...] = ()
+    protocol: str = ""
     seconds: float | None = None
     busy: bool = False
     computed: float | None = None
+    flops: float | None = None
     material: str = ""
     made_by: str = ""
 
@@ -39,9 +43,11 @@ class Conditions:
             return cls(
                 part=str(stated.get("part", "")),
                 caveats=tuple(map(str, stated.get("caveats", ()))),
+                protocol=str(stated.get("protocol", "")),
                 seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
                 busy=bool(stated.get("busy")),
                 computed=None if stated.get("computed") is None else float(stated["computed"]),
+                flops=None if stated.get("flops") is None else float(stated["flops"]),
                 material=str(stated.get("material", "")),
                 made_by=str(stated.get("made_by", "")),
             )

@@ -25,13 +25,15 @@ from oasis.report.board.cells import (
 )
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.rows import KINDS, Rows
-from oasis.score import registry, significance
+from oasis.score import bit_depth, registry, significance
 from oasis.score.registry import Metric
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
 ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, Cell]]
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
+IS_MISSING = " is missing "
+MAX_NOTES = 5
 NOT_SCORED = "not scored"
 GAPS = {"time": "not timed", "flops": "not counted", "parameters": "unknown"}
 DEMONSTRATION = "oasis-tiny"
@@ -225,10 +227,11 @@ class ScoredDataset:
 
     @cached_property
     def seconds_with_io(self) -> dict[Entry, float]:
-        """Seconds per frame on this dataset if a method has key frames or was not timed apart; otherwise empty."""
+        """Seconds per frame on this dataset if a method adapts to the content or was not timed apart; else empty."""
         timed = costs.seconds_per_frame(self.rows)
         seconds = {entry: stated.seconds for entry, stated in self.conditions.items() if stated.seconds is not None}
-        return seconds if self._computed or any(method not in timed.index for method, _ in seconds) else {}
+        is_adaptive = self._computed or any(stated.flops is not None for stated in self.conditions.values())
+        return seconds if is_adaptive or any(method not in timed.index for method, _ in seconds) else {}
 
     @cached_property
     def _computed(self) -> dict[Entry, float]:
@@ -249,6 +252,7 @@ class ScoredDataset:
     def _flops(self) -> ColumnWithCells:
         flops = costs.flops_per_frame(self.rows.costs)
         counts = {entry: float(flops[entry[0]]) for entry in self.conditions if entry[0] in flops.index}
+        counts |= {entry: stated.flops for entry, stated in self.conditions.items() if stated.flops is not None}
         counts = {entry: count * self._computed.get(entry, 1) for entry, count in counts.items()}
         cells = {entry: Cell(with_unit_prefix(count, "kMGT"), f"{count:.4g}", count) for entry, count in counts.items()}
         return Column("FLOPs", "flops", "lower", FLOPS_NOTE), cells
@@ -262,6 +266,8 @@ class ScoredDataset:
 
     def _caveats(self) -> Iterator[str]:
         yield from dict.fromkeys(caveat for conditions in self.conditions.values() for caveat in conditions.caveats)
+        yield from self._protocol_caveats()
+        yield from self._score_caveats()
         yield from self._alignment_caveats()
         apart = self.means[self.means["apart"] != ""].drop_duplicates(["method", "apart"])
         for row in apart.to_dict("records"):
@@ -272,6 +278,28 @@ class ScoredDataset:
             yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
         if self._has_one_clip and len(self.conditions) > 1:
             yield "With one clip, no difference can be tested for significance"
+
+    def _protocol_caveats(self) -> Iterator[str]:
+        titles: dict[str, list[str]] = {}
+        for (method, _), stated in self.conditions.items():
+            titles.setdefault(stated.protocol, []).append(self.rows.cards[method].title)
+        for protocol in filter(None, titles):
+            yield (
+                f"Inference of {'; '.join(titles[protocol])}: {protocol}"
+                if len(titles) > 1
+                else f"Inference: {protocol}"
+            )
+
+    def _score_caveats(self) -> Iterator[str]:
+        """Yield the notes on scores that have a value, such as the frames for which a metric is undefined."""
+        scored = self.scores[(self.scores["status"] == "ok") & ~self.scores["reason"].isin(("", *bit_depth.NOTES))]
+        notes = [
+            f"Clip {clip} of {'; '.join(self.rows.cards[name].title for name in part['method'].unique())}: {reason}"
+            for (clip, reason), part in scored.groupby(["clip", "reason"], observed=True)
+        ]
+        yield from notes[:MAX_NOTES]
+        if len(notes) > MAX_NOTES:
+            yield f"The score files have {len(notes) - MAX_NOTES} more such notes"
 
     def _alignment_caveats(self) -> Iterator[str]:
         """Yield the `--align` options that all methods share, and then those that only some have."""
@@ -326,7 +354,7 @@ class ScoredDataset:
         for column in self.metric_columns:
             if column.key not in shown_keys:
                 reason = next(text for (_, _, metric), text in self._reasons.items() if metric == column.key)
-                yield f"{column.name} is missing ({reason.replace('`', '')})"  # tables show texts as they are
+                yield f"{column.name}{IS_MISSING}({reason.replace('`', '')})"  # tables show texts as they are
 
 
 def _is_ranked(mean: Mapping[Any, Any]) -> bool:

@@ -10,7 +10,7 @@ import numpy as np
 from oasis import video
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
-from oasis.score import clip, registry
+from oasis.score import registry, workload
 from oasis.score.explain import all_protocols, by_ffmpeg, matching
 from oasis.score.explain.by_ffmpeg import FilterValue
 from oasis.score.explain.matching import Candidate, Finding, Reading
@@ -193,7 +193,7 @@ def _protocols_to_try(reported: Sequence[ReportedValue]) -> list[str]:
 
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
     """Return the results of one metric by clip, in the order of the jobs."""
-    scored = clip.score_clips([replace(job, measures=(name,)) for job in jobs], workers)
+    scored = workload.score_clips([replace(job, measures=(name,)) for job in jobs], workers)
     results = {job.clip: scores.values[name] for job, scores in scored}
     return {job.clip: results[job.clip] for job in jobs}
 

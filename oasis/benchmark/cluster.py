@@ -1,0 +1,57 @@
+"""Check that every node of a Ray cluster sees the files and runs the code of this machine."""
+
+import os
+import secrets
+from collections.abc import Collection, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from oasis import files
+from oasis.data import weights
+from oasis.errors import UserError
+from oasis.runs.dist import RayExecutor
+from oasis.score import provenance
+
+
+def check_cluster(executor: RayExecutor, work: Path, inputs: Collection[Path]) -> None:
+    """Reject a cluster on which jobs would fail, or would give other scores.
+
+    Args:
+        executor: The cluster.
+        work: The work folder, which every node must be able to read and write.
+        inputs: The files of datasets and methods.
+
+    Raises:
+        UserError: If a node lacks a file, or has other versions of OASIS or its packages.
+    """
+    token = work / f".shared-{secrets.token_hex(8)}"
+    token.touch()
+    names = [name for name in weights.WEIGHTS if weights.weights_state(name) == "here"]
+    try:
+        for host, problem in executor.on_every_node(partial(_first_problem, token, inputs, names, _software())):
+            if problem:
+                raise UserError(f"the Ray node {host} {problem}")
+    finally:
+        token.unlink()
+
+
+def _first_problem(*arguments: Any) -> str:
+    return next(_problems(*arguments), "")
+
+
+def _problems(token: Path, inputs: Collection[Path], names: Collection[str], software: dict[str, str]) -> Iterator[str]:
+    advice = "storage that all nodes mount under the same path"
+    if not (token.exists() and os.access(token.parent, os.W_OK)):
+        yield f"does not share the work folder {token.parent.absolute()}; put --work on {advice}"
+    yield from (f"cannot read {path}; put it on {advice}" for path in inputs if not os.access(path, os.R_OK))
+    for name in names:
+        if weights.weights_state(name) != "here":
+            yield f"lacks the weights of {name} in {files.weights_folder()}; set OASIS_WEIGHTS to a folder on {advice}"
+    for name, version in _software().items():
+        if version != software[name]:
+            yield f"has {name} {version}, but this machine has {software[name]}; install the same version everywhere"
+
+
+def _software() -> dict[str, str]:
+    return {"OASIS": provenance.hash_of_all_code()[:12], **provenance.environment("cpu", 1)["packages"]}

@@ -1,0 +1,86 @@
+"""Gather what `plan.make_plan` needs: what is cached, and the speed and memory of each method."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+import torch
+
+from oasis.benchmark import plan
+from oasis.benchmark.datasets import ClipSize
+from oasis.benchmark.forecast import UNKNOWN_SECONDS, Forecast, typical_seconds
+from oasis.benchmark.inputs import Clip
+from oasis.benchmark.method_profiling import MethodCosts
+from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.rows import Row, survey
+from oasis.runs import limits
+from oasis.runs.placement import Resources
+
+FRAMES_FOR_WORKERS = 40
+"""Fewer 1280x720 frames than this are finished in the calling process, because workers take seconds to start."""
+
+
+@dataclass
+class Planner:
+    """Plans a request. `costs` is empty until the models have been timed, and then improves the estimates."""
+
+    request: BenchRequest
+    costs: Mapping[str, MethodCosts]
+    skipped_metrics: Collection[str]
+    _requirements: dict[Method, dict[ClipSize, tuple[int, int]]] = field(default_factory=dict, init=False)
+
+    def forecast(self, rows: Sequence[Row], resources: Resources) -> Forecast:
+        """Load what is cached into the rows, and return the plan for the rest, with its forecast."""
+        request = self.request
+        sizes = {clip.whole.size for row in rows for clip in row.clips.values()}
+        items = list(survey(rows, lambda method, clip: self._inference(method, clip, sizes)))
+        frames = sum(item.size.frames * item.frame_area for item in items if item.inference or item.metrics)
+        if frames < FRAMES_FOR_WORKERS and request.engine == "local":
+            resources = replace(resources, workers=1)
+        settings = plan.Settings(
+            device=request.device,
+            workers=round(resources.workers * resources.machines),
+            threads=_threads(),
+            timed=frozenset(row.prepared.dataset for row in rows if self._is_timed_on_dataset(row)),
+            common=request.allowed.common,
+            deletes_outputs=request.delete_outputs,
+            skipped=frozenset(self.skipped_metrics),
+        )
+        return Forecast(plan.make_plan(items, settings), settings, resources)
+
+    def _is_timed_on_dataset(self, row: Row) -> bool:
+        """Return whether a row makes its table show the time of inference on the dataset."""
+        method = row.method
+        if not isinstance(method, ModelMethod):
+            return method.gets_input
+        if (costs := self.costs.get(method.name)) is None:
+            return not self.request.timed or method.summary.has_key_frames
+        return costs.seconds is None or row.prepared.original.name in costs.flops_by_dataset
+
+    def _inference(self, method: Method, clip: Clip, sizes: set[ClipSize]) -> plan.Inference:
+        if isinstance(method, ModelMethod) and clip.size not in self._requirements.get(method, ()):
+            self._requirements[method] = method.requirements(sizes)
+        memory, disk = self._requirements.get(method, {}).get(clip.size, (0, 0))
+        seconds = self.seconds_per_frame(method)
+        return plan.Inference(
+            seconds=UNKNOWN_SECONDS if seconds is None else seconds,
+            memory=memory,
+            disk=disk,
+            is_copy=not method.gets_input,
+            in_caller=method.runs_in_caller,
+        )
+
+    def seconds_per_frame(self, method: Method) -> float | None:
+        """Return the estimated seconds per 1280x720 frame, or None if nothing is known."""
+        if not method.gets_input:
+            return 0.0
+        if method.name in self.costs and (seconds := self.costs[method.name].seconds):
+            return seconds
+        if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":
+            return typical_seconds(method.choice.model, _threads())
+        return None
+
+
+def _threads() -> int:
+    """Return the threads of a network on a CPU. They can change the last bit, so they do not depend on --workers."""
+    return min(torch.get_num_threads(), limits.available_cpus())

@@ -1,0 +1,141 @@
+"""The state of one row of a table: what is cached of a method on a dataset, and what its jobs have returned."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from pathlib import Path
+
+from oasis import runs
+from oasis.benchmark import previews
+from oasis.benchmark.inputs import Clip, PreparedDataset, hash_if_readable
+from oasis.benchmark.method_types import Method, Output
+from oasis.benchmark.plan import Inference, Item
+from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.scores import Scored, plan_scoring, uncorrected
+from oasis.score.execution import ScoreRun
+from oasis.score.request import ClipJob, Region
+
+
+@dataclass(eq=False)
+class Row:
+    """One method on one dataset. Its dictionaries and sets are by the name of the clip.
+
+    Attributes:
+        clips: The clips.
+        peers: The other rows of its table under --align common, whose outputs then determine what is scored.
+        outputs: The outputs that are known so far.
+        regions: The part of the reference that each output covers, under --align common.
+        misaligned: The clips that are scored as they are, although they fail the alignment check.
+        has_new_scores: Whether this run has scored anything.
+    """
+
+    method: Method
+    prepared: PreparedDataset
+    request: BenchRequest
+    clips: dict[str, Clip]
+    peers: Sequence["Row"] = field(default=(), repr=False)
+    outputs: dict[str, Output] = field(default_factory=dict)
+    regions: dict[str, Region | None] = field(default_factory=dict)
+    misaligned: set[str] = field(default_factory=set)
+    has_new_scores: bool = False
+
+    @cached_property
+    def scores(self) -> ScoreRun:
+        """Its scores so far, with their cache."""
+        plan = plan_scoring(self.method, self.prepared, list(self.clips.values()), self.request)
+        return ScoreRun(plan, self.prepared.work / "scores" / self.prepared.dataset / plan.method, per_frame=False)
+
+    @property
+    def made_by(self) -> str:
+        """A hash of the method, the metrics and the alignment policy behind its scores."""
+        dataset = self.prepared.original
+        method = self.method.identity_on(dataset)
+        if self.request.allowed.common:
+            method += "".join(sorted(row.method.identity_on(dataset) for row in (self, *self.peers)))
+        return runs.hash_of_values(method=method, measures=self.scores.plan.measures, align=self.request.align)
+
+    @cached_property
+    def _jobs(self) -> dict[str, ClipJob]:
+        return {job.clip: job for job in self.scores.plan.jobs}
+
+    def clip_job(self, clip: str) -> ClipJob:
+        """Return the job that scores a clip with all metrics. The outputs of the row and its peers must be known."""
+        others = [(path, peer.regions.get(clip)) for peer in self.peers if (path := peer.outputs[clip].path)]
+        job = replace(
+            self._jobs[clip],
+            output=self.outputs[clip].path,
+            others=tuple(path for path, _ in others),
+            regions=tuple(region for _, region in others),
+        )
+        return uncorrected(job) if clip in self.misaligned else job
+
+    def load_scores(self, clip: str) -> tuple[str, ...]:
+        """Load the cached scores of a clip, and return the metrics that are missing."""
+        group = (self, *self.peers)
+        if not all(clip in row.outputs for row in group):
+            return self._jobs[clip].measures
+        recorded = {row.outputs[clip].path: row.outputs[clip].sha256 for row in group}  # these outlive the files
+
+        def hash_of(path: Path) -> str:
+            return recorded.get(path) or hash_if_readable(path)
+
+        job = self.clip_job(clip)
+        missing = self.scores.load_clip(job, hash_of)
+        if missing == job.measures and self.method.gets_input:
+            missing = self.scores.load_clip(uncorrected(job), hash_of)
+            if missing != job.measures:
+                self.misaligned.add(clip)
+        return missing
+
+    def scored_outputs(self) -> dict[str, Path]:
+        """Return the outputs that have a score."""
+        scored = {score.clip for score in self.scores.scores() if score.status == "ok"}
+        return {clip: output.path for clip, output in self.outputs.items() if output.path and clip in scored}
+
+    def scored(self) -> Scored:
+        """Write the finished scores to the work folder, and return them."""
+        run = self.scores
+        if self.misaligned:  # a row has one policy, and `as-is` changes no score of an aligned clip
+            run.plan = replace(run.plan, jobs=tuple(map(uncorrected, run.plan.jobs)))
+        if not self.has_new_scores:
+            run.keep_origin()
+        run.write()
+        return Scored(list(run.scores()), run.fingerprint())
+
+
+def table_rows(methods: Sequence[Method], prepared: PreparedDataset, request: BenchRequest) -> list[Row]:
+    """Return a row for each method that applies to a dataset."""
+    by_name = {clip.name: clip for clip in prepared.clips}
+    rows = [Row(method, prepared, request, by_name) for method in methods if method.applies_to(prepared.original)]
+    if request.allowed.common:
+        for row in rows:
+            row.peers = [other for other in rows if other is not row]
+    return rows
+
+
+def survey(rows: Sequence[Row], inference_of: Callable[[Method, Clip], Inference]) -> Iterator[Item]:
+    """Load what is cached into the rows, and yield an item for each of their clips. Nothing is written."""
+    pairs = [(row, name) for row in rows for name in row.clips]
+    for row, name in pairs:
+        if (output := row.method.cached_output(row.clips[name])) is not None:
+            row.outputs[name] = output
+    missing = {(row, name): row.load_scores(name) for row, name in pairs}
+    for row, name in pairs:
+        output = row.outputs.get(name)
+        if output and output.is_deleted and any(missing[other, name] for other in (row, *row.peers)):
+            del row.outputs[name]
+    for row, name in pairs:
+        clip = row.clips[name]
+        output = row.outputs.get(name)
+        is_known = all(name in other.outputs for other in (row, *row.peers))
+        yield Item(
+            dataset=row.prepared.dataset,
+            method=row.method.name,
+            clip=name,
+            size=clip.whole.size,
+            frames=clip.selection.frames if clip.selection else range(clip.size.frames),
+            has_gt=clip.gt is not None,
+            inference=None if output else inference_of(row.method, clip.whole),
+            metrics=missing[row, name] if is_known else row.load_scores(name),
+            lacks_previews=output is None or not previews.are_current(clip, row.method.name, output.path),
+        )

@@ -1,0 +1,110 @@
+"""Turn finished rows into score files, method cards and preview images, with every caveat of their numbers."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from statistics import fmean
+
+from oasis.benchmark import previews
+from oasis.benchmark.method_profiling import MethodCosts
+from oasis.benchmark.method_types import Output
+from oasis.benchmark.output_folder import ResultsFolder
+from oasis.benchmark.rows import Row
+from oasis.benchmark.scores import Scored, with_reasons
+from oasis.benchmark.stopwatch import Elapsed
+from oasis.report.board.columns import describe_protocol
+from oasis.report.board.conditions import Conditions
+from oasis.score import bit_depth
+
+
+@dataclass
+class Tabulation:
+    """Writes rows into the output folder.
+
+    Attributes:
+        results: The output folder.
+        costs: What counting and timing found, by method.
+        skipped_metrics: Why each metric without weights is skipped.
+        problems: The messages about failed scores, by dataset and method.
+    """
+
+    results: ResultsFolder
+    costs: Mapping[str, MethodCosts]
+    skipped_metrics: Mapping[str, str]
+    problems: dict[str, list[str]] = field(default_factory=dict)
+    _logged: set[str] = field(default_factory=set)
+
+    def add(self, row: Row) -> bool:
+        """Write a finished row, and return whether its score file changed."""
+        errors = {clip: output.error for clip, output in row.outputs.items()}
+        scored = with_reasons(row.scored(), errors, self.skipped_metrics)
+        self._report_gaps(row, scored)
+        costs = self.costs.get(row.method.name, MethodCosts())
+        card = row.method.card()
+        self.results.put_card(card if costs.parameters is None else replace(card, parameters=costs.parameters))
+        has_changed = self.results.put_scores(scored, self._conditions(row, scored, costs))
+        for name in row.scored_outputs():
+            folder = self.results.frames_folder(row.prepared.dataset) / name
+            previews.copy_previews(row.clips[name], row.method.name, folder)
+        return has_changed
+
+    def _conditions(self, row: Row, scored: Scored, costs: MethodCosts) -> Conditions:
+        prepared = row.prepared
+        dataset = prepared.original
+        elapsed = _total_time([row.outputs[clip] for clip in row.clips])
+        return Conditions(
+            part=prepared.part,
+            caveats=(
+                *filter(None, [describe_protocol(dataset.card, row.scores.plan.measures)]),
+                *prepared.caveats(),
+                *row.method.caveats(dataset),
+                *costs.caveats(row.method.title, dataset.name),
+                *self._warn_of_drift(row),
+                *bit_depth.describe(scored.rows, scored.fingerprint),
+            ),
+            protocol=str(row.method.protocol or ""),
+            seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
+            busy=elapsed is not None and elapsed.busy,
+            computed=_computed_share(row),
+            flops=costs.flops_by_dataset.get(dataset.name),
+            material=prepared.content,
+            made_by=row.made_by,
+        )
+
+    def _warn_of_drift(self, row: Row) -> Iterator[str]:
+        """Warn of the clips on which a method's output drifts, and yield a caveat for the table."""
+        starts = [(clip, row.outputs[clip].drift) for clip in row.clips]
+        if clips := ", ".join(f"{clip} (from frame {frame})" for clip, frame in starts if frame is not None):
+            caveat = f"The output of {row.method.title} drifts from its input on {clips}"
+            self.results.log(f"warning: {caveat}. It is scored as it is; `oasis upscale` would restart its state.")
+            yield caveat
+
+    def _report_gaps(self, row: Row, scored: Scored) -> None:
+        """Print why scores are missing. The failures of full clips replace those of the provisional table."""
+        failed = dict.fromkeys((score.clip, score.reason) for score in scored.rows if score.status == "failed")
+        where = f"{row.prepared.original.name}, {row.method.name}"
+        self.problems[where] = [f"FAILED {where}, {clip}: {reason}" for clip, reason in failed]
+        unavailable = [
+            f"{score.measure} is not scored: {score.reason}"
+            for score in scored.rows
+            if score.status == "unavailable" and score.measure not in self.skipped_metrics
+        ]
+        for line in (*self.problems[where], *unavailable):
+            if line not in self._logged:
+                self._logged.add(line)
+                self.results.log(line)
+
+
+def _computed_share(row: Row) -> float | None:
+    """Return the share of all input pixels that key frames left to the network, or None without key frames."""
+    shares = [share for clip in row.clips if (share := row.outputs[clip].computed) is not None]
+    pixels = [clip.size.frames * clip.size.height * clip.size.width for clip in row.clips.values()]
+    return round(fmean(shares, pixels), 4) if len(shares) == len(pixels) else None
+
+
+def _total_time(outputs: Sequence[Output]) -> Elapsed | None:
+    """Return the total time of all outputs, or None if any is unknown."""
+    durations = [output.elapsed for output in outputs if output.elapsed]
+    if len(durations) < len(outputs):
+        return None
+    seconds = sum(duration.seconds for duration in durations)
+    return Elapsed(seconds, sum(duration.other_cpu_seconds for duration in durations))

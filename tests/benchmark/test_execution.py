@@ -1,0 +1,213 @@
+"""Scores do not depend on workers, machines or interruptions, and no work is done twice."""
+
+import errno
+import os
+import signal
+import subprocess
+import sys
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+import skimage.data
+import torch
+from messages import assert_mentions, raises_about
+
+import oasis
+from oasis import video
+from oasis.benchmark import cluster as cluster_checks
+from oasis.benchmark.runner import Bench, BenchRequest
+from oasis.cli import main
+from oasis.data import opencv
+from oasis.runs import dist
+from oasis.runs.executor import local_resources
+from oasis.score import workload
+
+NET = """
+import os, pathlib, psutil, torch
+
+def upscale(frames):
+    order = pathlib.Path("kill")
+    if frames.shape == (4, 3, 18, 22) and not frames.is_meta and order.exists():
+        victim = order.read_text()
+        order.unlink()
+        worker = psutil.Process().parent().parent()
+        (psutil.Process(int(victim)) if victim else worker).kill()
+        os._exit(1)
+    noise = 0.01 * torch.randn_like(frames)
+    return torch.nn.functional.interpolate(frames + noise, scale_factor=4, mode="bilinear")
+"""
+METHODS = {"mine": "net.py:upscale", "bicubic": "bicubic"}
+run = partial(oasis.bench, data="clips", metrics="psnr,sharpness", timing=False, device="cpu")
+
+
+@pytest.fixture(autouse=True)
+def clips(tmp_path, monkeypatch, undrawn):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.planner.FRAMES_FOR_WORKERS", 0)
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    Path("clips").mkdir()
+    for seed, name in enumerate("abc"):
+        photo = video.frames_to_tensor(skimage.data.chelsea())[:, 80 + 10 * seed : 152 + 10 * seed]
+        video.write_clip(f"clips/{name}.mkv", (photo.narrow(2, 130 + 2 * t, 88) for t in range(3 + seed)), 25)
+    Path("net.py").write_text(NET)
+
+
+def scores(result):
+    assert result.complete, result.problems
+    return sorted(result.rows.scores[["method", "clip", "measure", "value"]].itertuples(index=False, name=None))
+
+
+def outputs():
+    return sorted(path.stem for path in Path("runs/bench/work/outputs").rglob("*.mkv"))
+
+
+def recording(calls, change=lambda frames: frames):
+    """Return a method that notes the length of each real clip, and applies `change` to the one of four frames."""
+
+    def upscale(frames):
+        if frames.shape[2:] == (18, 22):
+            calls.append(len(frames))
+            frames = change(frames) if len(frames) == 4 else frames
+        return torch.nn.functional.interpolate(frames, scale_factor=4, mode="bilinear")
+
+    return upscale
+
+
+@pytest.fixture
+def two_nodes(monkeypatch):
+    """Start a Ray cluster of two nodes that listens on loopback only."""
+    import ray
+    from ray.cluster_utils import Cluster
+
+    monkeypatch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
+    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
+    monkeypatch.setenv("RAY_USAGE_STATS_ENABLED", "0")
+    with dist.ray_on_loopback():
+        cluster = Cluster()
+        for _ in range(2):
+            cluster.add_node(num_cpus=1, include_dashboard=False)
+        monkeypatch.setenv("RAY_ADDRESS", cluster.address)
+        yield cluster
+    ray.shutdown()
+    cluster.shutdown()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["local", "ray"])
+@pytest.mark.usefixtures("default_allocator")
+def test_workers_give_equal_scores_after_a_killed_run_and_a_killed_worker(engine, request, capsys):
+    expected = scores(run(METHODS, out="serial"))
+    if engine == "ray":
+        request.getfixturevalue("two_nodes")
+    options = run.keywords | {"workers": 2, "engine": engine}
+    code = f"import oasis.benchmark.planner as p, oasis; p.FRAMES_FOR_WORKERS = 0; oasis.bench({METHODS}, **{options})"
+    with subprocess.Popen([sys.executable, "-c", code]) as killed:
+        Path("kill").write_text(str(killed.pid))
+    assert killed.returncode == -signal.SIGKILL
+    Path("kill").write_text("")
+    assert scores(run(METHODS, **options)) == expected
+    assert not Path("kill").exists() and outputs() == sorted("aabbcc")
+    assert ("2 nodes" in capsys.readouterr().err) == (engine == "ray")
+
+
+@pytest.mark.slow
+def test_a_cluster_that_lacks_a_file_is_rejected(two_nodes):
+    with dist.open_executor("ray", local_resources(1, "cpu")) as executor, raises_about("node elsewhere mount"):
+        cluster_checks.check_cluster(executor, Path(), [Path("clips"), Path("elsewhere")])
+
+
+def test_a_full_disk_stops_the_run_which_then_resumes(monkeypatch):
+    def full(frames):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    calls = []
+    with pytest.raises(OSError, match="--delete-outputs"):
+        run({"mine": recording(calls, full)}, version="1")
+    assert scores(run({"mine": recording(calls)}, version="1")) == scores(run({"mine": recording([])}, out="other"))
+    assert calls == [3, 4, 4, 5]
+
+
+def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on():
+    calls = []
+    result = run({"mine": recording(calls, lambda frames: torch.empty(2**60, dtype=torch.uint8))})
+    (problem,) = result.problems
+    assert_mentions(problem, "mine b memory alone --tile")
+    assert calls == [3, 4, 4, 5] and set(result.values["clips"]) == {2}
+
+
+def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypatch):
+    scored = []
+    score_group = workload.score_group
+    monkeypatch.setattr(workload, "score_group", lambda job: scored.append(job.clip) or score_group(job))
+    for _ in range(2):
+        result = run({"mine": recording([], lambda frames: frames / 2)}, version="1")
+        assert result.complete and set(result.rows.scores["align"]) == {"as-is"}
+        assert scored == ["a", "b", "b", "c"]
+
+
+@pytest.mark.parametrize("align", ["", pytest.param("common", marks=pytest.mark.slow)])
+def test_deleted_outputs_are_made_again_only_for_a_new_metric(align):
+    calls = []
+    deleting = partial(
+        run, {"mine": recording(calls), "theirs": "clips"}, version="1", align=align, delete_outputs=True
+    )
+    first = deleting()
+    assert outputs() == [] and len(os.listdir("clips")) == 3
+    assert first.figures and Path("runs/bench/frames/clips/c/mine.png").exists()
+    assert scores(deleting()) == scores(first) and calls == [3, 4, 5]
+    assert set(scores(deleting(metrics="psnr,sharpness,ssim"))) > set(scores(first)) and calls == [3, 4, 5] * 2
+
+
+def test_jobs_that_name_some_frames_score_those_frames_of_the_whole_clip():
+    def whole_clip(frames):
+        return torch.nn.functional.interpolate(0.9 * frames + 0.1 * frames.mean(0), scale_factor=4, mode="bilinear")
+
+    run({"mine": whole_clip})
+    folder = "runs/bench/work/outputs/clips/mine"
+    error = video.read_clip(f"{folder}/c.mkv").frames.double() - video.read_clip("clips/c.mkv").frames
+    expected = (10 * torch.log10(255**2 / error.square().mean((1, 2, 3))))[[1, 3]].mean().item()
+    named = (("mine", whole_clip), ("theirs", folder))
+    request = BenchRequest(data=Path("clips"), named=named, metrics="psnr@rgb", timed=False)
+    bench = Bench(request, Path("some"), Path("some/work"), 1, print)
+    bench.prepared_datasets[0] = replace(bench.prepared_datasets[0], selected={"c": (1, 3)})
+    assert [value for _, clip, _, value in scores(bench.run()) if clip == "c"] == pytest.approx([expected] * 2)
+
+
+@pytest.mark.slow
+def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, published, capsys):
+    def without_opencv():
+        raise opencv.OpenCVMissing("libGL.so.1 is missing")
+
+    published("niqe_basicsr")
+    frames = video.frames_to_tensor(skimage.data.chelsea()[:192:4, :288:4].copy()).repeat(3, 1, 1, 1)
+    frames[2] = 0
+    Path("real/LQ").mkdir(parents=True)
+    video.write_clip("real/LQ/fade.mkv", frames, 25)
+    plain = recording([])
+    methods = {"plain": plain, "noisy": lambda lq: plain(lq + 0.02 * torch.rand_like(lq))}
+    result = run(methods, data="real", metrics="niqe@basicsr")
+    assert result.complete and result.rows.summary["rank"].notna().all()
+    for name in ("table.md", "table.tex", "table.csv", "leaderboard.md"):
+        assert_mentions(Path("runs/bench", name).read_text(), "fade undefined frame 2")
+    monkeypatch.setattr(opencv, "load_opencv", without_opencv)
+    result = run({"plain": plain}, metrics="psnr,ewarp@dis-full-occ-x1000", out="other")
+    assert_mentions(str(result), "Not scored Warping")
+    assert "libGL" in capsys.readouterr().err
+
+
+def test_a_dry_run_knows_what_is_cached(capsys):
+    run("bicubic", limit=4)
+    for metrics, jobs in (("psnr", "0 inference and 0 scoring"), ("psnr,ssim", "0 inference and 3 scoring")):
+        assert main(f"bench --data clips --method bicubic --limit 4 --metrics {metrics} --dry-run".split()) == 0
+        assert jobs in capsys.readouterr().out
+
+
+def test_a_model_that_cannot_fit_is_rejected_before_any_clip(monkeypatch):
+    calls = []
+    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: 1000)
+    with raises_about("mine memory --tile"):
+        run({"mine": recording(calls)})
+    assert not Path("runs/bench/work/outputs").exists()

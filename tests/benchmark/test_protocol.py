@@ -1,0 +1,213 @@
+"""One method has one protocol, and so one score, however it is named."""
+
+import runpy
+from pathlib import Path
+
+import mini_models
+import pytest
+import torch
+from messages import assert_mentions, raises_about
+
+import oasis
+from oasis import runs, video
+from oasis.benchmark import timing
+from oasis.benchmark.datasets import ClipSize
+from oasis.benchmark.inputs import Clip
+from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.request import BenchRequest
+from oasis.cli import main
+from oasis.upscale.planning import UpscaleOptions, upscale_file
+from oasis.video.cuts import find_scene_cuts
+
+NETS = """
+import torch
+from torch import nn
+
+def up(x):
+    return nn.functional.interpolate(x, scale_factor=4, mode="bilinear")
+
+class Base(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.conv = nn.Conv2d(3, 3, 3, padding=1, bias=False)
+        nn.init.constant_(self.conv.weight, 0.002)
+
+class Single(Base):
+    def forward(self, x):
+        return up(0.95 * x + self.conv(x))
+
+class Window(Base):
+    def forward(self, x):
+        return up(0.7 * x[:, 2] + 0.25 * x.mean(1) + self.conv(x[:, 0]))
+
+class Recurrent(Base):
+    def forward(self, x):  # s[t] = 0.9 s[t - 1] + 0.1 x[t], in a form that exports for any length
+        decay = 0.9 ** torch.ones_like(x[0, :, :1, :1, :1]).cumsum(0)
+        state = 0.1 * (x[0] / decay).cumsum(0) * decay
+        return up(0.85 * x[0] + 0.1 * state + self.conv(state))[None]
+
+class Whole(Base):
+    def forward(self, x):
+        return up(0.8 * x[0] + 0.15 * x[0].mean(0, keepdim=True) + self.conv(x[0]))[None]
+
+class Adaptive(Base):
+    def forward(self, x):
+        for _ in range(10 if x.diff(dim=-1).abs().mean() > 0.25 else 1):
+            x = x + 0.01 * self.conv(x)
+        return up(x)
+"""
+CLIP = Clip(
+    name="a",
+    stem="a",
+    dataset="data",
+    lq=Path("data/lq/a.mkv"),
+    gt=None,
+    size=ClipSize(47, 32, 40),
+    is_truncated=False,
+    work=Path("runs/bench/work"),
+    matrix=None,
+)
+
+
+@pytest.fixture
+def nets(tmp_path, monkeypatch, warm_processes):
+    """Write the networks, and a clip that is longer than any chunk and has a cut."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    gt = torch.cat([mini_models.moving(38, 128, 160) // 2, 255 - mini_models.moving(9, 128, 160, seed=1) // 2])
+    for folder, frames in (("gt", gt), ("lq", torch.nn.functional.avg_pool2d(gt.float(), 4).round().byte())):
+        Path("data", folder).mkdir(parents=True)
+        video.write_clip(f"data/{folder}/a.mkv", frames, 25)
+    assert list(find_scene_cuts(video.frame_arrays(CLIP.lq))) == [38]
+    Path("nets.py").write_text(NETS)
+    return runpy.run_path("nets.py")
+
+
+def method_of(source, **options):
+    return choose_methods(BenchRequest(named=(("mine", source),), **options), Path("heads"))[0]
+
+
+def export(network, kind):
+    shape = (1, 3, 20, 24) if kind == "Single" else (1, 5, 3, 20, 24)
+    axes = {len(shape) - 2: "h", len(shape) - 1: "w"} | ({1: "t"} if kind in ("Recurrent", "Whole") else {})
+    torch.onnx.export(network, torch.rand(shape), "net.onnx", dynamo=False, input_names=["x"], dynamic_axes={"x": axes})
+
+
+def assert_all_give(sources, expected):
+    methods = [method_of(source, cache=False) for source in sources]
+    assert len({method.protocol for method in methods}) == 1
+    for source, method in zip(sources, methods, strict=True):
+        output = video.read_clip(method.output(CLIP, print).path).frames
+        assert (output - expected.clamp(0, 1).mul(255).round()).abs().max() <= 1, source
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["Single", "Window", "Recurrent", "Whole"])
+@torch.no_grad()
+def test_every_way_to_name_a_model_gives_the_pixels_of_plain_torch(nets, kind, monkeypatch):
+    network = nets[kind]()
+    lq = video.read_clip(CLIP.lq).frames / 255
+    windows = (torch.arange(len(lq))[:, None] + torch.arange(-2, 3)).clamp(0, len(lq) - 1)
+    expected = network({"Single": lq, "Window": lq[windows]}.get(kind, lq[None])).squeeze(0)
+    options = {"layout": "bchw" if kind == "Single" else "btchw"} | ({"window": 5} if kind == "Window" else {})
+    export(network, kind)
+    torch.save(network.state_dict(), "net.pth")
+    monkeypatch.syspath_prepend(Path.cwd())
+    sources = [
+        "net.onnx",
+        oasis.load_model("net.onnx"),
+        oasis.ModelSpec("net.onnx", **options),
+        oasis.ModelSpec(f"nets.py:{kind}", weights="net.pth", **options),
+        oasis.ModelSpec(f"nets:{kind}", weights="net.onnx", **options),
+        oasis.load_model(network, **options),
+        oasis.load_model(lambda x: network(x), **options),
+    ]
+    if kind != "Window":  # a trial cannot tell the length of its window
+        sources += [network, nets[kind], lambda x: network(x), f"nets.py:{kind}"]
+    assert_all_give(sources, expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["realesr-general-x4v3", "basicvsr-reds4"])
+@torch.no_grad()
+def test_every_way_to_name_a_published_network_gives_its_output_for_the_whole_clip(nets, published, name):
+    published(name)
+    loaded = oasis.load_model(name)
+    expected = loaded.model(video.to_network(video.read_clip(CLIP.lq).frames).transpose(0, 1)[None])
+    torch.save(loaded.model.network.state_dict(), "net.pth")
+    by_file = oasis.ModelSpec(name, weights="net.pth") if name.startswith("basicvsr") else loaded
+    assert_all_give([name, loaded.model, by_file], expected[0].transpose(0, 1) / 2 + 0.5)
+
+
+def test_oasis_has_its_tiles_as_a_folder_and_as_a_module(nets):
+    mini_models.checkpoint(Path("little"))
+    (protocol,) = {method_of(source).protocol for source in ("little", oasis.load_model("little").model)}
+    assert protocol.cuts and str(protocol.tiling) == "17x48x80"
+    assert method_of("little", tiles=(("mine", "whole"),)).protocol.tiling is None
+
+
+def cells(result, key):
+    (table,) = result.tables
+    index = [column.key for column in table.columns].index(key)
+    return {line.method: line.cells[index].value for line in table.lines}
+
+
+def test_tile_and_dtype_reach_pixels_flops_timing_cache_and_caption(nets, monkeypatch, capsys):
+    monkeypatch.setattr(timing, "TURNS", 1)
+    methods = {"a": nets["Whole"](), "b": nets["Whole"]()}
+    options = {"data": "data", "metrics": "psnr", "version": "1", "limit": 12}
+    before = cells(oasis.bench(methods, **options), "psnr@y")
+    result = oasis.bench(methods, tile={"b": "5x100x320"}, dtype={"b": "bfloat16"}, **options)
+    after = cells(result, "psnr@y")
+    assert before["a"] == before["b"] == after["a"] != after["b"]
+    assert cells(result, "flops")["b"] / cells(result, "flops")["a"] == pytest.approx(200 / 180)
+    assert dict(result.rows.timings[["subject", "dtype"]].to_numpy()) == {"a": "float32", "b": "bfloat16"}
+    for name in ("table.md", "table.tex", "leaderboard.md"):
+        assert_mentions(Path("runs/bench", name).read_text(), "whole float32 320x100 bfloat16")
+    assert [path.name for path in Path("runs/bench/replaced-1").rglob("*.csv")] == ["b-data.csv"]
+    assert_mentions(capsys.readouterr().err, "protocol replaced-1")
+
+
+def test_flags_apply_to_the_method_before_them(nets, capsys):
+    flags = "--tile 9x16x16 --method a=bicubic --method b=bicubic --tile whole --dtype float16 --dry-run"
+    assert main(["bench", "--data", "data", *flags.split()]) == 0
+    lines = dict(line.split(": ", 1) for line in capsys.readouterr().out.splitlines() if ": " in line)
+    assert_mentions(lines["a"], "16x16 float32")
+    assert_mentions(lines["b"], "whole float16")
+    assert "device" in lines
+
+
+@pytest.mark.parametrize(
+    ("options", "facts"),
+    [
+        ({"tile": "0x8x8"}, "--tile 0x8x8"),
+        ({"dtype": "int8"}, "--dtype int8 bfloat16"),
+        ({"tile": {"typo": "9x8x8"}}, "typo theirs"),
+        ({"tile": {"theirs": "9x8x8"}}, "--tile theirs"),
+    ],
+)
+def test_an_invalid_protocol_is_rejected(nets, options, facts):
+    with raises_about(facts):
+        oasis.bench({"theirs": "data/gt"}, data="data", **options)
+
+
+def test_flops_and_time_of_an_adaptive_network_are_those_on_the_clips(nets, monkeypatch):
+    monkeypatch.setattr(timing, "TURNS", 1)
+    result = oasis.bench({"mine": nets["Adaptive"]()}, data="data", metrics="psnr", limit=4)
+    assert cells(result, "flops")["mine"] == pytest.approx(2 * 81 * 180 * 320)
+    assert [cells(result, "time")["mine"]] == [stated.seconds for stated in result.rows.conditions.values()]
+    for name in ("table.md", "leaderboard.md"):
+        assert_mentions(Path("runs/bench", name).read_text(), "depend content")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "is_reused"), [("Single", True), ("Whole", False)])
+def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same(nets, kind, is_reused):
+    export(nets[kind](), kind)
+    out = CLIP.output_path("mine")
+    upscale_file(oasis.load_model("net.onnx"), CLIP.lq, out, UpscaleOptions(streams="none", restarts=False))
+    runs.Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
+    output = method_of("net.onnx").output(CLIP, print)
+    assert output.cached == (output.elapsed.seconds == 7) == is_reused
