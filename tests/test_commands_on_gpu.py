@@ -7,6 +7,7 @@ import csv
 import json
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,9 @@ from mini_models import moving
 
 import oasis
 from oasis import video
+from oasis.benchmark.inference import upscale
+from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
 from oasis.files import tables
 from oasis.networks import loader
@@ -68,6 +72,17 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
     rows, metadata = tables.read_rows(Path("cuda/results/timings/bench-cuda.csv"), tables.Timing)
     assert {(row.subject, row.device) for row in rows} == {("bicubic", "cuda"), ("mine", "cuda")}
     assert metadata["tf32"] is False
+
+
+@pytest.mark.parametrize("name", ["tiny", "tiny-routed"])
+def test_oasis_has_the_protocol_of_the_cpu_in_bfloat16(name: str) -> None:
+    on_cpu, on_cuda = (
+        choose_methods(BenchRequest(methods=(name,), device=device), Path("heads"))[0] for device in ("cpu", "cuda")
+    )
+    assert on_cuda.protocol == replace(on_cpu.protocol, dtype="bfloat16") and on_cpu.protocol.tiling.width == 80
+    frames = moving(1, 16, 16)
+    (expected, _), (output, _) = (next(upscale(one.loaded, one.protocol, frames)) for one in (on_cpu, on_cuda))
+    assert (output.float() - expected).abs().mean() < 2
 
 
 @pytest.mark.usefixtures("undrawn")

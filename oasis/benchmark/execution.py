@@ -185,8 +185,8 @@ class Execution:
 
 def delete_if_scored(row: Row, clip: str) -> None:
     """Delete an output that the benchmark made, unless a later run will need it to repeat a failed metric."""
-    results = [result for other in (row, *row.peers) for result in other.scores.results[clip].values.values()]
-    if row.method.gets_input and all(result.status != "failed" or result.lasting for result in results):
+    is_shared = row.prepared.provisional and not row.clips[clip].is_truncated  # with the final table
+    if row.method.gets_input and not is_shared and all(other.is_cached(clip) for other in (row, *row.peers)):
         row.method.delete_output(row.clips[clip])
 
 

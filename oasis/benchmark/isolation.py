@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import torch
 
 from oasis.errors import UserError
+from oasis.runs import allocator
 from oasis.runs.user_code import describe_bug, describe_error
 
 T = TypeVar("T")
@@ -157,6 +158,7 @@ def release() -> None:
 def serve(descriptor: int) -> None:
     """Fork a child whenever the client asks, and report the child's exit status. Runs in the server process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the client handles Ctrl-C and then ends these processes
+    allocator.keep_freed_memory()  # as for the networks that run in the benchmark's own processes
     connection = Connection(descriptor)
     os.set_inheritable(descriptor, False)
     with contextlib.suppress(EOFError, OSError):

@@ -7,6 +7,7 @@ from pathlib import Path
 from oasis.benchmark.inputs import Clip, hash_if_readable
 from oasis.benchmark.protocol import Protocol
 from oasis.data.outputs import record_path
+from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.upscale.job import RECORD
 
@@ -21,7 +22,7 @@ def upscale_record(loaded: LoadedModel, protocol: Protocol, clip: Clip, out: Pat
             "source_sha256": hash_if_readable(clip.lq),
             "dtype": protocol.dtype,
         }
-        if loaded.capabilities.is_oasis:
+        if isinstance(loaded.model, Oasis):
             expected["heads"] = [", ".join(head.name for head in layer) for layer in loaded.model.dit.patterns]
         is_same_run = expected.items() <= record.items() and record["device"].startswith(loaded.model.device.type)
         if is_same_run and not record.get("restarted") and _has_same_chunks(record, loaded, protocol, clip):

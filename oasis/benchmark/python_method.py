@@ -119,7 +119,7 @@ class IsolatedMethod(_PythonMethod):
 def _load(model: loader.Model, title: str, device: str, dtype: str | None, *, isolated: bool) -> LoadedModel:
     loaded = _load_leniently(model, {"device": device, "name": title, "dtype": dtype}, isolated=isolated)
     if dtype is None and device != "cpu" and is_diffusion_model(loaded):
-        return loader.load(loaded, device=device, dtype=diffusion_dtype(device))
+        return replace(loaded, model=loader.load(loaded, device=device, dtype=diffusion_dtype(device)).model)
     return loaded
 
 

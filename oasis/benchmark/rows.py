@@ -87,6 +87,11 @@ class Row:
                 self.misaligned.add(clip)
         return missing
 
+    def is_cached(self, clip: str) -> bool:
+        """Return whether the cache has all results of a clip that was scored."""
+        job = self.clip_job(clip)
+        return all(self.scores.cache.get(job, metric, self.scores.hashes[clip]) for metric in job.measures)
+
     def scored_outputs(self) -> dict[str, Path]:
         """Return the outputs that have a score."""
         scored = {score.clip for score in self.scores.scores() if score.status == "ok"}

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from oasis.cli.models import add_model_options, model_options
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
 from oasis.errors import UserError
+from oasis.runs import allocator
 from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ def _bench(args: argparse.Namespace) -> int:
     inputs, and measures quality by each test set's protocol, runtime and FLOPs. A provisional table of ten frames per
     clip comes first. Run the same command again to resume after an interruption.
     """
+    allocator.keep_freed_memory()  # before torch makes its first tensor
     from tqdm import tqdm
 
     from oasis.benchmark.request import BenchRequest
