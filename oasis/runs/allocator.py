@@ -1,6 +1,7 @@
 """Make the C allocator reuse freed memory, instead of asking the kernel for fresh pages for every tensor."""
 
 import ctypes
+import os
 import platform
 
 _M_TRIM_THRESHOLD = -1
@@ -14,12 +15,20 @@ KEPT_BYTES = 256 * 2**20
 def keep_freed_memory() -> bool:
     """Let this process reuse the memory of freed tensors, which saves a page fault for every 4 KB.
 
-    The setting lasts until the process ends, so it is meant for worker processes.
+    Tensors above `LARGEST_KEPT_BLOCK` get huge pages instead, if this is called before torch's first tensor, or in the
+    parent process. The settings last until the process ends, so libraries should apply them only in their workers.
 
     Returns:
         Whether the allocator accepted the setting. Only glibc's does.
     """
     if platform.libc_ver()[0] != "glibc":
         return False
+    os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
     mallopt = ctypes.CDLL(None).mallopt
     return bool(mallopt(_M_MMAP_THRESHOLD, LARGEST_KEPT_BLOCK) and mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES))
+
+
+def release_freed_memory() -> None:
+    """Return the free parts of the heap to the kernel, before work that needs blocks of other sizes."""
+    if platform.libc_ver()[0] == "glibc":
+        ctypes.CDLL(None).malloc_trim(0)

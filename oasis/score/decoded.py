@@ -11,8 +11,8 @@ from oasis.video.source import has_high_bit_depth
 from oasis.video.upright import Pixels
 
 Rgb = Pixels
-CACHED_BYTES = 300_000_000
-"""Bytes of a clip that stay in memory: enough for REDS4's 100 frames of 1280x720."""
+CACHED_BYTES = 100_000_000
+"""Bytes of a clip that stay in memory: enough for 36 frames of 1280x720."""
 
 
 class DecodedClip:

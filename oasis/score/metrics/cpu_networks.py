@@ -115,9 +115,14 @@ def _image_moments(x: Image, y: Image) -> Float[Tensor, "4 3"]:
 def clip_embedding(resnet: Any, image: Image) -> Float[Tensor, "1 e"]:
     """Return the output of CLIP's ResNet for a normalised image."""
     stem = [Convolution(getattr(resnet, f"conv{n}"), getattr(resnet, f"bn{n}")).with_relu() for n in (1, 2, 3)]
-    blocks = itertools.chain(resnet.layer1, resnet.layer2, resnet.layer3, resnet.layer4)
-    layers = [*stem, average_pool(2), *map(_bottleneck, blocks)]
+    layers = [*stem, average_pool(2), *map(_bottleneck, [*resnet.layer1, *resnet.layer2, resnet.layer3[0]])]
     strips = [strip for index, strip in run_layers(layers, as_strip(image)) if index == len(layers) - 1]
+    del layers
+    # From here on a feature map is smaller than the prepared weights, so the blocks run one after the other.
+    for layer in map(_bottleneck, [*resnet.layer3[1:], *resnet.layer4]):
+        inputs, strips = strips, []
+        while inputs:
+            strips += layer([inputs.pop(0)], not inputs)
     return resnet.attnpool(as_batch(torch.cat(strips)))
 
 

@@ -117,7 +117,7 @@ def dis_flow(
 ) -> Float32[ndarray, "h w 2"]:
     """Return OpenCV's DIS flow (dx, dy) in pixels of two grey images, preset medium.
 
-    Pass one `dis_estimator` for all frames of a clip to reuse its buffers. Raises ValueError if a side is below 32.
+    Pass one `dis_estimator` to several calls to reuse its buffers. Raises ValueError if a side is below 32.
     """
     check_frame_size("OpenCV's flow", OPENCV_SIDE, *first.shape)
     if estimator is None or min(first.shape) < _DIS_PRESET_SIDE:

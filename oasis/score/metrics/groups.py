@@ -13,6 +13,7 @@ from PIL import Image
 
 from oasis import video
 from oasis.data import weights
+from oasis.runs import allocator
 from oasis.score import failed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
 from oasis.score.registry import Example
@@ -43,6 +44,7 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
             errors[name] = failed_checks.FailedCheck(failure)
         else:
             groups.setdefault(_group_key(name), []).append(name)
+    allocator.release_freed_memory()  # of the alignment check and of the previous clip
     meters = [group for members in groups.values() for group in _make_together(members, setting, errors)]
     return meters, errors
 

@@ -21,10 +21,13 @@ from oasis.score.metrics import torchscript
 
 
 def load_tensors(path: Path) -> Any:
-    """Read tensors from a safetensors, torch or TorchScript file, without executing code from it."""
+    """Read tensors from a safetensors, torch or TorchScript file, without executing code from it.
+
+    Where the format allows, a tensor takes no memory until it is used.
+    """
     if path.suffix == ".safetensors":
         return load_file(path)
-    return torchscript.read_state_dict(path) if torchscript.is_torchscript(path) else read_pth(path)
+    return torchscript.read_state_dict(path) if torchscript.is_torchscript(path) else read_pth(path, mmap=True)
 
 
 def fill_network(network: nn.Module, state: dict[str, Tensor]) -> nn.Module:

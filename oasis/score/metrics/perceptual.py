@@ -22,8 +22,9 @@ from torch import Tensor, nn
 
 from oasis.data import weights
 from oasis.errors import UserError
+from oasis.runs import allocator
 from oasis.score import registry
-from oasis.score.metrics import cpu_networks, niqe
+from oasis.score.metrics import costs, cpu_networks, niqe
 from oasis.score.metrics.feature_cache import with_cached_gt
 from oasis.score.metrics.loading import (
     clip_importable,
@@ -39,6 +40,8 @@ from oasis.video.source import frame_arrays
 
 COMPARED_FRAMES = 4
 """Number of evenly spaced frames that `distances_between_files` compares."""
+_RELEASE_SECONDS = 2.0
+"""A network that takes longer for a frame starts with a trimmed heap, which lowers the peak memory at little cost."""
 Score = Callable[[Frame, Frame | None], float]
 Distance = Callable[[Float[Tensor, "1 3 h w"], Float[Tensor, "1 3 h w"]], Float[Tensor, ""]]
 
@@ -107,10 +110,14 @@ def _make_score(name: str, setting: Setting) -> Score:
     else:
         network = _pyiqa_metric(name.removesuffix("@pyiqa"), device)
     rows, columns = scored_region(name, setting)
+    is_large = device == "cpu" and costs.seconds(name, 1, setting.height, setting.width) > _RELEASE_SECONDS
 
     def score(output: Frame, reference: Frame | None) -> float:
         inputs = [output] if metric.needs == "nothing" else [output, known(reference)]
-        return float(network(*(frame.tensor[..., rows, columns].to(device) for frame in inputs)))
+        if is_large:
+            allocator.release_freed_memory()
+        # A frame would keep its tensor, and the temporal metrics keep the frame.
+        return float(network(*(Frame(frame.rgb).tensor[..., rows, columns].to(device) for frame in inputs)))
 
     return score
 
@@ -162,7 +169,7 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
     with clip_importable():
         from pyiqa.archs import clip_model, clipiqa_arch
     with naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]):
-        network = clip_model.build_model(load_tensors(path)).float()
+        network = _build_clip(clip_model.build_model, load_tensors(path))
         network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
         with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
             metric = clipiqa_arch.CLIPIQA().eval().to(device)
@@ -172,12 +179,27 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
     return metric
 
 
+def _build_clip(build: Callable[[dict[str, Tensor]], Any], state: dict[str, Tensor]) -> Any:
+    """Return `build(state).float()` without a second copy of the weights. `build` rounds most of them to float16."""
+    with torch.device("meta"):
+        network = build({name: tensor.to("meta") for name, tensor in state.items()})
+    used = {name: state[name] for name in network.state_dict() if name in state}
+    for name, parameter in network.named_parameters():
+        if parameter.dtype == torch.float16:
+            used[name].data.copy_(used[name].half())
+    for block in network.transformer.resblocks:
+        block.attn_mask = network.build_attention_mask()
+    return fill_network(network, used)
+
+
 def _encode_prompts_once(clip: Any, prompts: Tensor) -> None:
     """Replace CLIP's text encoder, which has 250 MB of weights, with its output."""
     with exact_inference():
         embeddings = clip.encode_text(prompts)
     clip.encode_text = lambda _: embeddings
     del clip.transformer, clip.token_embedding
+    for tensor in itertools.chain(clip.parameters(), clip.buffers()):
+        tensor.data = tensor.clone()  # releases the mapped file
 
 
 def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) -> Float[Tensor, "b e"]:

@@ -174,20 +174,18 @@ def _exact_motion(setting: Setting) -> Callable[[int, FramePair, FramePair], Vis
 
 
 def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
-    if protocol.by == "dis":
-        dis = flow.dis_estimator()
-    else:
+    if protocol.by != "dis":
         weights = flow.TORCHVISION if protocol.by == "raft" else flow.THINGS
         sees = RANGE_DIVIDED_TWICE if protocol.by == "raft-exact" else (-1.0, 1.0)
         raft = flow.Raft(network=flow.load_raft(weights, setting.device), sees=sees, device=setting.device)
 
-    def find(first: Frame, second: Frame) -> Float32[ndarray, "h w 2"]:
-        if protocol.by == "dis":
-            return flow.dis_flow(first.grey, second.grey, dis)
-        return raft(protocol.image(first), protocol.image(second))
-
     def estimate(first: Frame, second: Frame) -> VisibleMotion:
-        forward, backward = find(first, second), find(second, first)
+        if protocol.by == "dis":
+            dis = flow.dis_estimator()
+            forward, backward = flow.dis_flow(first.grey, second.grey, dis), flow.dis_flow(second.grey, first.grey, dis)
+        else:
+            images = protocol.image(first), protocol.image(second)
+            forward, backward = raft(*images), raft(*reversed(images))
         return VisibleMotion(forward, occlusion_mask(forward, backward))
 
     def follow(number: int, before: FramePair, now: FramePair) -> VisibleMotion:
