@@ -19,9 +19,9 @@ def keep_freed_memory() -> bool:
     parent process. The settings last until the process ends, so libraries should apply them only in their workers.
 
     Returns:
-        Whether the allocator accepted the setting. Only glibc's does.
+        Whether anything was changed: only with glibc, and not if `$GLIBC_TUNABLES` configures its allocator.
     """
-    if platform.libc_ver()[0] != "glibc":
+    if platform.libc_ver()[0] != "glibc" or "glibc.malloc." in os.environ.get("GLIBC_TUNABLES", ""):
         return False
     os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
     mallopt = ctypes.CDLL(None).mallopt

@@ -97,12 +97,7 @@ def _make_score(name: str, setting: Setting) -> Score:
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)
     if metric.name.startswith("lpips@"):
-        net: Literal["alex", "vgg"] = "vgg" if name == "lpips@vgg" else "alex"
-        network = lpips_network(net, device)
-        if device == "cpu":
-            network = partial(
-                cpu_networks.lpips, _load_lpips(net, *paths, device), weights.hash_weights(*metric.weights)
-            )
+        network = _lpips_to_gt("vgg" if name == "lpips@vgg" else "alex", metric.weights[0], device)
     elif name == "dists@pyiqa":
         network = with_cached_gt(_load_dists(*paths, device), weights.hash_weights("vgg16"))
     elif name in _NETWORKS:
@@ -120,6 +115,13 @@ def _make_score(name: str, setting: Setting) -> Score:
         return float(network(*(Frame(frame.rgb).tensor[..., rows, columns].to(device) for frame in inputs)))
 
     return score
+
+
+def _lpips_to_gt(net: Literal["alex", "vgg"], backbone: str, device: str) -> Distance:
+    if device != "cpu":
+        return lpips_network(net, device)
+    network = _load_lpips(net, weights.find_weights(backbone), device)
+    return partial(cpu_networks.lpips, network, weights.hash_weights(backbone))
 
 
 @functools.cache
@@ -198,8 +200,7 @@ def _encode_prompts_once(clip: Any, prompts: Tensor) -> None:
         embeddings = clip.encode_text(prompts)
     clip.encode_text = lambda _: embeddings
     del clip.transformer, clip.token_embedding
-    for tensor in itertools.chain(clip.parameters(), clip.buffers()):
-        tensor.data = tensor.clone()  # releases the mapped file
+    fill_network(clip, {name: tensor.clone() for name, tensor in clip.state_dict().items()})  # unmaps the file
 
 
 def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) -> Float[Tensor, "b e"]:

@@ -1,0 +1,133 @@
+"""Measure CPU time per frame and peak memory of metrics on one thread, beside pyiqa and another checkout of OASIS.
+
+Each measurement has its own process. Frames are 1280x720 with ground truth, and 2560x1440 without.
+
+Arguments:
+    clip               a video or a folder of frames, which are resized
+    --metrics NAMES    metrics, separated by commas (default: five expensive ones)
+    --baseline FOLDER  another checkout, such as one made by `git worktree add`
+    --seconds N=5      stop scoring further frames after this time; the median is reported
+    --side ours|baseline|pyiqa  measure one metric in this process, and print the result as JSON
+    --csv OUT.csv      also write the rows to this file
+"""
+
+import itertools
+import json
+import os
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from unittest import mock
+
+import numpy as np
+import pandas as pd
+import torch
+from PIL import Image
+from scripts import append_rows, run_script, software_and_cores
+
+from oasis import video
+from oasis.data.weights import find_weights
+from oasis.errors import UserError
+from oasis.runs import limits
+from oasis.score import registry
+from oasis.score.metrics import groups, loading, perceptual
+from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
+
+IN_PYIQA = ("niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
+DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", *IN_PYIQA)
+MAX_FRAMES = 6
+
+
+def reference_score(name: str) -> Callable[[Frame, Frame], float]:
+    """Return the unchanged forward pass of pyiqa (for LPIPS, of the lpips package) with our weight files."""
+    paths = [find_weights(weight) for weight in registry.find(name).weights]
+    if name == "niqe@basicsr":
+        from pyiqa.archs.niqe_arch import calculate_niqe
+
+        pristine = {key: torch.from_numpy(np.load(paths[0])[key]) for key in ("mu_pris_param", "cov_pris_param")}
+        return lambda output, _: float(calculate_niqe(output.tensor, color_space="ycbcr", **pristine))
+    if name == "clipiqa@pyiqa":
+        with loading.clip_importable():
+            from pyiqa.archs import clip_model, clipiqa_arch
+        clip = clip_model.build_model(loading.load_tensors(paths[0])).float()
+        with mock.patch.object(clipiqa_arch, "load", return_value=clip):
+            network = clipiqa_arch.CLIPIQA().eval()
+        return lambda output, _: float(network(output.tensor))
+    distance = perceptual._load_dists(*paths, "cpu") if name == "dists@pyiqa" else perceptual.lpips_network("alex")
+    return lambda output, gt: float(distance(output.tensor, gt.tensor))
+
+
+def make_meter(name: str, side: str, setting: Setting) -> Meter:
+    if side == "pyiqa":
+        return Framewise({name: reference_score(name)}, setting)
+    if side == "ours":
+        from oasis.runs import allocator  # the baseline may lack it
+
+        allocator.keep_freed_memory()
+    meters, errors = groups.make_meters([name], setting)
+    if errors:
+        raise UserError(str(errors[name]))
+    return meters[0].meter
+
+
+def measure(clip: Path, name: str, side: str, seconds: int) -> dict[str, object]:
+    width, height = size = (1280, 720) if registry.find(name).needs_gt else (2560, 1440)
+    images = [Image.fromarray(rgb) for rgb in itertools.islice(video.frame_arrays(clip), MAX_FRAMES)]
+    idle = limits.peak_memory()
+    meter = make_meter(name, side, Setting(clip=clip.stem, frames=len(images), height=height, width=width))
+    times: list[float] = []
+    for number, image in enumerate(images):
+        output, gt = (Frame(np.array(image.reduce(factor).resize(size))) for factor in (2, 1))
+        start = time.process_time()
+        meter.add(output, gt)
+        if number or not isinstance(meter, Pairwise):
+            times.append(time.process_time() - start)
+        if sum(times) > seconds:
+            break
+    result = meter.result()[name]
+    if not result.series:
+        raise UserError(f"{name} scores whole clips; choose a metric of frames or of pairs of frames")
+    return {
+        "size": f"{width}x{height}",
+        "frames": len(times),
+        "seconds": round(statistics.median(times), 3),
+        "idle_mb": round(idle / 1e6),
+        "peak_mb": round(limits.peak_memory() / 1e6),
+        "first_value": result.series[0],
+    }
+
+
+def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline: Path | None) -> dict[str, object]:
+    environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
+    if side == "baseline":
+        environment["PYTHONPATH"] = str(baseline)
+    command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
+    process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
+    if process.returncode:
+        raise UserError(f"{name} could not be measured ({side})")
+    return {"metric": name, "side": side, **json.loads(process.stdout.splitlines()[-1])}
+
+
+def profile_metrics(
+    clip: str, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
+) -> None:
+    names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
+    if side:
+        print(json.dumps(measure(Path(clip), names[0], side, seconds)))
+        return
+    if baseline and not (baseline / "oasis").is_dir():
+        raise UserError(f"--baseline is {baseline}, which has no folder oasis; pass the root of a checkout")
+    rows = []
+    for name in names:
+        sides = itertools.compress(("baseline", "ours", "pyiqa"), (baseline, True, name in IN_PYIQA))
+        rows += [measure_in_process(Path(clip), name, one, seconds, baseline) for one in sides]
+    table = pd.DataFrame(rows)
+    print(table.to_string(index=False))
+    append_rows(csv, table.assign(**software_and_cores("torch", "pyiqa")))
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_script(__doc__, profile_metrics, ("metric", "side", "seconds", "peak_mb")))
