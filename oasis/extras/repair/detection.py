@@ -13,6 +13,7 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from numpy import ndarray
 
+from oasis.extras.repair.flashes import is_flash
 from oasis.extras.repair.quality import FrameQuality, measure_quality
 from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_images
@@ -94,6 +95,9 @@ class Survey:
 
     def _classify_frame(self, window: Sequence[_AnalysedFrame | None], number: int) -> None:
         """Judge frame `number`, which is at the centre of the window."""
+        # Flashes are left out before any test, so that none takes them, or the frames between them, for damage.
+        qualities = [other.quality if other else None for other in window]
+        window = [None if is_flash(qualities, index) else other for index, other in enumerate(window)]
         middle = window[LONGEST_DEFECT]
         if middle is None:
             return

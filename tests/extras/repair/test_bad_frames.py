@@ -9,6 +9,8 @@ from numpy import ndarray
 
 from oasis.data import builtin
 from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_frames
+from oasis.extras.repair.flashes import is_flash
+from oasis.extras.repair.quality import measure_quality
 from oasis.extras.repair.run import plan_stretches
 from oasis.video import pixels
 
@@ -119,6 +121,37 @@ def test_good_videos_have_no_bad_frames(clean_frames: Frames) -> None:
     assert survey_frames([*clean_frames[:12], *other]).bad == {} and survey_frames(
         [*clean_frames[:12], *other]
     ).cuts == [12]
+
+
+def dim(frames: Frames) -> ndarray:
+    return (0.35 * frames + np.random.default_rng(0).normal(0, 2, frames.shape)).clip(0, 255)
+
+
+@pytest.mark.parametrize("gain", [1.6, 3, 12, (2, 3, 5)])
+@pytest.mark.parametrize("first_row", [0, 64])
+@pytest.mark.parametrize("lit", [[11], [10, 12], [4, 9, 14, 15], [9, 10, 11, 12, 13]])
+def test_flashes_and_the_frames_between_them_are_good(
+    clean_frames: Frames, gain: float | tuple[float, ...], first_row: int, lit: list[int]
+) -> None:
+    frames = dim(clean_frames)
+    frames[lit, first_row:] *= gain
+    assert survey_frames(frames.clip(0, 255).astype(np.uint8)).bad == {}
+
+
+def test_static_in_a_dim_scene_is_no_flash(clean_frames: Frames) -> None:
+    frames = dim(clean_frames[:7]).astype(np.uint8)
+    frames[2] *= 2
+    frames[4] = np.random.default_rng(0).integers(0, 256, frames[4].shape)
+    qualities = list(map(measure_quality, frames))
+    assert [number for number in range(7) if is_flash(qualities, number)] == [2]
+
+
+@pytest.mark.parametrize("damage", [noisy, ruined, np.zeros_like])
+def test_damage_near_a_flash_is_found(clean_frames: Frames, damage: Callable[[ndarray], ndarray]) -> None:
+    frames = dim(clean_frames).astype(np.uint8)
+    frames[8] *= 2
+    frames[11] = damage(frames[11])
+    assert list(survey_frames(frames).bad) == [11]
 
 
 def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
