@@ -10,9 +10,11 @@ import torch
 from torch import Tensor
 
 from oasis.model.memory import free_bytes
+from oasis.runs import limits
 
 CPU_BUDGET = 2**28
 """The bytes of features that stay in the memory of a CPU."""
+_RELEASE_EVERY = 4  # spilled tensors
 
 
 def memory_budget(device: torch.device) -> int:
@@ -55,6 +57,7 @@ class SpillingStack:
                 "space there, or set TMPDIR to a folder on another disk",
             ) from error
         self._entries.append(_Spilled(torch.empty_like(dense, device="meta"), tensor.device))
+        self._release_gaps(tensor.device)
 
     def pop(self) -> Tensor:
         """Remove the last tensor, and return it bit-identically and in the same memory format."""
@@ -67,6 +70,7 @@ class SpillingStack:
         self._file.readinto(_bytes_of(tensor))
         self._file.seek(start)
         self._file.truncate()
+        self._release_gaps(entry.device)
         return tensor.to(entry.device)
 
     def close(self) -> None:
@@ -74,6 +78,11 @@ class SpillingStack:
         if self._file is not None:
             with contextlib.suppress(OSError):  # a write that has failed is tried again
                 self._file.close()
+
+    def _release_gaps(self, device: torch.device) -> None:
+        """Return the gaps in the heap to the system; over a long clip they would add up."""
+        if device.type == "cpu" and len(self._entries) % _RELEASE_EVERY == 0:
+            limits.release_memory()
 
 
 def _bytes_of(dense: Tensor) -> memoryview:

@@ -2,7 +2,6 @@
 
 import contextlib
 import copy
-import random
 import sys
 import threading
 from collections import deque
@@ -11,10 +10,10 @@ from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 
+from oasis.runs.seeding import seeded as seeded
 from oasis.runs.user_code import SHARED_STATE, ImportScope
 
 _Module = TypeVar("_Module", bound=nn.Module)
@@ -24,22 +23,6 @@ _patches: dict[tuple[int, str], dict[object, Any]] = {}
 """For each patched attribute its original value, and then that of each block that has not ended."""
 _INHERITED = object()  # stands for the original value of an attribute that only the class has, such as a method
 _eager_blocks: list[Any] = []
-
-
-@contextlib.contextmanager
-def seeded(seed: int = 0) -> Iterator[None]:
-    """Seed torch, NumPy and `random` for a block, and give the caller's generators back afterwards."""
-    python_state, numpy_state = random.getstate(), np.random.get_state()
-    devices = list(range(torch.cuda.device_count())) if torch.cuda.is_initialized() else []
-    with torch.random.fork_rng(devices=devices):
-        random.seed(seed)
-        np.random.seed(seed)
-        (torch.manual_seed if devices else torch.default_generator.manual_seed)(seed)
-        try:
-            yield
-        finally:
-            random.setstate(python_state)
-            np.random.set_state(numpy_state)
 
 
 @contextlib.contextmanager

@@ -88,6 +88,7 @@ def retry_in_smaller_tiles(
             )
         log(f"{failure}; retrying with tiles of {smaller_tiling}")
         tiling = smaller_tiling
-        cuda_graphs.release_graphs(model)
+        if isinstance(model, torch.nn.Module):
+            cuda_graphs.release_graphs(model)
         if torch.cuda.is_available():
             torch.cuda.empty_cache()

@@ -1,6 +1,9 @@
 """Estimate the memory that upscaling takes, before computing the first frame."""
 
+from collections import deque
 from typing import NamedTuple
+
+from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.keyframes import stream
@@ -8,12 +11,15 @@ from oasis.model.memory import free_bytes, peak_bytes
 from oasis.model.tiling import Tiling
 from oasis.networks.spilling import memory_budget
 from oasis.stack.capabilities import capabilities_of
+from oasis.stack.interface import numbered
+from oasis.stack.network import network
 from oasis.upscale.network import Network
 
 _BYTES_PER_PIXEL = 28
 """Bytes per output pixel during tile blending and rounding: two copies and a weight."""
 _TRACED_LENGTHS = (9, 17)  # the memory for longer clips is extrapolated from these
 _ASSUMED_CHANNELS = 4 * 64  # of a network that cannot be traced: four feature maps at the input size
+_KERNEL_BYTES = 2**27  # code and workspaces that the first call loads
 _ALLOCATOR_FACTOR = 1.5  # resident memory per byte of short-lived tensors
 
 
@@ -50,7 +56,8 @@ def requirements(model: Network, tiling: Tiling | None, frames: int, height: int
     if capabilities.key_frames:
         held += stream.peak_bytes(height, width, model.scale, (tiling or model.tiling(*size)).frames)
     traced = max(per_call, 2) if capabilities.context == "recurrent" else per_call  # the first frame has no state
-    return Requirements(held + _call_bytes(model, size, traced), disk)
+    called = _Streamed(model) if tiling is None and capabilities.upscale_lazily else model
+    return Requirements(_KERNEL_BYTES + held + _call_bytes(called, model.scale, size, traced), disk)
 
 
 def stored_bytes(model: Network, height: int, width: int) -> int:
@@ -59,9 +66,20 @@ def stored_bytes(model: Network, height: int, width: int) -> int:
     return 0 if recurrence is None else recurrence.stored_channels * height * width * model.dtype.itemsize
 
 
-def _call_bytes(model: Network, size: tuple[int, int], frames: int) -> int:
+class _Streamed(nn.Module):
+    """Runs a model as the stack does without a tiling, where each output frame is dropped before the next one."""
+
+    def __init__(self, model: Network) -> None:
+        super().__init__()
+        self.model = model
+
+    def forward(self, lq: Tensor) -> None:
+        deque(network(self.model, lazily=True)(numbered(lq[0].unbind(1))), maxlen=0)
+
+
+def _call_bytes(model: nn.Module, scale: int, size: tuple[int, int], frames: int) -> int:
     def peak(length: int) -> int:
-        assumed = 4 * size[0] * size[1] * (_ASSUMED_CHANNELS + 3 * length * (2 + model.scale**2))
+        assumed = 4 * size[0] * size[1] * (_ASSUMED_CHANNELS + 3 * length * (2 + scale**2))
         return max(network_bytes(model, size, length), assumed)
 
     short, long = _TRACED_LENGTHS
@@ -94,7 +112,7 @@ def tiles_that_fit(model: Network, name: object, size: tuple[int, int], tiling: 
     return tiling
 
 
-def network_bytes(model: Network, size: tuple[int, int], frames: int = 1) -> int:
+def network_bytes(model: nn.Module, size: tuple[int, int], frames: int = 1) -> int:
     """Return the network's peak memory for frames of this size, or 0 if it cannot be traced from shapes alone."""
     try:
         return peak_bytes(model, 1, 3, frames, *size)

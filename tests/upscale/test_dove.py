@@ -14,6 +14,9 @@ from torch import Tensor
 
 from oasis import cli, video
 from oasis.networks.published import dove
+from oasis.stack.build import build_stack
+from oasis.stack.interface import numbered
+from oasis.upscale.memory import requirements
 from oasis.upscale.network import load_network
 
 pytestmark = pytest.mark.slow
@@ -119,6 +122,13 @@ def test_the_steps_of_the_forward_pass(size: tuple[int, int, int], model: dove.D
         clean = SIGNAL**0.5 * noised - (1 - SIGNAL) ** 0.5 * velocity.sample
         expected = model.vae.decode(clean[:, 1:].transpose(1, 2) / 0.7).sample[:, :, :t, : 4 * h, : 4 * w]
     torch.testing.assert_close(model(lq(*size)), expected.clamp(-1, 1), rtol=0, atol=1e-4)
+
+
+def test_without_a_tiling_a_clip_is_one_call(model: dove.Dove, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dove, "LARGEST_TILE", (5, 8, 8))
+    assert requirements(model, None, 10, 16, 16).memory > requirements(model, model.tiling(16, 16), 10, 16, 16).memory
+    outputs = build_stack(model, None)(numbered(mini_dove.clip(10, 16, 16)))
+    torch.testing.assert_close(torch.stack([output.pixels for output in outputs], 1), model(lq(10, 16, 16))[0])
 
 
 def test_weights_are_bfloat16_unless_asked_and_pixels_float32(folder: Path, model: dove.Dove) -> None:

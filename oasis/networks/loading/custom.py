@@ -263,6 +263,8 @@ class CustomNetwork(PublishedNetwork):
         else:
             result = as_tensor(select(self.call(border.add(padded, convention)), convention.output_key))
             layout = convention.output_layout or convention.layout or ""
+            if convention.window and result is not None and result.ndim < len(layout):  # one frame needs no time axis
+                layout = layout.replace("t", "")
             output = None if result is None else from_layout(result, layout)
             output = None if output is None else border.trim(output, convention)
         return self._checked(output, result, padded, count)
