@@ -38,6 +38,7 @@ EXPORTS = {
     "runs": """RecordStore=Store SETTINGS=SETTINGS_FILE key=hash_of_values @agree @record_or_check_settings @sources
         finished=@run_jobs load_or_run_jobs=@run_jobs""",
     "runs.timing": "measure_phases=measure @quantile",
+    "score.clip": "score.workload:score_clips",
     "score.fetch": """bring=download bring_testset=download_testset check=data.check:check_dataset_copy @ready
         needed=resolve_names table=list_downloads tried=check_example Committed=DatasetArchive""",
     "score.metrics": """score.metrics.meter:Frame score.metrics.meter:Meter score.metrics.meter:Result @frames_of

@@ -194,7 +194,7 @@ def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, publ
         assert_mentions(Path("runs/bench", name).read_text(), "fade undefined frame 2")
     monkeypatch.setattr(opencv, "load_opencv", without_opencv)
     result = run({"plain": plain}, metrics="psnr,ewarp@dis-full-occ-x1000", out="other")
-    assert_mentions(str(result), "Not scored Warping")
+    assert_mentions(str(result), "Not scored ewarp")
     assert "libGL" in capsys.readouterr().err
 
 

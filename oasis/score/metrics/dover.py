@@ -24,6 +24,7 @@ from torch import Tensor
 
 from oasis.data import weights
 from oasis.errors import UserError
+from oasis.runs import allocator
 from oasis.score.metrics import dover_network
 from oasis.score.metrics.meter import Frame, Result, Setting, exact_inference
 
@@ -104,6 +105,7 @@ class ViewCollector:
 
     def mean_score(self, network: Callable[[Tensor], Tensor], what: str, *views: View) -> float:
         """Return the mean score of the concatenated views; raise UserError, naming `what`, if it is not finite."""
+        allocator.release_freed_memory()  # what other metrics freed would add to the peak
         pixels = np.concatenate([self._pixels[view] for view in views])
         clip = rearrange(torch.from_numpy(pixels), "t h w c -> c t h w").to(self._setting.device)
         with exact_inference():

@@ -240,7 +240,7 @@ def _means_undefined(error: Exception, frames: FramePair) -> bool:
     """Return whether an error stands for an undefined score: a numerical one, or the rejection of a flat frame."""
     if isinstance(error, UserError) or is_out_of_memory(error):
         return False
-    if isinstance(error, (ArithmeticError, np.linalg.LinAlgError, torch.linalg.LinAlgError)):
+    if isinstance(error, (ArithmeticError, np.linalg.LinAlgError, torch.linalg.LinAlgError)):  # type: ignore[attr-defined]
         return True
     if isinstance(error, ValueError) and str(error) == "math domain error":
         return True

@@ -42,7 +42,7 @@ def install_stand_ins(folder: Path) -> None:
         WEIGHTS["dover"], sha256=files.sha256(folder / "DOVER.pth"), sources=on_the_hub
     )
     for metric in registry.metrics_of_family("dover"):
-        example = dataclasses.replace(metric.example, sha256=files.sha256(folder / "17734.mp4"))
+        example = metric.example and dataclasses.replace(metric.example, sha256=files.sha256(folder / "17734.mp4"))
         registry.METRICS[metric.name] = dataclasses.replace(metric, example=example)
     for name in ("vgg16", "realesr-general-x4v3"):  # the mirror lacks the first, and may have the second converted
         WEIGHTS[name] = dataclasses.replace(WEIGHTS[name], sources=())
