@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 import torch
 from jaxtyping import Float
@@ -34,7 +34,7 @@ from oasis.runs.timing import comparison
 from oasis.runs.timing.comparison import Seconds, ratios_of
 from oasis.runs.user_code import describe_error
 from oasis.stack.build import upscale_frames
-from oasis.stack.capabilities import capabilities_of
+from oasis.stack.capabilities import Model, capabilities_of
 from oasis.video.regions import WORTHWHILE
 
 HOPELESS = 5
@@ -398,7 +398,7 @@ class Timer:
 def _upscale(model: nn.Module, lq: Float[Tensor, "1 3 t h w"] | Frames, **options: Any) -> None:
     """Run a model as `oasis upscale` does, on a real clip or on a synthetic one, which has no cuts."""
     frames, is_real = (lq, True) if lq.ndim == 4 else (lq[0].transpose(0, 1), False)
-    deque(upscale_frames(model, frames, find_cuts=is_real, check=False, **options), maxlen=0)
+    deque(upscale_frames(cast(Model, model), frames, find_cuts=is_real, check=False, **options), maxlen=0)
 
 
 def _within(clips: Sequence[Frames], pixels: float) -> list[Frames]:
