@@ -6,6 +6,7 @@ Each line of the benchmark gets the time at which it was printed, so that foreca
 is the sum of the resident sizes of all its processes. Disk space is what the working directory's disk lost meanwhile.
 """
 
+import argparse
 import contextlib
 import shutil
 import subprocess
@@ -41,9 +42,10 @@ def watch(run: "subprocess.Popen[str]", peaks: Peaks) -> None:
 
 
 def main() -> int:
+    _, arguments = argparse.ArgumentParser(description=__doc__).parse_known_args()
     start = time.monotonic()
     peaks = Peaks()
-    command = [sys.executable, "-u", "-m", "oasis", "bench", *sys.argv[1:]]
+    command = [sys.executable, "-u", "-m", "oasis", "bench", *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as run:
         threading.Thread(target=watch, args=(run, peaks), daemon=True).start()
         for line in run.stdout or ():

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
 from oasis.networks.loader import LoadedModel
-from oasis.networks.published import dove
 from oasis.profiling.clips import Size
 
 DTYPES = ("float32", "bfloat16", "float16")
@@ -81,7 +80,7 @@ def diffusion_dtype(device: str) -> str:
 
 def is_diffusion_model(loaded: LoadedModel) -> bool:
     """Return whether a model is OASIS or DOVE."""
-    return loaded.capabilities.is_oasis or isinstance(loaded.model, dove.Dove)
+    return loaded.capabilities.is_oasis or loaded.capabilities.prefers_bfloat16
 
 
 def protocol_of(loaded: LoadedModel, tile: str | None = None) -> Protocol:
@@ -93,8 +92,7 @@ def protocol_of(loaded: LoadedModel, tile: str | None = None) -> Protocol:
             frames have chunks as a part of the method.
     """
     capabilities = loaded.capabilities
-    is_dove = isinstance(loaded.model, dove.Dove)
-    has_chunks = bool(capabilities.key_frames) or (capabilities.is_tiled and not is_dove)
+    has_chunks = bool(capabilities.key_frames) or (capabilities.is_tiled and not capabilities.is_scored_whole)
     tiling = loaded.model.tiling(_UNLIMITED, _UNLIMITED) if has_chunks else None
     if tile == WHOLE:
         tiling = tiling if capabilities.key_frames else None  # key frames need their chunks
@@ -107,5 +105,5 @@ def protocol_of(loaded: LoadedModel, tile: str | None = None) -> Protocol:
         max_frames=capabilities.max_frames if capabilities.context == "clip" else None,
         cuts=has_chunks and tiling is not None,
         dtype=str(loaded.model.dtype).removeprefix("torch."),
-        seed=dove.SEED if is_dove else 0,
+        seed=capabilities.seed,
     )

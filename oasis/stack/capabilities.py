@@ -73,6 +73,9 @@ class Capabilities:
         window: How many frames before and after its own a sliding window reads.
         max_frames: The most output frames that one call of the network gives; None for any number.
         is_tiled: Its default chunks and tiles are part of the method, as in diffusion models.
+        is_scored_whole: Its authors score whole clips nevertheless, and use tiles only where memory is short.
+        prefers_bfloat16: Its authors run it in bfloat16.
+        seed: The seed of its published script.
         is_oasis: It is an unchanged `Oasis`, which routes its own attention heads.
         is_user_code: It calls a user's module or function by its `convention`.
         key_frames: Its settings, if it runs on key frames only.
@@ -91,6 +94,9 @@ class Capabilities:
     window: tuple[int, int] = (0, 0)
     max_frames: int | None = None
     is_tiled: bool = False
+    is_scored_whole: bool = False
+    prefers_bfloat16: bool = False
+    seed: int = 0
     is_oasis: bool = False
     is_user_code: bool = False
     key_frames: KeyFrameSettings | None = None

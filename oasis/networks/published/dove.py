@@ -20,6 +20,7 @@ from oasis.networks.base import SCALE, PublishedNetwork
 from oasis.networks.pipelines.cogvideox import CogVideoX
 from oasis.networks.pipelines.loading import DTYPES, DiffusersOptions, load_pipeline, read_config
 from oasis.runs.sections import section
+from oasis.stack.capabilities import Capabilities
 
 LARGEST_TILE = (97, 192, 336)
 """Frames, rows and columns of the input; the authors advise less than 1360x768 pixels of output and 100 frames."""
@@ -44,6 +45,11 @@ class Dove(PublishedNetwork):
         self.scheduler = scheduler
         self.vae.enable_tiling()  # mixes tiles, so it changes pixels; the published results were made with it
         self.register_buffer("prompt", prompt)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the network can do, and how its authors run it."""
+        return self._declare(is_tiled=True, is_scored_whole=True, prefers_bfloat16=True, seed=SEED)
 
     def tiling(self, height: int, width: int) -> Tiling:
         """Return the largest tiles that its authors advise."""
