@@ -3,7 +3,7 @@
 Each measurement has its own process. Frames are 1280x720 with ground truth, and 2560x1440 without.
 
 Arguments:
-    clip               a video or a folder of frames, which are resized
+    --clip PATH        a video or a folder of frames, which are resized
     --metrics NAMES    metrics, separated by commas (default: five expensive ones)
     --baseline FOLDER  another checkout, such as one made by `git worktree add`
     --seconds N=5      stop scoring further frames after this time; the median is reported
@@ -104,7 +104,18 @@ def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline:
     environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
     if side == "baseline":
         environment["PYTHONPATH"] = str(baseline)
-    command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
+    command = [
+        sys.executable,
+        __file__,
+        "--clip",
+        str(clip),
+        "--metrics",
+        name,
+        "--side",
+        side,
+        "--seconds",
+        str(seconds),
+    ]
     process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
     if process.returncode:
         raise UserError(f"{name} could not be measured ({side})")
@@ -112,8 +123,10 @@ def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline:
 
 
 def profile_metrics(
-    clip: str, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
+    clip: str | None, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
 ) -> None:
+    if clip is None:
+        raise UserError("pass a video or a folder of frames with --clip")
     names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
     if side:
         print(json.dumps(measure(Path(clip), names[0], side, seconds)))

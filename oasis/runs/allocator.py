@@ -8,7 +8,7 @@ _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 LARGEST_KEPT_BLOCK = 32 * 2**20
 """Larger blocks go back to the kernel at once. On the heap they would leave gaps that raise the peak memory."""
-KEPT_BYTES = 256 * 2**20
+KEPT_BYTES = 512 * 2**20
 """Free memory at the top of the heap that the process may keep."""
 
 
