@@ -3,7 +3,7 @@
 Each measurement has its own process. Frames are 1280x720 with ground truth, and 2560x1440 without.
 
 Arguments:
-    --clip PATH        a video or a folder of frames, which are resized
+    clip PATH          a video or a folder of frames, which are resized
     --metrics NAMES    metrics, separated by commas (default: five expensive ones)
     --baseline FOLDER  another checkout, such as one made by `git worktree add`
     --seconds N=5      stop scoring further frames after this time; the median is reported

@@ -1,6 +1,7 @@
 """Estimate the time and memory that a metric needs on one CPU thread.
 
-The figures are rounded measurements of benchmarks/profile_metrics.py on an AMD EPYC with AVX2.
+The figures are rounded from measurements at one frame size on an AMD EPYC with AVX2, such as those of
+benchmarks/profilers/profile_metrics.py. Those of LPIPS with VGG, tLP and RAFT's correlation volume are derived.
 """
 
 from typing import NamedTuple
@@ -26,21 +27,28 @@ class Cost(NamedTuple):
 
 
 _COSTS = {
-    "psnr": Cost(0.03, 50),
-    "ssim": Cost(0.1, 100),
-    "lpips": Cost(0.8, 250, 300),
-    "dists": Cost(8.0, 200, 700),
-    "clipiqa": Cost(2.5, 70, 800),
-    "musiq": Cost(4.0, 200, 450),
-    "niqe": Cost(0.1, 40),
-    "dover": Cost(0.02, 50, 1200, 25.0),
-    "ewarp": Cost(0.5, 100),
-    "ewarp_excess": Cost(0.6, 130),
-    "sharpness": Cost(0.02, 30),
+    "psnr": Cost(0.01, 35, 10),
+    "ssim": Cost(0.07, 25, 10),
+    "ms_ssim": Cost(0.15, 90, 200),
+    "gmsd": Cost(0.06, 90, 200),
+    "lpips": Cost(1.05, 220, 350),
+    "lpips@vgg": Cost(17.0, 1500, 400),
+    "tlp": Cost(2.1, 350, 350),
+    "dists": Cost(11.0, 150, 800),
+    "clipiqa": Cost(2.7, 60, 750),
+    "musiq": Cost(3.1, 70, 450),
+    "niqe": Cost(0.075, 25, 100),
+    "dover": Cost(0.02, 30, 950, 105.0),
+    "ewarp": Cost(0.45, 120),
+    "ewarp_excess": Cost(0.48, 130),
+    "tof": Cost(0.58, 100),
+    "flicker": Cost(0.05, 20, 10),
+    "colour": Cost(0.015, 25, 10),
+    "sharpness": Cost(0.02, 20, 10),
 }
 """By protocol or, for all other protocols, by family."""
 _DEFAULT = Cost(0.5, 300, 300)
-_RAFT = Cost(70.0, 1000, 300)
+_RAFT = Cost(77.0, 1200, 300)
 
 
 def seconds(metric_name: str, frames: int, height: int, width: int) -> float:
