@@ -104,18 +104,7 @@ def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline:
     environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
     if side == "baseline":
         environment["PYTHONPATH"] = str(baseline)
-    command = [
-        sys.executable,
-        __file__,
-        "--clip",
-        str(clip),
-        "--metrics",
-        name,
-        "--side",
-        side,
-        "--seconds",
-        str(seconds),
-    ]
+    command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
     process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
     if process.returncode:
         raise UserError(f"{name} could not be measured ({side})")
@@ -123,20 +112,18 @@ def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline:
 
 
 def profile_metrics(
-    clip: str | None, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
+    clip: Path, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
 ) -> None:
-    if clip is None:
-        raise UserError("pass a video or a folder of frames with --clip")
     names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
     if side:
-        print(json.dumps(measure(Path(clip), names[0], side, seconds)))
+        print(json.dumps(measure(clip, names[0], side, seconds)))
         return
     if baseline and not (baseline / "oasis").is_dir():
         raise UserError(f"--baseline is {baseline}, which has no folder oasis; pass the root of a checkout")
     rows = []
     for name in names:
         sides = itertools.compress(("baseline", "ours", "pyiqa"), (baseline, True, name in IN_PYIQA))
-        rows += [measure_in_process(Path(clip), name, one, seconds, baseline) for one in sides]
+        rows += [measure_in_process(clip, name, one, seconds, baseline) for one in sides]
     table = pd.DataFrame(rows)
     print(table.to_string(index=False))
     append_rows(csv, table.assign(**software_and_cores("torch", "pyiqa")))
