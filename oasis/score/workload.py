@@ -17,6 +17,7 @@ WORKER_BYTES = 500_000_000
 """The memory of an idle worker that has imported torch."""
 GPU_WORKER_BYTES = 3_000_000_000
 """The RAM that is set aside for a worker with CUDA's libraries. It is an allowance, not a measurement."""
+_loaded_weights: set[str] = set()
 
 
 def uses_gpu(metric: str, device: str) -> bool:
@@ -44,7 +45,18 @@ def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *,
 
 def score_group(job: ClipJob) -> ClipScores:
     """Score a clip with a group from `split_by_device`. The CPU's group never initialises CUDA."""
+    _make_room_for({weight for name in job.measures for weight in registry.find(name).weights})
     return clip.score_clip(job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu"))
+
+
+def _make_room_for(weights: set[str]) -> None:
+    """Free the networks of earlier jobs before others are loaded, as when a dataset without ground truth follows."""
+    if weights - _loaded_weights and _loaded_weights - weights:
+        from oasis.score.metrics import perceptual  # slow to import, and not needed for PSNR and SSIM
+
+        perceptual.release_networks()
+        _loaded_weights.clear()
+    _loaded_weights.update(weights)
 
 
 def failed_scores(metrics: Sequence[str], reason: object) -> ClipScores:

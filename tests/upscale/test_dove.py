@@ -13,6 +13,8 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from torch import Tensor
 
 from oasis import cli, video
+from oasis.benchmark.protocol import Protocol, protocol_of
+from oasis.networks import loader
 from oasis.networks.published import dove
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
@@ -129,6 +131,10 @@ def test_without_a_tiling_a_clip_is_one_call(model: dove.Dove, monkeypatch: pyte
     assert requirements(model, None, 10, 16, 16).memory > requirements(model, model.tiling(16, 16), 10, 16, 16).memory
     outputs = build_stack(model, None)(numbered(mini_dove.clip(10, 16, 16)))
     torch.testing.assert_close(torch.stack([output.pixels for output in outputs], 1), model(lq(10, 16, 16))[0])
+
+
+def test_the_benchmark_gives_it_whole_clips(folder: Path) -> None:
+    assert protocol_of(loader.load(folder)) == Protocol(seed=dove.SEED)
 
 
 def test_weights_are_bfloat16_unless_asked_and_pixels_float32(folder: Path, model: dove.Dove) -> None:

@@ -124,6 +124,12 @@ def _lpips_to_gt(net: Literal["alex", "vgg"], backbone: str, device: str) -> Dis
     return partial(cpu_networks.lpips, network, weights.hash_weights(backbone))
 
 
+def release_networks() -> None:
+    """Free the networks that this process keeps loaded between clips."""
+    for loader in (_pyiqa_metric, _load_lpips, _load_dists, _load_clipiqa, _load_koniq_network):
+        loader.cache_clear()
+
+
 @functools.cache
 def _pyiqa_metric(family: str, device: str) -> nn.Module:
     """Return pyiqa's module with its default options, which papers use."""
