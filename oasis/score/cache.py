@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "03e18590366e 13bef4ee74b4 350710749642 43fb1e683230 c89c2e433bb4 db8c7ee93afd e4dcac4e3f76"
+ACCEPTED_CODE = "0387e9801558 2028ddc54301 683984aeac14 c154fdb4bac3 c2b4c5e9f860 e49aa4131cbf fac79e822bd2"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

@@ -375,7 +375,10 @@ class _AlignedClips:
             if self.fit != fit:
                 return self._measure_all()
         has_deep_gt = "reference" in hashed and hashed["reference"].high_bit_depth
-        for names, meter in _without_failed(groups, values):
+        # DOVER does its work now, so it comes after the other meters have been freed.
+        groups = sorted(_without_failed(groups, values), key=lambda group: group.names[0].startswith("dover@"))
+        while groups:
+            names, meter = groups.pop(0)
             with _errors_as_results(names, values):
                 values |= _limit_frame_values(meter.result(), has_deep_gt)
         return values, hashed

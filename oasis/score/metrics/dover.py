@@ -6,6 +6,7 @@ VQAssessment/FAST-VQA-and-FasterVQA@8db452e, whose frames are consecutive, becau
 place of its configuration.
 """
 
+import gc
 import itertools
 import math
 import statistics
@@ -25,7 +26,7 @@ from torch import Tensor
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.runs import allocator
-from oasis.score.metrics import dover_network
+from oasis.score.metrics import dover_network, perceptual
 from oasis.score.metrics.meter import Frame, Result, Setting, exact_inference
 
 SIDE = 224
@@ -139,6 +140,9 @@ class DoverMeter(ViewCollector):
 
     def result(self) -> dict[str, Result]:
         """Return the mean over the draws of each metric."""
+        if self._setting.device == "cpu":  # loading them again takes a twentieth of DOVER's time
+            perceptual.release_networks()
+            gc.collect()
         raw_by_view = {
             view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
             for view in self._pixels
