@@ -161,6 +161,7 @@ def test_deleted_outputs_are_made_again_only_for_a_new_metric(align):
     assert set(scores(deleting(metrics="psnr,sharpness,ssim"))) > set(scores(first)) and calls == [3, 4, 5] * 2
 
 
+@pytest.mark.slow
 def test_jobs_that_name_some_frames_score_those_frames_of_the_whole_clip():
     def whole_clip(frames):
         return torch.nn.functional.interpolate(0.9 * frames + 0.1 * frames.mean(0), scale_factor=4, mode="bilinear")

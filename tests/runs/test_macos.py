@@ -61,7 +61,14 @@ def test_only_the_modules_with_a_fallback_use_such_calls():
     users = {
         path.relative_to(package).as_posix() for path in package.rglob("*.py") if calls.search(path.read_text("utf-8"))
     }
-    assert users == {"compat/_exports.py", "runs/limits.py", "runs/timing/machine.py", "train/shards.py"}
+    assert users == {
+        "compat/_exports.py",
+        "runs/allocator.py",
+        "runs/limits.py",
+        "runs/timing/machine.py",
+        "score/devices.py",
+        "train/shards.py",
+    }
 
 
 @pytest.mark.slow

@@ -397,6 +397,9 @@ class Timer:
 
 def _upscale(model: nn.Module, lq: Float[Tensor, "1 3 t h w"] | Frames, **options: Any) -> None:
     """Run a model as `oasis upscale` does, on a real clip or on a synthetic one, which has no cuts."""
+    if not hasattr(model, "tiling"):  # a variant that only ranks, such as one with hooks, never meets the stack
+        torch.no_grad()(model)(lq)
+        return
     frames, is_real = (lq, True) if lq.ndim == 4 else (lq[0].transpose(0, 1), False)
     deque(upscale_frames(cast(Model, model), frames, find_cuts=is_real, check=False, **options), maxlen=0)
 
