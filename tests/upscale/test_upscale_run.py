@@ -307,11 +307,11 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
-def test_on_cuda_whole_frames_are_computed_in_bfloat16(tmp_path: Path) -> None:
+def test_on_cuda_the_default_tiles_are_computed_in_bfloat16(tmp_path: Path) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", moving(3, 50, 90))
     assert main(["upscale", str(source), str(tmp_path / "out.mkv"), "--model", str(model)]) == 0
     record = json.loads((tmp_path / "out.mkv.json").read_text())
-    assert (record["dtype"], record["tiles"]) == ("bfloat16", ["17x50x90"])
+    assert (record["dtype"], record["tiles"]) == ("bfloat16", ["17x48x80"])
     assert not torch.backends.cudnn.allow_tf32  # who asks for float32 gets it in convolutions, too
 
 
