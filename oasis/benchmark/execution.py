@@ -33,6 +33,8 @@ from oasis.score import workload
 from oasis.score.devices import torch_threads
 
 PROGRESS_SECONDS = 60
+_DISK_FULL = (os.strerror(errno.ENOSPC), f"ffmpeg failed (status {256 - errno.ENOSPC},")
+"""How a full disk shows in an error. ffmpeg leaves only its exit status if its log is on that disk."""
 
 
 class Execution:
@@ -209,6 +211,6 @@ def _upscale(method: Method, clip: Clip, threads: int) -> Output | ValueError:
     except ValueError as error:
         if is_out_of_memory(error) or "MemoryError" in str(error):
             raise MemoryError(one_line(error)) from error
-        if os.strerror(errno.ENOSPC) in str(error):
+        if any(sign in str(error) for sign in _DISK_FULL):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(clip.work)) from error
         return error if type(error) in (UserError, ValueError) else UserError(one_line(error))
