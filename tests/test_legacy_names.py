@@ -6,7 +6,9 @@ import hashlib
 import importlib
 import sys
 from fractions import Fraction
+from importlib.machinery import ModuleSpec
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -292,3 +294,14 @@ def test_records_take_their_former_fields(tmp_path: Path) -> None:
     fields = {name: getattr(described, name) for name in names}
     source = video.Source(**fields, streams=(), codec="ffv1", rotation=90, mirrored=False)
     assert (source.width, source.codec, source.decoder, source.rotation) == (24, "ffv1", "ffv1", 90)
+
+
+def test_a_loader_that_serves_many_modules_is_left_unchanged(monkeypatch):
+    """pytest has such a loader for the installed package. A wrapper per import would exceed the recursion limit."""
+    (ours,) = (finder for finder in sys.meta_path if type(finder).__module__ == "oasis.compat.names")
+    shared = SimpleNamespace(exec_module=print, find_spec=lambda name, path: ModuleSpec(name, shared))
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "meta_path", [ours, shared])
+        spec = ours.find_spec("oasis.benchmark.inputs")
+    assert spec.loader.exec_module is not print
+    assert shared.exec_module is print

@@ -6,7 +6,7 @@ import os
 import shutil
 import time
 import warnings
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -72,6 +72,7 @@ class Execution:
             UserError: If a method fails on its first clip.
             OSError: If the disk is full.
         """
+        self._announce_clips()
         self._order.prepare()
         yield from self._submit_ready()
         for task, outcome in self.executor.results():
@@ -83,6 +84,14 @@ class Execution:
             if finished or time.monotonic() > self._last_report + PROGRESS_SECONDS:
                 self._report_progress(self._row_of(job.item))
             yield from finished
+
+    def _announce_clips(self) -> None:
+        clips = defaultdict[Method, list[Clip]](list)
+        for item in (job.item for job in self.forecast.jobs if job.kind == "upscale"):
+            row = self._row_of(item)
+            clips[row.method].append(row.clips[item.clip])
+        for method, expected in clips.items():
+            method.expect(expected)
 
     def _row_of(self, item: Item) -> Row:
         return self._rows[item.dataset, item.method]

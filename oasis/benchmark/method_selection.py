@@ -10,7 +10,8 @@ from pathlib import Path
 from oasis import networks
 from oasis.benchmark import network_choices
 from oasis.benchmark.command_method import INPUT, OUTPUT, CommandMethod
-from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod, OutputsMethod
+from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.outputs_method import OutputsMethod
 from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError

@@ -1,11 +1,8 @@
 """The interface and output cache of a benchmark method, and the methods that need no user code."""
 
-import contextlib
 import secrets
 import shutil
-import warnings
 from abc import ABC, abstractmethod
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
@@ -14,17 +11,16 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 import torch
 
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.benchmark import inference, isolation, legacy_outputs
-from oasis.benchmark.datasets import ClipSize, Dataset, is_lossy, plain_name
+from oasis.benchmark.datasets import ClipSize, Dataset
 from oasis.benchmark.drift_check import recorded_drift
 from oasis.benchmark.inference import Written
-from oasis.benchmark.inputs import Clip, Selection, copy_frames, hash_if_readable
+from oasis.benchmark.inputs import Clip, hash_if_readable
 from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.protocol import DEFAULTS, Overrides, Protocol, protocol_of
 from oasis.benchmark.request import Log
 from oasis.benchmark.stopwatch import Elapsed
-from oasis.data import clips, layout
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
@@ -33,7 +29,6 @@ from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.upscale.memory import requirements
-from oasis.video import folders
 
 T = TypeVar("T")
 
@@ -102,9 +97,7 @@ class Method(ABC):
             return cached
         folder = clip.output_path(self.name).parent
         folder.mkdir(parents=True, exist_ok=True)
-        path, elapsed, computed = (
-            self._write_selection(clip, clip.selection) if clip.selection else self.write_output(clip)
-        )
+        path, elapsed, computed = self.write_output(clip)
         record = self._cache_key(clip) | {
             "path": str(path.relative_to(folder)),
             "made": hash_if_readable(path),
@@ -113,15 +106,6 @@ class Method(ABC):
         }
         self._records(clip).put(clip.stem, record)
         return self._output_of(record, clip)
-
-    def _write_selection(self, clip: Clip, selection: Selection) -> Written:
-        path = self.output(selection.clip, warnings.warn).path
-        assert path is not None
-        return self._copy(path, selection.frames, clip)
-
-    def _copy(self, path: Path, frames: Sequence[int], clip: Clip) -> Written:
-        target = clip.output_path(self.name, suffix="") / "frames"  # `copy_frames` keeps a record beside its result
-        return Written(copy_frames(path, frames, target, clip.matrix))
 
     def cached_output(self, clip: Clip) -> Output | None:
         """Return the output of an earlier run of this method on this input, if there is one. Nothing is written."""
@@ -139,7 +123,7 @@ class Method(ABC):
         shutil.rmtree(clip.output_path(self.name, suffix=""), ignore_errors=True)
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:
-        return {"of": [self.identity, hash_if_readable(clip.whole.lq)]}
+        return {"of": [self.identity, hash_if_readable(clip.lq)]}
 
     def _records(self, clip: Clip) -> runs.Store:
         return runs.Store(clip.output_path(self.name).parent / "checked")
@@ -165,6 +149,9 @@ class Method(ABC):
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
+
+    def expect(self, clips: Sequence[Clip]) -> None:  # noqa: B027
+        """Learn which clips the next jobs will ask for. This is called in the calling process."""
 
     def release(self) -> None:
         """Free any resources held between clips."""
@@ -265,9 +252,6 @@ class ModelMethod(Method):
         arguments = (self.protocol, clip, clip.output_path(self.name), self.title)
         return self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
 
-    def _write_selection(self, clip: Clip, selection: Selection) -> Written:
-        return self.write_output(clip)._replace(elapsed=None)  # it stores no other frames
-
     def requirements(self, sizes: set[ClipSize]) -> dict[ClipSize, tuple[int, int]]:
         """Return the estimated bytes of memory and of temporary files for clips of each size."""
         estimates = self.call(f"{self.title} cannot be loaded", _requirements, self.protocol, sizes)
@@ -359,82 +343,3 @@ class NetworkMethod(ModelMethod):
             return record
         legacy = legacy_outputs.upscale_record(self.loaded, self.protocol, clip, out)
         return record | legacy | self._cache_key(clip) if legacy else {}
-
-
-class OutputsMethod(Method):
-    """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
-
-    gets_input = False
-
-    def __init__(self, name: str, title: str, folder: Path) -> None:
-        super().__init__(name, title)
-        self.folder = folder
-        self.paths: dict[str, dict[str, Path]] = {}
-        self._hashes: dict[str, str] = {}
-
-    def identity_on(self, dataset: Dataset) -> str:
-        """Return a hash of its outputs of a dataset."""
-        if dataset.name not in self._hashes:
-            by_clip = {clip: hash_if_readable(path) for clip, path in self.paths[dataset.name].items()}
-            self._hashes[dataset.name] = runs.hash_of_values(outputs=by_clip)
-        return self._hashes[dataset.name]
-
-    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
-        """Find the outputs of all clips, and say which are missing."""
-        counts = Counter(clip for dataset in sets for clip in dataset.clips)
-        shared = {clip for clip, count in counts.items() if count > 1}
-        self.paths = {dataset.name: self._outputs_of_dataset(dataset, shared) for dataset in sets}
-        if not any(self.paths.values()):
-            first = sets[0]
-            example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
-            raise UserError(
-                f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
-                f"the clips, such as {self.folder / example}.mkv"
-            )
-        for dataset in sets:
-            if missing := [clip for clip in dataset.clips if clip not in self.paths[dataset.name]]:
-                lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
-                yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
-
-    def _outputs_of_dataset(self, dataset: Dataset, shared: set[str]) -> dict[str, Path]:
-        inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
-        dataset_folders = [entry for entry in inside if entry.is_dir() and plain_name(entry.name) in dataset.spellings]
-        dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
-        try:
-            paths = clips.find_clips(dataset_folders[0] if dataset_folders else self.folder)
-            by_name = {name.replace("/", "-"): path for name, path in paths.items()}
-            matched = layout.find_dataset_clips(dataset.card, self.folder, "outputs", clips_by_name=by_name).clips
-        except (FileNotFoundError, ValueError):  # no clips, or none of this set
-            return {}
-        return {
-            clip: path
-            for clip, path in matched.items()
-            if clip in dataset.clips and (dataset_folders or clip not in shared)
-        }
-
-    def applies_to(self, dataset: Dataset) -> bool:
-        """Return whether it has any output of a dataset."""
-        return bool(self.paths[dataset.name])
-
-    def caveats(self, dataset: Dataset) -> list[str]:
-        """Return a caveat if the outputs are lossily compressed, which affects the scores."""
-        with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
-            if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
-                return [f"The outputs of {self.title} are lossily compressed"]
-        return []
-
-    def input_files(self) -> list[Path]:
-        """Return its folder."""
-        return [self.folder]
-
-    def cached_output(self, clip: Clip) -> Output | None:
-        """Return the user's file, unless only some of its frames are scored."""
-        path = self.paths[clip.dataset].get(clip.name)
-        return super().cached_output(clip) if path and (clip.is_truncated or clip.selection) else Output(path)
-
-    def write_output(self, clip: Clip) -> Written:
-        """Cut the user's file to the length of the clip."""
-        return self._copy(self.paths[clip.dataset][clip.name], range(clip.size.frames), clip)
-
-    def _cache_key(self, clip: Clip) -> dict[str, Any]:
-        return {"source": [hash_if_readable(self.paths[clip.dataset][clip.name]), clip.matrix]}

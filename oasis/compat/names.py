@@ -4,6 +4,7 @@ A renamed module gets a line in `MODULES` and a renamed function or class a line
 renamed parameter gets a line in `KEYWORDS`, and a renamed method one in `MEMBERS`.
 """
 
+import copy
 import functools
 import re
 import sys
@@ -232,7 +233,8 @@ NAMES = {
         "CalledEntrant": "UserCodeMethod",
         "Entrant": "Method",
         "NetworkEntrant": "NetworkMethod",
-        "OutputsEntrant": "OutputsMethod",
+        "OutputsEntrant": "benchmark.outputs_method:OutputsMethod",
+        "OutputsMethod": "benchmark.outputs_method:OutputsMethod",
     },
     "benchmark.previews": {"write_pictures": "write_previews"},
     "benchmark.python_method": {"FunctionEntrant": "FunctionMethod", "IsolatedEntrant": "IsolatedMethod"},
@@ -503,6 +505,7 @@ class _Finder(Loader):
         others = (other for other in sys.meta_path if other is not self)
         spec = next(filter(None, (other.find_spec(name, path) for other in others)), None)
         if spec and spec.loader:
+            spec.loader = copy.copy(spec.loader)  # pytest has one loader for all modules of an installed plugin
             spec.loader.exec_module = _adding_names(spec.loader.exec_module, name, names)  # type: ignore[method-assign]
         return spec
 
@@ -524,9 +527,8 @@ def _adding_names(run: Callable[[ModuleType], None], name: str, names: Mapping[s
 
     def run_and_add(module: ModuleType) -> None:
         run(module)
-        if module.__name__ == name:  # pytest has one loader for all modules
-            vars(module)["__getattr__"] = functools.partial(_find_name, module, names, vars(module).get("__getattr__"))
-            _patch(module, name.removeprefix("oasis."))
+        vars(module)["__getattr__"] = functools.partial(_find_name, module, names, vars(module).get("__getattr__"))
+        _patch(module, name.removeprefix("oasis."))
 
     return run_and_add
 

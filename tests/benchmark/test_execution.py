@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +16,6 @@ from messages import assert_mentions, raises_about
 import oasis
 from oasis import video
 from oasis.benchmark import cluster as cluster_checks
-from oasis.benchmark.runner import Bench, BenchRequest
 from oasis.cli import main
 from oasis.data import opencv
 from oasis.runs import dist
@@ -162,21 +160,6 @@ def test_deleted_outputs_are_made_again_only_for_a_new_metric(align):
 
 
 @pytest.mark.slow
-def test_jobs_that_name_some_frames_score_those_frames_of_the_whole_clip():
-    def whole_clip(frames):
-        return torch.nn.functional.interpolate(0.9 * frames + 0.1 * frames.mean(0), scale_factor=4, mode="bilinear")
-
-    run({"mine": whole_clip})
-    folder = "runs/bench/work/outputs/clips/mine"
-    error = video.read_clip(f"{folder}/c.mkv").frames.double() - video.read_clip("clips/c.mkv").frames
-    expected = (10 * torch.log10(255**2 / error.square().mean((1, 2, 3))))[[1, 3]].mean().item()
-    named = (("mine", whole_clip), ("theirs", folder))
-    request = BenchRequest(data=Path("clips"), named=named, metrics="psnr@rgb", timed=False)
-    bench = Bench(request, Path("some"), Path("some/work"), 1, print)
-    bench.prepared_datasets[0] = replace(bench.prepared_datasets[0], selected={"c": (1, 3)})
-    assert [value for _, clip, _, value in scores(bench.run()) if clip == "c"] == pytest.approx([expected] * 2)
-
-
 @pytest.mark.slow
 def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, published, capsys):
     def without_opencv():
