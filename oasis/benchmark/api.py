@@ -8,7 +8,7 @@ from pathlib import Path
 from tqdm import tqdm
 
 from oasis import files
-from oasis.benchmark.request import BenchRequest, MethodSource
+from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.errors import UserError
@@ -40,6 +40,9 @@ def bench(
     tile: str | Mapping[str, str] | None = None,
     engine: Engine = "local",
     delete_outputs: bool = False,
+    sample: int | None = None,
+    budget: str | float | None = None,
+    seed: int = 0,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -77,6 +80,9 @@ def bench(
         tile: Their chunks and tiles, likewise: frames x height x width, such as "17x180x320", or "whole".
         engine: "ray" runs inference and scoring on a Ray cluster.
         delete_outputs: Delete each output that the benchmark made, once it is scored and previewed.
+        sample: Score only this many random frames of each clip, and show estimates with their sampling error.
+        budget: Enlarge the sample until this time is spent: seconds, or a text such as "30m".
+        seed: The seed of the sample.
 
     Returns:
         The table, which can be printed and saved.
@@ -85,7 +91,7 @@ def bench(
         UserError: If a method, the data or an option is invalid.
         FileNotFoundError: If a path does not exist.
     """
-    check_arguments(locals())
+    check_arguments({name: value for name, value in locals().items() if name != "budget"})
     if out is None:
         raise UserError("out is None; the benchmark needs a folder")
     folder = Path(out).expanduser()
@@ -110,6 +116,9 @@ def bench(
         dtypes=tuple((name, value.removeprefix("torch.")) for name, value in _by_method(dtype)),
         tiles=_by_method(tile),
         engine=engine,
+        sample=sample and int(sample),
+        budget=parse_budget(budget),
+        seed=int(seed or 0),
         delete_outputs=delete_outputs,
         reported=_existing(reported),
         figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),

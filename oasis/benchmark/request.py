@@ -1,5 +1,6 @@
 """The settings of a benchmark run."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,21 @@ from oasis.score.align import policy
 MethodSource: TypeAlias = str | Path | ModelSpec | LoadedModel | Callable[..., Any]
 """A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
 Log: TypeAlias = Callable[[str], Any]
+_UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
+
+
+def parse_budget(budget: str | float | None) -> float | None:
+    """Return the seconds of a time such as 600, "30m" or "1h30m". Raises UserError unless it is a positive time."""
+    if budget is None:
+        return None
+    text = str(budget).strip().lower()
+    number = r"(\d{1,12}(?:\.\d+)?|\.\d+)"
+    unit = "(min|[smhd])"
+    if re.fullmatch(f"{number}|({number} *{unit} *)+", text):
+        parts = re.findall(f"{number} *{unit}?", text)
+        if seconds := sum(float(value) * _UNIT_SECONDS[name] for value, name in parts):
+            return seconds
+    raise UserError(f"--budget is {budget!r}; pass a positive time in s, m, h or d, such as 30m, or plain seconds")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,6 +59,9 @@ class BenchRequest:
         tiles: Values of --tile, likewise.
         engine: Whether jobs run on this machine or on a Ray cluster.
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
+        sample: The most frames per clip that are scored, or None for no limit.
+        budget: The seconds after which the run ends, or None for no limit.
+        seed: The seed of the sample.
     """
 
     data: Path | None = None
@@ -66,13 +85,26 @@ class BenchRequest:
     tiles: tuple[tuple[str | int, str], ...] = ()
     engine: Engine = "local"
     delete_outputs: bool = False
+    sample: int | None = None
+    budget: float | None = None
+    seed: int = 0
 
     def __post_init__(self) -> None:
-        for option, value, minimum in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
+        integers = (
+            ("--clips", self.clips, 1),
+            ("--limit", self.frames, 2),
+            ("--sample", self.sample, 1),
+            ("--seed", self.seed, 0),
+        )
+        for option, value, minimum in integers:
             if value is not None and (not isinstance(value, int) or value < minimum):
                 raise UserError(f"{option} is {value!r}; it must be an integer of at least {minimum}")
         registry.parse_names(self.metrics or "basic")
-        policy.parse_policy(self.align or "none")
+        if not self.can_sample and self.asks_for_estimates:
+            raise UserError(
+                f"--align {self.align} selects the scored frames itself, so --sample and --budget do not apply; "
+                "leave them out, or shorten the clips with --limit in place of --align"
+            )
         for key, _ in (*self.dtypes, *self.tiles):
             self.overrides(key)
 
@@ -90,8 +122,20 @@ class BenchRequest:
         return policy.parse_policy(self.align or "none")
 
     @property
+    def can_sample(self) -> bool:
+        """Whether the frames to score are known before any output exists."""
+        return not (self.allowed.common or self.allowed.frames)
+
+    @property
+    def asks_for_estimates(self) -> bool:
+        """Whether the run may end before all frames are scored."""
+        return self.sample is not None or self.budget is not None
+
+    @property
     def studies_heads(self) -> bool:
         """Whether OASIS's head routing is also evaluated: if "oasis" is named, or by default on the built-in clips."""
+        if self.asks_for_estimates:
+            return False
         if self.methods is None:
             return not self.named and self.data is None
         return "oasis" in self.methods

@@ -7,6 +7,7 @@ run with more methods, datasets or weights computes only what is missing.
 import errno
 import itertools
 import os
+import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -48,6 +49,7 @@ class Bench:
     work: Path
     workers: int
     log: Log
+    started: float = field(default_factory=time.monotonic)
     failed_downloads: set[str] = field(default_factory=set, init=False)
     costs: dict[str, method_profiling.MethodCosts] = field(default_factory=dict, init=False)
 

@@ -2,6 +2,7 @@
 
 import argparse
 import re
+import time
 from typing import TYPE_CHECKING, Any
 
 from oasis.cli.models import add_model_options, model_options
@@ -45,6 +46,11 @@ def add(commands: Commands) -> None:
         --no-cache         run every method again instead of reusing its cached outputs
         --no-timing        skip the timing on a 32x180x320 clip, which can take minutes on a CPU; the table then
                            shows the time on the dataset itself, including file I/O
+        [estimates with error bars]
+        --sample N         score only N random frames of each clip, the same for all methods
+        --budget TIME      enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); repeat the
+                           command to go on
+        --seed N=0         seed of the sample
         [subsets]
         --sets NAMES       only these test sets of the folder, such as reds4,udm10
         --clips N          only the first N clips of each test set
@@ -90,13 +96,14 @@ def _bench(args: argparse.Namespace) -> int:
     """Compare your method with OASIS and published networks on test sets, and write the table for a paper.
 
     It finds REDS4, VideoLQ, UDM10, Vid4 and other test sets in a folder of downloads, generates missing low-quality
-    inputs, and measures quality by each test set's protocol, runtime and FLOPs. A provisional table of ten frames per
-    clip comes first. Run the same command again to resume after an interruption.
+    inputs, and measures quality by each test set's protocol, runtime and FLOPs. A table of estimates from a few
+    frames comes first. Run the same command again to resume after an interruption.
     """
+    started = time.monotonic()
     allocator.keep_freed_memory()  # before torch makes its first tensor
     from tqdm import tqdm
 
-    from oasis.benchmark.request import BenchRequest
+    from oasis.benchmark.request import BenchRequest, parse_budget
     from oasis.benchmark.runner import Bench
     from oasis.networks.loader import kind_of
 
@@ -114,10 +121,11 @@ def _bench(args: argparse.Namespace) -> int:
         tiles=args.tiles or (),
         sets=_names(args.sets),
         frames=args.limit,
+        budget=parse_budget(args.budget),
         align=args.align or "",
         may_download=args.fetch,
     )
-    bench = Bench(request, args.out, args.work or args.out / "work", args.workers, tqdm.write)
+    bench = Bench(request, args.out, args.work or args.out / "work", args.workers, tqdm.write, started)
     if args.dry_run:
         bench.dry_run()
         return 0

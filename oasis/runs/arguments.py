@@ -24,7 +24,7 @@ def _is_names(value: Any) -> bool:
 
 
 _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "workers seeds rounds passes limit clips max_clips frames scale": _integer(1),
+    "workers seeds rounds passes limit clips max_clips frames scale sample": _integer(1),
     "finetune seed window_target": _integer(0),
     "max_drop max_lpips max_distance min_psnr max_flicker budget": (
         lambda x: x is not True and float(x) == x,
