@@ -15,6 +15,7 @@ from oasis.model import spandrel
 from oasis.model.checkpoint import LoadedWeights
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
 from oasis.networks.loading import checkpoints, ncnn
+from oasis.networks.published.basicvsr import from_mmagic
 
 BICUBIC = "bicubic"
 ONNX_SUFFIX = ".onnx"
@@ -56,6 +57,9 @@ def load(source: str) -> LoadedWeights[PublishedNetwork]:
         upscaler = spandrel.SpandrelNetwork(path, chosen)
         published: PublishedNetwork = SingleImage(Path(source).stem, upscaler.scale, upscaler)
         vars(published)["assumed"] = (f"{published.name}: {line}",) if line else ()
+    elif module in ("basicvsrpp", "realbasicvsr"):  # MMagic's checkpoints; averaged weights are preferred
+        published = build(source)
+        checkpoints.load_weights(published.network, path, rename=from_mmagic)
     else:
         published = build(source)
         if path.suffix == ncnn.SUFFIX:

@@ -19,6 +19,7 @@ from oasis.networks.loading.building import UserCode
 from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of, with_absolute_paths
 from oasis.networks.loading.user_models import check_no_options, load_checkpoint, load_object, load_user_code
+from oasis.networks.published.basicvsr import from_mmagic
 from oasis.networks.spec import Convention, ModelSpec
 from oasis.networks.state import copy_module, seeded
 from oasis.routing import RoutingTable
@@ -134,7 +135,7 @@ def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:
         raise UserError(f"{spec.source} takes no --weights; pass the file itself as the model: {path}")
     with seeded():
         model = networks.build(spec.source).eval().requires_grad_(False)
-    line = load_checkpoint(model.network, path, spec.weights_key)
+    line = load_checkpoint(model.network, path, spec.weights_key, from_mmagic)
     model.name = path.stem
     sha256 = tensors.sha256_of_state(model.network.state_dict())
     return LoadedModel(model, model.name, sha256, assumed=(f"{spec.source}: {line}",))

@@ -11,6 +11,7 @@ from oasis.errors import UserError
 from oasis.model.memory import free_bytes
 from oasis.networks.spilling import memory_budget
 from oasis.runs import limits
+from oasis.stack.capabilities import capabilities_of
 from oasis.stack.interface import State
 from oasis.upscale.memory import requirements, stored_bytes
 from oasis.upscale.network import Network
@@ -42,6 +43,11 @@ def check_memory(model: Network, clip: Source, count: int) -> None:
                 f"{free / 1e9:.1f} GB are free; process less at a time, for example with --tile "
                 f"15x{min(clip.height, 360)}x{min(clip.width, 640)}"
             )
+
+
+def can_checkpoint(model: Network) -> bool:
+    """Return whether a state is enough to resume from. It is not if the passes ahead read earlier frames too."""
+    return not getattr(capabilities_of(model).recurrence, "ahead_reads_past", False)
 
 
 def load_checkpoint(folder: Path, frame: int, device: torch.device) -> tuple[int, State | None]:

@@ -144,6 +144,8 @@ class SegmentWorker:
         self._save_state(resumable)
 
     def _save_state(self, output: Output | None) -> None:
+        if not recurrent.can_checkpoint(self.model):
+            return
         if output and output.state and (following := output.source.number + 1) < len(self.job.times):
             recurrent.save_checkpoint(self.store.folder, following, output.state)
 

@@ -24,7 +24,7 @@ _CONTAINER = re.compile(
 """Names under which a training framework keeps a whole network, such as ``generator_ema`` and ``net_g``."""
 
 
-def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
+def load_weights(module: nn.Module, path: Path, key: str | None = None, rename: Callable[[str], str] = str) -> str:
     """Find the state dict in a checkpoint that fits a module exactly, and load it.
 
     The state dict may be nested (``params``, ``state_dict``) and its names may have a prefix (``generator.``). If the
@@ -34,6 +34,7 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
         module: The module to fill.
         path: A ``.pth``, ``.pt``, ``.ckpt`` or ``.safetensors`` file, or a folder of safetensors shards.
         key: The state dict to use, such as ``"params"`` or ``"generator"``.
+        rename: Translates the names of the stored tensors to those of the module.
 
     Returns:
         A line that says which weights were loaded.
@@ -45,7 +46,7 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
     expected = _normalized(initial)
     if not expected:
         raise UserError(f"{path}: the model has no parameters to load these weights into")
-    everything = dict(_flatten(read_checkpoint(path)))
+    everything = {rename(name): tensor for name, tensor in _flatten(read_checkpoint(path))}
     stored = _normalized(_without_step_counters(everything))
     if not stored:
         raise UserError(f"{path} contains no named tensors; save the model's state_dict(), not the model itself")

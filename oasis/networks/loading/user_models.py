@@ -113,10 +113,10 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     return LoadedModel(model, model.name, sha256, trained, assumed=tuple(lines), code_sha256=secrets.token_hex(32))
 
 
-def load_checkpoint(network: nn.Module, path: Path, key: str | None) -> str:
+def load_checkpoint(network: nn.Module, path: Path, key: str | None, rename: Callable[[str], str] = str) -> str:
     """Load a checkpoint or an ONNX file into a module, and return a line that says what was loaded."""
     if not networks.is_onnx(path):
-        return load_weights(network, path, key)
+        return load_weights(network, path, key, rename)
     if key is not None:
         raise UserError(f"--weights-key {key} does not apply to {path}, which has one set of weights; leave it out")
     return load_onnx_weights(network, path)

@@ -4,10 +4,11 @@ Modules are named as in the official weights; the optical flow between neighbour
 2017).
 """
 
-import contextlib
 import math
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise, product
+from typing import Any
 
 import torch
 import torch.nn.functional as F
@@ -18,7 +19,7 @@ from torch import Tensor, nn
 from oasis.model.feather import tile_spans
 from oasis.model.memory import is_plain_inference
 from oasis.networks.base import SCALE, Recurrent, conv3x3
-from oasis.networks.spilling import SpillingStack, memory_budget
+from oasis.networks.spilling import FeatureStore
 from oasis.video.warp import sample_along_flow
 
 WIDTH = 64
@@ -48,31 +49,20 @@ class BasicVSR(nn.Module):
 
     stored_channels = WIDTH
 
-    def __init__(self) -> None:
+    def __init__(self, blocks: int | None = None) -> None:
         super().__init__()
-        self.spynet = _SPyNet()
-        self.backward_trunk, self.forward_trunk = _PropagationTrunk(), _PropagationTrunk()
+        self.spynet = SPyNet()
+        self.backward_trunk = _PropagationTrunk(blocks or BLOCKS)
+        self.forward_trunk = _PropagationTrunk(blocks or BLOCKS)
         self.fusion = nn.Conv2d(2 * WIDTH, WIDTH, 1)
         self.upconv1, self.upconv2 = conv3x3(WIDTH, 4 * WIDTH), conv3x3(WIDTH, 4 * WIDTH)
         self.conv_hr, self.conv_last = conv3x3(WIDTH, WIDTH), conv3x3(WIDTH, 3)
 
     def features_ahead(self, frames: Iterable[Frame]) -> Iterator[Features]:
         """Run the backward pass, then yield each frame's features in forward order, releasing them one by one."""
-        remaining = list(frames)
-        count = len(remaining)
-        frame = _to_unit_range(remaining.pop())
-        features = self.backward_trunk(frame, None)
-        may_spill = is_plain_inference(features) and not features.is_meta
-        with contextlib.closing(SpillingStack(memory_budget(frame.device) if may_spill else None)) as stored:
-            stored.push(features)
-            while remaining:
-                later = frame
-                frame = _to_unit_range(remaining.pop())
-                features = self.backward_trunk(frame, self._warp_features(features, frame, later))
-                stored.push(features)
-            del features
-            for _ in range(count):
-                yield stored.pop()
+        steps = self._backward_pass(last_to_first(frames))
+        for (features,) in FeatureStore().reverse([features] for _, features in steps):
+            yield features
 
     def upscale_forward(
         self, frames: Iterable[Frame], ahead: Iterable[Features], past: tuple[Frame, Features] | None = None
@@ -81,23 +71,45 @@ class BasicVSR(nn.Module):
 
         `past` is the preceding frame and its features, if there is one.
         """
-        past = past and (_to_unit_range(past[0]), past[1])
-        for frame, future in zip(map(_to_unit_range, frames), ahead, strict=True):
-            features = self.forward_trunk(frame, self._warp_features(past[1], frame, past[0]) if past else None)
-            strip = GPU_STRIP if frame.is_cuda else CPU_STRIP
-            yield _in_strips(self._reconstruct, [frame, future, features], strip, SCALE) * 2 - 1, features
+        past = past and (to_unit_range(past[0]), past[1])
+        for frame, future in zip(map(to_unit_range, frames), ahead, strict=True):
+            output, features = self._forward_step(frame, future, past)
+            yield output, features
             past = frame, features
+
+    def _backward_pass(self, frames: Iterable[Frame]) -> Iterator[tuple[Frame, Features]]:
+        """Yield each frame with its backward features. The frames are in [0, 1], and the last one comes first."""
+        later: tuple[Frame, Features] | None = None
+        for frame in frames:
+            features = self.backward_trunk(frame, self._warp_features(later[1], frame, later[0]) if later else None)
+            later = frame, features
+            yield later
+
+    def _forward_step(
+        self, frame: Frame, future: Features, past: tuple[Frame, Features] | None
+    ) -> tuple[Float[Tensor, "1 3 y x"], Features]:
+        features = self.forward_trunk(frame, self._warp_features(past[1], frame, past[0]) if past else None)
+        return output_in_strips(self._reconstruct, frame, future, features), features
 
     def _warp_features(self, features: Features, frame: Frame, neighbour: Frame) -> Features:
         """Warp a neighbour's features to `frame` by optical flow, with zero padding."""
         return warp(features, self.spynet(frame, neighbour), "zeros")
 
     def _reconstruct(self, frame: Frame, future: Features, past: Features) -> Float[Tensor, "1 3 y x"]:
-        x = F.leaky_relu(self.fusion(torch.cat([future, past], dim=1)), SLOPE)
-        for upconv in (self.upconv1, self.upconv2):
-            x = F.leaky_relu(F.pixel_shuffle(upconv(x), 2), SLOPE)
-        detail = self.conv_last(F.leaky_relu(self.conv_hr(x), SLOPE))
-        return detail + F.interpolate(frame, scale_factor=4, mode="bilinear")
+        return upsample(self, frame, F.leaky_relu(self.fusion(torch.cat([future, past], dim=1)), SLOPE))
+
+
+def upsample(network: Any, frame: Frame, x: Features) -> Float[Tensor, "1 3 y x"]:
+    """Apply a network's upsampling layers to the features `x`, and add the enlarged frame."""
+    for upconv in (network.upconv1, network.upconv2):
+        x = F.leaky_relu(F.pixel_shuffle(upconv(x), 2), SLOPE)
+    detail = network.conv_last(F.leaky_relu(network.conv_hr(x), SLOPE))
+    return detail + F.interpolate(frame, scale_factor=4, mode="bilinear")
+
+
+def output_in_strips(layers: Callable[..., Tensor], frame: Frame, *features: Features) -> Float[Tensor, "1 3 y x"]:
+    """Apply layers that end in `upsample`, and map the result to [-1, 1]."""
+    return _in_strips(layers, [frame, *features], GPU_STRIP if frame.is_cuda else CPU_STRIP, SCALE) * 2 - 1
 
 
 def _in_strips(layers: Callable[..., Tensor], inputs: Sequence[Tensor], size: tuple[int, int], scale: int) -> Tensor:
@@ -125,13 +137,25 @@ def _spans(length: int, size: int) -> list[slice]:
     return tile_spans(length, math.ceil(length / count) + overlap, overlap) if count > 1 else [slice(0, length)]
 
 
+class ResidualTrunk(nn.Module):
+    """A convolution from `inputs` channels to `WIDTH`, followed by residual blocks."""
+
+    def __init__(self, inputs: int, blocks: int) -> None:
+        super().__init__()
+        body = nn.Sequential(*(ResidualBlock() for _ in range(blocks)))
+        self.main = nn.Sequential(conv3x3(inputs, WIDTH), nn.LeakyReLU(SLOPE), body)
+
+    def forward(self, x: Features) -> Features:
+        """Return features of `WIDTH` channels."""
+        return self.main(x)
+
+
 class _PropagationTrunk(nn.Module):
     """The residual blocks that refine the features propagated in one direction."""
 
-    def __init__(self) -> None:
+    def __init__(self, blocks: int) -> None:
         super().__init__()
-        blocks = nn.Sequential(*(ResidualBlock() for _ in range(BLOCKS)))
-        self.main = nn.Sequential(conv3x3(3 + WIDTH, WIDTH), nn.LeakyReLU(SLOPE), blocks)
+        self.main = ResidualTrunk(3 + WIDTH, blocks).main
 
     def forward(self, frame: Frame, features: Features | None) -> Features:
         """Fuse a frame with the propagated `features`. None stands for zeros."""
@@ -156,7 +180,7 @@ class ResidualBlock(nn.Module):
         return _in_strips(refine, [x], BLOCK_STRIP, 1) if x.is_cpu else refine(x)
 
 
-class _SPyNet(nn.Module):
+class SPyNet(nn.Module):
     """Optical flow from coarse to fine: at each level a small network corrects the flow of the level before."""
 
     mean: Tensor
@@ -188,6 +212,9 @@ class _SPyNet(nn.Module):
         return levels[::-1]
 
 
+_SPyNet = SPyNet  # its name in pickled models
+
+
 class _FlowRefinement(nn.Module):
     """One level of SPyNet: predicts a flow residual from two images and the current flow."""
 
@@ -208,9 +235,23 @@ def warp(image: Float[Tensor, "b c h w"], flow: Float[Tensor, "b 2 h w"], outsid
     return sample_along_flow(image, rearrange(flow, "b xy h w -> b h w xy"), outside=outside)
 
 
-def _to_unit_range(frames: Tensor) -> Tensor:
+def to_unit_range(frames: Tensor) -> Tensor:
     """Map [-1, 1] to [0, 1]."""
     return (frames + 1) / 2
+
+
+def last_to_first(frames: Iterable[Frame]) -> Iterator[Frame]:
+    """Yield the frames in reverse order, mapped to [0, 1]."""
+    remaining = list(frames)
+    while remaining:
+        yield to_unit_range(remaining.pop())
+
+
+def from_mmagic(name: str) -> str:
+    """Translate the name of a tensor in MMagic's checkpoints to that in BasicSR's, which is used here."""
+    name = re.sub(r"(?<=basic_module\.)(\d)\.conv\b", lambda layer: str(2 * int(layer[1])), name)  # ReLUs count too
+    name = re.sub(r"\bupsample(\d)\.upsample_conv\b", r"upconv\1", name)
+    return re.sub(r"\bbasicvsr\.", "", name).replace("ward_resblocks.", "ward_trunk.")
 
 
 def build(name: str) -> Recurrent:

@@ -106,8 +106,7 @@ def has_kernels(dtype: str, device: str) -> bool:
 def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
     """Use autocast, not a cast of all weights: flow fields and sampling grids need float32."""
     if isinstance(model, Recurrent):  # `oasis upscale` calls its parts, so that long videos fit into memory
-        for name, child in list(model.network.named_children()):
-            setattr(model.network, name, Autocast(child, dtype))
+        _autocast_children(model.network, dtype)
     elif isinstance(model, CustomNetwork):
         model.network, model.method = Autocast(model.network, dtype, model.method), ""
     elif isinstance(model, PublishedNetwork):
@@ -115,6 +114,14 @@ def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
     else:
         return Wrapped(model, Autocast(model, dtype))
     return model
+
+
+def _autocast_children(parent: nn.Module, dtype: torch.dtype) -> None:
+    for name, child in list(parent.named_children()):
+        if isinstance(child, nn.ModuleDict):
+            _autocast_children(child, dtype)
+        else:
+            setattr(parent, name, Autocast(child, dtype))
 
 
 @torch.no_grad()
