@@ -143,6 +143,11 @@ def _entries_if_readable(folder: Path) -> list[Path]:
         return []
 
 
+def fetched_folder() -> Path:
+    """Return the folder into which `oasis fetch` downloads test sets."""
+    return weights.weights_folder() / "testsets"
+
+
 def fetched_ground_truth_folder(name: str) -> Path:
     """Return the folder of ground truth that `oasis fetch` downloaded for a test set.
 
@@ -150,7 +155,7 @@ def fetched_ground_truth_folder(name: str) -> Path:
     vid4-bd, share one ground truth.
     """
     gt_name = ground_truth_name(name)
-    folder = weights.weights_folder() / "testsets" / gt_name
+    folder = fetched_folder() / gt_name
     if not folder.is_dir():
         raise FileNotFoundError(
             f"{folder}: {name} has not been downloaded; pass the folder of your copy or, if `oasis fetch --list` has "

@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "0387e9801558 2028ddc54301 683984aeac14 c154fdb4bac3 c2b4c5e9f860 e49aa4131cbf fac79e822bd2"
+ACCEPTED_CODE = "74cfe79cf34e a61d8a2f2dd7 aa665038c755 ba9915cb2de2 cd5451f2117f f10cd2cef473 f80a52b2053c"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

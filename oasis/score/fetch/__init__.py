@@ -14,7 +14,7 @@ from typing import NamedTuple
 from tqdm import tqdm
 
 from oasis import files
-from oasis.data import cards, layout, weights
+from oasis.data import cards, fingerprints, layout, weights
 from oasis.data.check import check_dataset_copy
 from oasis.data.weights import WEIGHTS, Weight
 from oasis.errors import UserError
@@ -249,7 +249,8 @@ def list_downloads() -> list[tuple[str, ...]]:
         rows.append((name, weights.weights_state(name), size, weight.licence, weight.what))
     for name in TESTSETS:
         card = cards.load(name)
-        rows.append((name, testset_state(name), "?", card.licence, f"test set {card.title}: ground truth"))
+        contents = "ground truth and LQ input" if DatasetArchive(*TESTSETS[name]).lq else "ground truth"
+        rows.append((name, testset_state(name), "?", card.licence, f"test set {card.title}: {contents}"))
     return rows
 
 
@@ -261,37 +262,57 @@ def _size_text(path: Path, stated: int | None) -> str:
 
 
 class DatasetArchive(NamedTuple):
-    """The URL of a commit's tarball, whose hash may change, and the clips' folder inside it."""
+    """The URL of a tarball without a known hash, the clips' folder inside it, and that of their LQ input, if any."""
 
     address: str
     under: str
+    lq: str = ""
 
 
 TESTSETS = {
     "vid4": DatasetArchive(
         "https://github.com/yhjo09/VSR-DUF/archive/f6b3c92b4fb746e9072953df4876168b1a83e449.tar.gz", "inputs/G"
     ),
+    "reds4": DatasetArchive(
+        "https://github.com/JingyunLiang/VRT/releases/download/v0.0/testset_REDS4.tar.gz", "GT", "sharp_bicubic"
+    ),
 }
 
 
 def download_testset(name: str, downloads: Path) -> None:
-    """Put the ground truth of a test set where `layout.fetched_ground_truth_folder` finds it, atomically.
+    """Put a test set where `layout.fetched_ground_truth_folder` finds it, atomically.
 
     Raises ValueError if no source gives it, or if the clips are not those of its card.
     """
     card = cards.load(name)
-    address, under = TESTSETS[name]
+    address, gt, lq = DatasetArchive(*TESTSETS[name])
     archive = downloads / f"{name}.tar.gz"
     sources.download_checked((address,), archive, None, downloads)
     try:
-        clips = unpack(archive) / under
+        unpacked = unpack(archive)
     except (EOFError, shutil.ReadError, tarfile.TarError) as error:
         raise UserError(f"{archive.name} is not a complete tar archive ({error})") from error
-    clips.mkdir(parents=True, exist_ok=True)  # a missing folder is checked as an empty one
-    if findings := check_dataset_copy(card, clips, "gt"):
-        raise UserError(f"{archive.name} is not the ground truth of {card.title}: {findings[0].message}")
-    with files.replacing_folder(weights.weights_folder() / "testsets") as temporary:
-        clips.rename(temporary / name)
+    _check_clips(card, unpacked / gt, "gt")
+    if lq:
+        _check_clips(card, unpacked / lq, "lq")
+    with files.replacing_folder(layout.fetched_folder()) as temporary:
+        if lq:
+            (temporary / name).mkdir()
+            (unpacked / gt).rename(temporary / name / gt)
+            (unpacked / lq).rename(temporary / name / lq)
+        else:
+            (unpacked / gt).rename(temporary / name)
+
+
+def _check_clips(card: cards.DatasetCard, folder: Path, role: layout.Role) -> None:
+    """Raise UserError unless a downloaded folder has the clips, lengths, sizes and content of its card."""
+    problem = f"{card.name}.tar.gz is not the {'ground truth' if role == 'gt' else 'LQ input'} of {card.title}"
+    folder.mkdir(parents=True, exist_ok=True)  # a missing folder is checked as an empty one
+    if findings := check_dataset_copy(card, folder, role):
+        raise UserError(f"{problem}: {findings[0].message}")
+    for clip, expected in card.fingerprints.items():
+        if not card.sha256 and fingerprints.compare(folder / clip, expected) == "different":
+            raise UserError(f"{problem}: its clip {clip} is another video")
 
 
 def testset_state(name: str) -> weights.State:

@@ -10,9 +10,11 @@ from local_server import Server
 from PIL import Image
 
 from oasis import video
+from oasis.benchmark.datasets import find_datasets
 from oasis.cli import main
-from oasis.data import cards, layout
+from oasis.data import cards, fingerprints, layout
 from oasis.data.clips import hash_pixels
+from oasis.data.degrade import recipes
 from oasis.score import fetch
 
 CLIPS = {"calendar": 3, "city": 2}
@@ -92,3 +94,60 @@ def test_half_a_dataset_is_rejected(content: bytes, reason: str, small: Path, se
     with pytest.raises(ValueError, match=reason):
         list(fetch.download(["vid4"]))
     assert fetch.testset_state("vid4") == "missing" and [path.name for path in small.iterdir()] == [".lock"]
+
+
+@pytest.fixture
+def reds4(folder: Path, server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Shrink the card of REDS4, and return a folder with the layout of its archive."""
+    card = yaml.safe_load((Path(__file__).parents[3] / "datasets" / "reds4.yaml").read_text(encoding="utf-8"))
+    root = tmp_path / "archive" / "REDS4"
+    for clip in card["clips"]["names"]:
+        gt = np.asarray(Image.fromarray(frame(clip, int(clip))[:8, :8]).resize((96, 64)))
+        for part, pixels in {"GT": gt, "blur": gt // 2, "sharp_bicubic": recipes.FIXED["bi-uint8"](gt)}.items():
+            (root / part / clip).mkdir(parents=True)
+            for number in range(2):
+                Image.fromarray(pixels).save(root / part / clip / f"{number:08d}.png")
+        card["fingerprints"][clip] = fingerprints.fingerprint(root / "GT" / clip)
+    card["clips"] |= {"frames": 2, "total_frames": 8}
+    card |= {"hr_size": "96x64", "lr_size": "24x16"}
+    (tmp_path / "cards").mkdir()
+    (tmp_path / "cards" / "reds4.yaml").write_text(yaml.safe_dump(card), encoding="utf-8")
+    monkeypatch.setattr(cards, "_cards_folder", lambda: tmp_path / "cards")
+    monkeypatch.setitem(fetch.TESTSETS, "reds4", fetch.TESTSETS["reds4"]._replace(address=f"{server.address}/r.tar.gz"))
+    return root
+
+
+def serve(root: Path, server: Server) -> None:
+    server.files["/r.tar.gz"] = Path(shutil.make_archive(str(root.parent), "gztar", root.parent)).read_bytes()
+
+
+def test_the_benchmark_finds_reds4_with_its_official_input(reds4: Path, server: Server) -> None:
+    serve(reds4, server)
+    assert main(["fetch", "reds4"]) == 0 and main(["datasets", "check", "reds4"]) == 0
+    fetched = layout.fetched_ground_truth_folder("reds4-bi")
+    assert sorted(path.name for path in fetched.iterdir()) == ["GT", "sharp_bicubic"]
+    for data in (fetched, layout.fetched_folder()):
+        (dataset,) = find_datasets(data, names=["reds4-bi"])
+        assert dataset.gt_paths == {clip: fetched / "GT" / clip for clip in ("000", "011", "015", "020")}
+        assert dataset.inputs == {clip: fetched / "sharp_bicubic" / clip for clip in dataset.gt_paths}
+
+
+@pytest.mark.parametrize(
+    ("clip", "replacement", "reason"),
+    [
+        ("sharp_bicubic/020", None, "LQ input.*020"),
+        ("sharp_bicubic/020", "GT/020", "LQ input.*96x64"),
+        ("sharp_bicubic/011", "sharp_bicubic/000", "LQ input.*011.*another video"),
+        ("GT/011", "GT/000", "ground truth.*011.*another video"),
+    ],
+)
+def test_a_wrong_reds4_is_rejected(
+    clip: str, replacement: str | None, reason: str, reds4: Path, server: Server
+) -> None:
+    shutil.rmtree(reds4 / clip)
+    if replacement:
+        shutil.copytree(reds4 / replacement, reds4 / clip)
+    serve(reds4, server)
+    with pytest.raises(ValueError, match=reason):
+        list(fetch.download(["reds4"]))
+    assert fetch.testset_state("reds4") == "missing"
