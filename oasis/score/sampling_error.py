@@ -1,11 +1,25 @@
-"""Bound the distance between the score of a sample and the score of the whole test set."""
+"""Bound the distance between the score of a sample and the score of the whole test set.
 
+The bound is a t interval for two-stage sampling without replacement, widened for skewed scores. Its constants were
+chosen on clips outside the test sets; reports/sampling.md measures its coverage.
+"""
+
+import itertools
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 
-import numpy as np
 from scipy import special
+
+MIN_FRAMES = 8
+"""Frames that a bound needs, over all incomplete clips."""
+MIN_CLIPS = 6
+"""Clips that a bound needs if other clips are not scored."""
+MARGIN = 1.12
+"""Allows for tails that are heavier than a normal distribution's."""
+EXTRA_DEGREES = 4
+"""Added to Satterthwaite's degrees of freedom, which are too low when each variance rests on a few frames."""
 
 
 @dataclass(frozen=True)
@@ -35,26 +49,92 @@ class Bound:
 
 
 def sampling_error(clips: Sequence[ClipSample], total_clips: int) -> Bound:
-    """Bound the distance between the mean of the clips' sample means and the full score of `total_clips` clips."""
-    partial = [clip for clip in clips if len(clip.values) < clip.frames]
-    count = len(clips)
-    if count == total_clips and not partial:
+    """Return a 95 % bound on the distance between the mean of the clips' sample means and the full score.
+
+    The bound cannot allow for a rare, extreme frame or clip that the sample missed.
+
+    Args:
+        clips: Scores, or paired differences of two methods, at the frames and clips that `oasis.score.sampling`
+            chose. A clip without values counts as not scored.
+        total_clips: Number of clips in the test set.
+
+    Raises:
+        ValueError: If the sample is larger than what it was drawn from.
+    """
+    if len(clips) > total_clips or any(len(clip.values) > clip.frames for clip in clips):
+        raise ValueError(f"the sample has more than {total_clips} clips, or more scores than a clip has frames")
+    scored = [clip for clip in clips if clip.values]
+    incomplete = [clip for clip in scored if len(clip.values) < clip.frames]
+    if len(scored) == total_clips and not incomplete:
         return Bound(0.0)
-    if count < min(4, total_clips):
-        return Bound(None, "fewer than 4 clips are scored")
-    if any(len(clip.values) < 2 for clip in partial):
-        return Bound(None, "a clip has fewer than 2 scored frames")
-    if not all(math.isfinite(value) for clip in clips for value in clip.values.values()):
-        return Bound(None, "a score is not finite")
-    variance = sum(map(_variance_of_mean, partial)) / count / total_clips
-    freedom = sum(len(clip.values) - 1 for clip in partial)
-    if count < total_clips:
-        means = [np.mean(list(clip.values.values())) for clip in clips]
-        variance += float(np.var(means, ddof=1)) * (1 / count - 1 / total_clips)
-        freedom = count - 1
-    return Bound(float(special.stdtrit(freedom, 0.975)) * math.sqrt(variance))
+    if reason := _reason_for_no_bound(scored, incomplete, total_clips):
+        return Bound(None, reason)
+    # The variance between the sample means already holds the rest of the variance within clips.
+    within = _error_of_frames(incomplete) / math.sqrt(len(scored) * total_clips)
+    error = math.hypot(within, _error_of_clips(scored, total_clips))
+    return Bound(error) if error else Bound(None, "the sampled scores do not vary, but others may")
 
 
-def _variance_of_mean(clip: ClipSample) -> float:
-    values = [clip.values[frame] for frame in sorted(clip.values)]
-    return float(np.mean(np.diff(values) ** 2)) / 2 * (1 / len(values) - 1 / clip.frames)
+def _reason_for_no_bound(scored: list[ClipSample], incomplete: list[ClipSample], total_clips: int) -> str:
+    sizes = [len(clip.values) for clip in incomplete]
+    if len(scored) < min(MIN_CLIPS, total_clips):
+        return f"an error bound needs {min(MIN_CLIPS, total_clips)} of the clips"
+    if sizes.count(1) > len(sizes) / 4:
+        return "an error bound needs 2 frames per clip"
+    if 0 < sum(sizes) < MIN_FRAMES:
+        return f"an error bound needs {MIN_FRAMES} sampled frames"
+    if not all(math.isfinite(value) for clip in scored for value in clip.values.values()):
+        return "a sampled score is not finite"
+    return ""
+
+
+def _error_of_frames(clips: list[ClipSample]) -> float:
+    """Bound the error of the sum of the clips' sample means.
+
+    Differences of successive samples estimate the variance, because a stratified sample is immune to slow changes.
+    """
+    variances, relative, degrees = [], [], []
+    for clip in clips:
+        values = [float(clip.values[frame]) for frame in sorted(clip.values)]
+        if len(values) > 1:
+            variance = fmean([(late - early) ** 2 for early, late in itertools.pairwise(values)]) / 2
+            variances.append(variance * (1 / len(values) - 1 / clip.frames))
+            relative.append(_relative_variance(variance, values))
+            degrees.append(len(values) - 1)
+    total = sum(variances)
+    if not total:
+        return 0.0
+    satterthwaite = 1 / sum((part / total) ** 2 / count for part, count in zip(variances, degrees, strict=True))
+    size = sum(len(clip.values) for clip in clips)
+    if singles := len(clips) - len(variances):  # such clips are taken to vary like the others
+        total += singles * fmean(_variance(list(clip.values.values())) for clip in clips if len(clip.values) > 1)
+    return _half_width(total, satterthwaite + EXTRA_DEGREES, fmean(relative) / size)
+
+
+def _error_of_clips(clips: list[ClipSample], total_clips: int) -> float:
+    """Bound the error that comes from the clips that are not scored."""
+    count = len(clips)
+    if count == total_clips:
+        return 0.0
+    means = [fmean(clip.values.values()) for clip in clips]
+    variance = _variance(means)
+    return _half_width(variance * (1 / count - 1 / total_clips), count - 1, _relative_variance(variance, means) / count)
+
+
+def _half_width(variance: float, degrees: float, relative_variance: float) -> float:
+    """Return half a t interval, widened by the relative standard error.
+
+    Scores that vary much for their size, such as sharpness, are skewed. A sample that misses their peaks
+    underestimates both the mean and the variance.
+    """
+    return MARGIN * (1 + math.sqrt(relative_variance)) * float(special.stdtrit(degrees, 0.975)) * math.sqrt(variance)
+
+
+def _variance(values: list[float]) -> float:
+    mean = values[0] + fmean([value - values[0] for value in values])  # exact for equal values
+    return sum((value - mean) ** 2 for value in values) / (len(values) - 1)
+
+
+def _relative_variance(variance: float, values: list[float]) -> float:
+    """Divide by the mean square, which unlike the mean does not vanish for differences."""
+    return variance / fmean([value**2 for value in values]) if variance else 0.0
