@@ -20,6 +20,10 @@ MARGIN = 1.12
 """Allows for tails that are heavier than a normal distribution's."""
 EXTRA_DEGREES = 4
 """Added to Satterthwaite's degrees of freedom, which are too low when each variance rests on a few frames."""
+HEAVY_TAILED = ("sharpness", "ewarp", "ewarp_excess", "tof", "tlp", "flicker")
+"""Families of metrics whose scores have rare, high peaks."""
+UNSEEN_VARIATION = 0.2
+"""Relative standard deviation that `MIN_FRAMES` frames are assumed to miss in those metrics. More frames miss less."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +52,7 @@ class Bound:
     reason: str = ""
 
 
-def sampling_error(clips: Sequence[ClipSample], total_clips: int) -> Bound:
+def sampling_error(clips: Sequence[ClipSample], total_clips: int, metric: str = "") -> Bound:
     """Return a 95 % bound on the distance between the mean of the clips' sample means and the full score.
 
     The bound cannot allow for a rare, extreme frame or clip that the sample missed.
@@ -57,6 +61,7 @@ def sampling_error(clips: Sequence[ClipSample], total_clips: int) -> Bound:
         clips: Scores, or paired differences of two methods, at the frames and clips that `oasis.score.sampling`
             chose. A clip without values counts as not scored.
         total_clips: Number of clips in the test set.
+        metric: Name of the metric, with or without its protocol. Those in `HEAVY_TAILED` get a wider bound.
 
     Raises:
         ValueError: If the sample is larger than what it was drawn from.
@@ -69,8 +74,9 @@ def sampling_error(clips: Sequence[ClipSample], total_clips: int) -> Bound:
         return Bound(0.0)
     if reason := _reason_for_no_bound(scored, incomplete, total_clips):
         return Bound(None, reason)
+    unseen = UNSEEN_VARIATION if metric.partition("@")[0] in HEAVY_TAILED else 0.0
     # The variance between the sample means already holds the rest of the variance within clips.
-    within = _error_of_frames(incomplete) / math.sqrt(len(scored) * total_clips)
+    within = _error_of_frames(incomplete, unseen) / math.sqrt(len(scored) * total_clips)
     error = math.hypot(within, _error_of_clips(scored, total_clips))
     return Bound(error) if error else Bound(None, "the sampled scores do not vary, but others may")
 
@@ -88,24 +94,28 @@ def _reason_for_no_bound(scored: list[ClipSample], incomplete: list[ClipSample],
     return ""
 
 
-def _error_of_frames(clips: list[ClipSample]) -> float:
+def _error_of_frames(clips: list[ClipSample], unseen: float) -> float:
     """Bound the error of the sum of the clips' sample means.
 
     Differences of successive samples estimate the variance, because a stratified sample is immune to slow changes.
     """
+    size = sum(len(clip.values) for clip in clips)
     variances, relative, degrees = [], [], []
+    squares = 0.0
     for clip in clips:
         values = [float(clip.values[frame]) for frame in sorted(clip.values)]
+        weight = 1 / len(values) - 1 / clip.frames
+        squares += weight * _mean_square(values)
         if len(values) > 1:
-            variance = fmean([(late - early) ** 2 for early, late in itertools.pairwise(values)]) / 2
-            variances.append(variance * (1 / len(values) - 1 / clip.frames))
+            variance = _mean_square([late - early for early, late in itertools.pairwise(values)]) / 2
+            variances.append(weight * variance)
             relative.append(_relative_variance(variance, values))
             degrees.append(len(values) - 1)
     total = sum(variances)
     if not total:
         return 0.0
     satterthwaite = 1 / sum((part / total) ** 2 / count for part, count in zip(variances, degrees, strict=True))
-    size = sum(len(clip.values) for clip in clips)
+    total += unseen**2 * squares * math.sqrt(MIN_FRAMES / size)
     if singles := len(clips) - len(variances):  # such clips are taken to vary like the others
         total += singles * fmean(_variance(list(clip.values.values())) for clip in clips if len(clip.values) > 1)
     return _half_width(total, satterthwaite + EXTRA_DEGREES, fmean(relative) / size)
@@ -137,4 +147,8 @@ def _variance(values: list[float]) -> float:
 
 def _relative_variance(variance: float, values: list[float]) -> float:
     """Divide by the mean square, which unlike the mean does not vanish for differences."""
-    return variance / fmean([value**2 for value in values]) if variance else 0.0
+    return variance / _mean_square(values) if variance else 0.0
+
+
+def _mean_square(values: list[float]) -> float:
+    return math.hypot(*values) ** 2 / len(values)

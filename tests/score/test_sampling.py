@@ -105,3 +105,9 @@ def test_a_sample_that_supports_no_bound_says_why(clips, total, words):
 def test_a_sample_cannot_exceed_its_test_set():
     with pytest.raises(ValueError, match="more than 3 clips"):
         sampling_error([TWO_FRAMES] * 4, 3)
+
+
+def test_only_heavy_tailed_metrics_get_a_wider_bound():
+    names = ("", "niqe@pyiqa", "sharpness@laplacian", "ewarp")
+    plain, niqe, sharpness, warping = (sampling_error([TWO_FRAMES] * 4, 4, name).error for name in names)
+    assert plain == niqe < sharpness == warping
