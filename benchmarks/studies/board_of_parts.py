@@ -25,7 +25,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board import rows
 from oasis.report.board.conditions import Conditions
-from oasis.report.board.measured import REDUCED
+from oasis.report.board.scored_dataset import REDUCED
 
 TITLES = {
     "basicvsr-pp": "BasicVSR++",

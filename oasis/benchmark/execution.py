@@ -1,6 +1,7 @@
 """Execute a plan: give each job to an executor once its predecessors have ended, and put its result into its row."""
 
 import errno
+import math
 import multiprocessing
 import os
 import shutil
@@ -46,15 +47,27 @@ class Execution:
         executor: Runs the jobs.
         log: Gets messages for the user.
         kept: The datasets and clips whose outputs are needed after scoring, and so are not deleted.
+        deadline: The `time.monotonic` after which no job starts.
+        is_round: Whether the plan only enlarges a sample.
     """
 
     def __init__(
-        self, forecast: Forecast, rows: Sequence[Row], executor: Executor, log: Log, kept: Collection[tuple[str, str]]
+        self,
+        forecast: Forecast,
+        rows: Sequence[Row],
+        executor: Executor,
+        log: Log,
+        kept: Collection[tuple[str, str]] = (),
+        *,
+        deadline: float = math.inf,
+        is_round: bool = False,
     ) -> None:
         self.forecast = forecast
         self.executor = executor
         self.log = log
         self.kept = kept
+        self.deadline = deadline
+        self.is_round = is_round
         self._rows = {(row.prepared.dataset, row.method.name): row for row in rows}
         self._order = TopologicalSorter({job: job.after for job in forecast.jobs})
         self._numbers = {job: number for number, job in enumerate(forecast.jobs)}
@@ -65,6 +78,10 @@ class Execution:
         self._missing: dict[Item, tuple[str, ...]] = {}
         self._last_report = time.monotonic()
 
+    def run(self) -> list[Row]:
+        """Return all `finished_rows`."""
+        return list(self.finished_rows())
+
     def finished_rows(self) -> Iterator[Row]:
         """Run all jobs, and yield each row when it is complete.
 
@@ -72,6 +89,10 @@ class Execution:
             UserError: If a method fails on its first clip.
             OSError: If the disk is full.
         """
+        if self.forecast.resources.workers > 1:
+            release_models()
+            limits.release_memory()
+        self.executor.limit_workers(self.forecast.resources.workers)
         self._announce_clips()
         self._order.prepare()
         yield from self._submit_ready()
@@ -81,7 +102,9 @@ class Execution:
             is_typical = self._record(job, result)
             self._done(job, seconds if is_typical else None)
             finished = list(self._submit_ready())
-            if finished or time.monotonic() > self._last_report + PROGRESS_SECONDS:
+            if time.monotonic() > self.deadline:
+                self.executor.placement.drop_waiting()
+            elif (finished and not self.is_round) or time.monotonic() > self._last_report + PROGRESS_SECONDS:
                 self._report_progress(self._row_of(job.item))
             yield from finished
 
@@ -116,18 +139,34 @@ class Execution:
         row = self._row_of(item)
         clip = row.clips[item.clip]
         if job.kind == "upscale":
-            return partial(_upscale, row.method, clip, job.needs.cpus)
+            return partial(_upscale, row.method, clip, item.frames, job.needs.cpus)
+        if job.kind == "finish":
+            return None
+        if _is_sampled(job) or (self.is_round and job.kind == "preview"):
+            return self._sampled_call(job, row)
         path = row.outputs[item.clip].path
         if job.kind == "preview" and path:
             return partial(previews.write_clip_previews, clip, item.method, path)
         if job.kind == "align" and path:
             return partial(scores.find_output_region, row.clip_job(item.clip), was_run=row.method.gets_input)
         if job.kind == "score" and (metrics := self._missing_metrics(job)):
-            is_shared = sum(dataset == item.dataset for dataset, _ in self._rows) > 1
             clip_job = replace(row.clip_job(item.clip), measures=metrics)
-            features = self._features(item) if is_shared else None
-            return partial(scores.score, clip_job, features, was_run=row.method.gets_input)
+            return partial(scores.score, clip_job, self._shared_features(item), was_run=row.method.gets_input)
         return None
+
+    def _sampled_call(self, job: Job, row: Row) -> Callable[[], Any]:
+        name = job.item.clip
+        output = row.readable_output(name)
+        assert output is not None
+        if job.kind == "preview":
+            frame = row.previewed_frames[name]
+            folder = previews.frame_folder(row.clips[name], row.method, frame)
+            return partial(previews.write_frame_previews, row.clips[name], row.method.name, output, frame, folder)
+        clip_job = row.frame_scores.job(name, _sample_of(job), output)
+        return partial(scores.score, clip_job, self._shared_features(job.item), was_run=row.method.gets_input)
+
+    def _shared_features(self, item: Item) -> Path | None:
+        return self._features(item) if sum(dataset == item.dataset for dataset, _ in self._rows) > 1 else None
 
     def _missing_metrics(self, job: Job) -> tuple[str, ...]:
         """Return the metrics of a job that are not cached. A new output may equal one that was scored before."""
@@ -154,18 +193,22 @@ class Execution:
         if isinstance(result, LostJob):
             result = Output(None, error=f"{result}; try --tile or --limit")
         elif isinstance(result, ValueError):
-            if item is self._first_items[item.method] and row.method.gets_input:
+            has_worked = self.is_round and any(output.path for output in row.made_outputs().values())
+            if item is self._first_items[item.method] and row.method.gets_input and not has_worked:
                 raise result
             result = Output(None, error=one_line(result))
-        row.outputs[item.clip] = result
+        (row.sampled if result.stored else row.outputs)[item.clip] = result
         return result.path is not None and not result.cached
 
     def _record_scores(self, job: Job, result: scores.Outcome | LostJob) -> bool:
         row = self._row_of(job.item)
         clip = job.item.clip
-        metrics = self._missing_metrics(job)
+        metrics = job.metrics if _is_sampled(job) else self._missing_metrics(job)
         if isinstance(result, LostJob):
             result = scores.Outcome(workload.failed_scores(metrics, result))
+        if _is_sampled(job):
+            row.frame_scores.add(clip, _sample_of(job), result)
+            return bool(result.scores.facts.frames)
         if result.mismatch and clip not in row.misaligned:
             row.misaligned.add(clip)
             self.log(f"{row.method.title} on {clip}: {result.mismatch}; it is scored without correction")
@@ -176,7 +219,7 @@ class Execution:
     def _finish(self, item: Item) -> Iterator[Row]:
         """Free the disk space of an item, and yield its row if that is now complete."""
         row = self._row_of(item)
-        if self.forecast.settings.deletes_outputs and (item.dataset, item.clip) not in self.kept:
+        if self.forecast.settings.deletes_outputs and not self.is_round and (item.dataset, item.clip) not in self.kept:
             delete_if_scored(row, item.clip)
         self._open_methods[item.dataset, item.clip] -= 1
         if not self._open_methods[item.dataset, item.clip]:
@@ -191,14 +234,22 @@ class Execution:
         running = {jobs[task.priority]: self._last_report - task.started for task in self.executor.placement.running}
         if seconds := self.forecast.estimate(running).seconds:
             what = ", ".join(filter(None, (title(row.prepared.dataset), row.prepared.part, row.method.title)))
-            self.log(f"{what}: about {format_duration(seconds)} left in total")
+            until = "until the next table" if self.is_round else "left in total"
+            self.log(f"{what}: about {format_duration(seconds)} {until}")
 
 
 def delete_if_scored(row: Row, clip: str) -> None:
     """Delete an output that the benchmark made, unless a later run will need it to repeat a failed metric."""
-    is_shared = row.prepared.provisional and not row.clips[clip].is_truncated  # with the final table
-    if row.method.gets_input and not is_shared and all(other.is_cached(clip) for other in (row, *row.peers)):
+    if row.method.gets_input and all(other.is_cached(clip) for other in (row, *row.peers)):
         row.method.delete_output(row.clips[clip])
+
+
+def _is_sampled(job: Job) -> bool:
+    return any(name in job.item.sample for name in job.metrics)
+
+
+def _sample_of(job: Job) -> dict[str, Sequence[int]]:
+    return {name: job.item.sample[name] for name in job.metrics}
 
 
 def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:
@@ -212,11 +263,11 @@ def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:
     return result, time.perf_counter() - start
 
 
-def _upscale(method: Method, clip: Clip, threads: int) -> Output | ValueError:
+def _upscale(method: Method, clip: Clip, frames: Sequence[int], threads: int) -> Output | ValueError:
     """Return the output of a clip, or the method's error. A lack of memory or disk space is not the method's."""
     try:
         with torch_threads(threads):
-            return method.output(clip, warnings.warn)
+            return method.sampled_output(clip, frames, warnings.warn)
     except ValueError as error:
         if is_out_of_memory(error) or "MemoryError" in str(error):
             raise MemoryError(one_line(error)) from error

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
 
 from oasis.benchmark.plan import STORED_BYTES, Job, Settings
-from oasis.report.board.datasets import PROVISIONAL
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Placement, Resources
 from oasis.score import workload
@@ -40,10 +39,9 @@ def typical_seconds(network: str, threads: int) -> float | None:
 
 @dataclass
 class Estimate:
-    """The seconds until the end and until the provisional tables, and the peak bytes of RAM and of new files."""
+    """The seconds until the end, and the peak bytes of RAM and of new files."""
 
     seconds: float = 0.0
-    provisional_seconds: float = 0.0
     memory: int = 0
     disk: float = 0.0
 
@@ -71,6 +69,12 @@ class Forecast:
         key = _similarity_key(job)
         return job.seconds * (self._measured[key] / self._planned[key] if self._planned[key] else 1)
 
+    def scoring_pace(self) -> float | None:
+        """Return how many times as long as planned the scoring jobs took, or None if none has ended."""
+        keys = {_similarity_key(job) for job in self.finished if job.kind == "score"}
+        planned = sum(self._planned[key] for key in keys)
+        return sum(self._measured[key] for key in keys) / planned if planned else None
+
     def estimate(self, running: Mapping[Job, float] | None = None) -> Estimate:
         """Estimate the rest of the run. `running` has the seconds that each started job has run."""
         estimate = Estimate()
@@ -82,8 +86,6 @@ class Forecast:
             estimate.memory = max(estimate.memory, memory)
             estimate.disk = max(estimate.disk, disk)
             estimate.seconds = now / self.resources.machines
-            if job.item.dataset.endswith(PROVISIONAL):
-                estimate.provisional_seconds = estimate.seconds
         return estimate
 
     def simulate(self, running: Mapping[Job, float]) -> Iterator[tuple[float, Job, int]]:
@@ -114,7 +116,7 @@ class Forecast:
         item = job.item
         if item.inference is None:
             return 0.0
-        stored = STORED_BYTES * len(item.frames) * item.frame_area
+        stored = STORED_BYTES * item.computed_frames * item.frame_area
         if job.kind == "upscale":
             return change * item.inference.disk + (stored if change > 0 else 0.0)
         return -stored if job.kind == "finish" and self.settings.deletes_outputs else 0.0
@@ -133,8 +135,6 @@ class Forecast:
             f"{_gigabytes(estimate.memory + workload.WORKER_BYTES)} of memory at the peak, and "
             f"{_gigabytes(estimate.disk)} of disk space ({free_bytes / 1e9:.0f} GB are free)"
         )
-        if seconds := estimate.provisional_seconds:
-            yield f"a provisional table of all methods will be ready after about {format_duration(seconds)}"
 
     def obstacles(self, free_bytes: int) -> Iterator[str]:
         """Yield what cannot fit into memory or onto the disk, each with a remedy."""
@@ -148,7 +148,7 @@ class Forecast:
             option = "fewer --workers" if self.settings.deletes_outputs else "--delete-outputs"
             yield (
                 f"the outputs need about {_gigabytes(disk)} of disk space, but {_gigabytes(free_bytes)} are free; pass "
-                f"{option}, put --work on another disk, or use less data with --limit or --clips"
+                f"{option}, put --work on another disk, or use less data with --sample, --limit or --clips"
             )
 
     def _describe_lack(self, job: Job, needed: int, available: int, what: str) -> str:

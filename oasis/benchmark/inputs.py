@@ -1,28 +1,22 @@
 """Prepare the files of a benchmark: cut clips to their first frames and generate missing LQ inputs."""
 
-import itertools
 import shutil
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import TypeVar
 
 from oasis import runs, video
 from oasis.benchmark.datasets import BUILTIN, ClipSize, Dataset
 from oasis.data import prepare
 from oasis.data.degrade import recipes
-from oasis.report.board.datasets import PROVISIONAL
 from oasis.report.html import file_names
 from oasis.score.align.check import UNSTATED
 from oasis.score.align.policy import MATRICES, Matrix
 from oasis.video import folders
 from oasis.video.source import has_high_bit_depth
 
-T = TypeVar("T")
 SEED = 0
-FIRST_FRAMES = 10
-"""Frames per clip in a provisional table."""
 MAX_LISTED_CLIPS = 8
 """Clips that a caveat lists by name."""
 _REMEMBERED_BYTES = 5e6
@@ -38,7 +32,6 @@ class Clip:
         is_truncated: Whether the source has more frames than `size`.
         work: The folder for derived files, which differs for each length.
         matrix: The colour matrix of untagged outputs.
-        selection: Where its frames come from, if they are only some of the clip that methods get.
     """
 
     name: str
@@ -50,24 +43,15 @@ class Clip:
     is_truncated: bool
     work: Path
     matrix: int | None
-    selection: "Selection | None" = None
 
     @property
-    def whole(self) -> "Clip":
-        """The clip that methods get."""
-        return self.selection.clip if self.selection else self
+    def sampled(self) -> "Clip":
+        """The same clip with another `output_path`, for outputs that have only some of its frames."""
+        return replace(self, dataset=f"{self.dataset}+sample")
 
     def output_path(self, method: str, suffix: str = ".mkv") -> Path:
         """Return the path of a method's output for this clip."""
         return self.work / "outputs" / self.dataset / method / f"{self.stem}{suffix}"
-
-
-@dataclass(frozen=True)
-class Selection:
-    """Some `frames` of a `clip`, in ascending order. Their outputs are those of the whole clip."""
-
-    clip: Clip
-    frames: Sequence[int]
 
 
 @dataclass(frozen=True)
@@ -76,23 +60,19 @@ class PreparedDataset:
 
     Attributes:
         matrix: The colour matrices of untagged videos, from `--align`.
-        provisional: Whether its table will be replaced by one over more frames.
         generates: If False, its clips only name their files, which may be missing or outdated.
-        selected: For clips of which only some frames are scored, their numbers.
     """
 
     original: Dataset
     limit: int | None
     work: Path
     matrix: Matrix = UNSTATED
-    provisional: bool = False
     generates: bool = True
-    selected: Mapping[str, Sequence[int]] = field(default_factory=dict)
 
     @property
     def dataset(self) -> str:
         """The dataset's name in score files."""
-        return self.original.name + PROVISIONAL if self.provisional else self.original.name
+        return self.original.name
 
     @cached_property
     def sizes(self) -> dict[str, ClipSize]:
@@ -108,23 +88,23 @@ class PreparedDataset:
     @property
     def content(self) -> str:
         """A hash of everything that determines its frames."""
-        frames = [sorted(self.selected.get(clip, ())) or size.frames for clip, size in self.sizes.items()]
+        frames = [size.frames for size in self.sizes.values()]
         return runs.hash_of_values(set=self.original.content, frames=frames, matrix=self.matrix.reference)
 
-    def provisional_subset(self) -> "PreparedDataset | None":
-        """Return the first frames for a provisional table, or None if that would save little time."""
-        first = replace(self, limit=FIRST_FRAMES, provisional=True)
-        is_short = self.original.name == BUILTIN or (self.limit is not None and self.limit <= 3 * FIRST_FRAMES)
-        return first if not (is_short or self.selected) and 3 * first.frames <= 2 * self.frames else None
+    @property
+    def is_long(self) -> bool:
+        """Whether its clips are long enough for a sample to be worth a table before the exact one."""
+        is_short = self.original.name == BUILTIN or (self.limit is not None and self.limit <= 30)
+        return not is_short and self.frames >= 15 * len(self.sizes)
 
     @property
     def part(self) -> str:
         """A qualifier for the table's title, or "" if these are the published clips at full length."""
         length = "not at full length" if self._shortened() else ""
         if self.sizes != self.original.sizes:
-            length = f"first {self.limit} frames, provisional" if self.provisional else f"first {self.limit} frames"
+            length = f"first {self.limit} frames"
         altered = "not the published videos" if self.original.altered_clips() else ""
-        return ", ".join(filter(None, (length, "selected frames" if self.selected else "", altered)))
+        return ", ".join(filter(None, (length, altered)))
 
     def caveats(self) -> Iterator[str]:
         """Yield sentences on how it differs from the published dataset."""
@@ -156,20 +136,7 @@ class PreparedDataset:
         """The clips. Their files are generated on first access unless they are cached."""
         # What follows a dot would count as a suffix, so dots become a character that `file_names` must replace.
         stems = file_names(clip.replace(".", "\0") for clip in self.sizes)
-        clips = [self._clip(clip, stems[clip.replace(".", "\0")]) for clip in self.sizes]
-        return [self._select(clip) if clip.name in self.selected else clip for clip in clips]
-
-    def _select(self, clip: Clip) -> Clip:
-        frames = sorted(set(self.selected[clip.name]))
-        work = clip.work / "sets" / f"frames-{runs.hash_of_values(frames=frames)[:16]}"
-        return replace(
-            clip,
-            lq=self._copy_frames(clip.lq, frames, work / clip.dataset / "lq" / clip.stem),
-            gt=clip.gt and self._copy_frames(clip.gt, frames, work / clip.dataset / "gt" / clip.stem),
-            size=clip.size._replace(frames=len(frames)),
-            work=work,
-            selection=Selection(clip, frames),
-        )
+        return [self._clip(clip, stems[clip.replace(".", "\0")]) for clip in self.sizes]
 
     def _clip(self, name: str, stem: str) -> Clip:
         dataset, size = self.original, self.sizes[name]
@@ -180,7 +147,7 @@ class PreparedDataset:
         def truncated(path: Path, role: str) -> Path:
             if not is_truncated and self.matrix.reference is None:
                 return path
-            return self._copy_frames(path, range(size.frames), folder / f"{role}-frames" / stem)
+            return self._first_frames(path, size.frames, folder / f"{role}-frames" / stem)
 
         if dataset.inputs:
             lq = truncated(dataset.inputs[name], "lq")
@@ -193,7 +160,7 @@ class PreparedDataset:
             else:
                 gt = dataset.gt_paths[name]
                 if self.matrix.reference:
-                    gt = self._copy_frames(gt, range(dataset.sizes[name].frames), full_length_folder / "gt-rgb" / stem)
+                    gt = self._first_frames(gt, dataset.sizes[name].frames, full_length_folder / "gt-rgb" / stem)
                 lq, gt = self._degraded(gt, stem, full_length_folder / "made")
             lq, gt = truncated(lq, "lq"), truncated(gt, "gt")
         return Clip(
@@ -208,10 +175,10 @@ class PreparedDataset:
             matrix=self.matrix.output,
         )
 
-    def _copy_frames(self, path: Path, numbers: Sequence[int], target: Path) -> Path:
+    def _first_frames(self, path: Path, count: int, target: Path) -> Path:
         if self.generates:
-            return copy_frames(path, numbers, target, self.matrix.reference)
-        return target if _can_link(path, numbers) else target.with_name(f"{target.name}.mkv")
+            return first_frames(path, count, target, self.matrix.reference)
+        return target if path.is_dir() else target.with_name(f"{target.name}.mkv")
 
     def _degraded(self, gt: Path, stem: str, folder: Path) -> tuple[Path, Path]:
         """Return the generated LQ input of a clip, and its ground truth cropped to multiples of 4."""
@@ -247,24 +214,14 @@ def _rendered(name: str, folder: Path, *, generates: bool) -> tuple[Path, Path]:
 
 
 def first_frames(path: Path, count: int, target: Path, matrix: int | None = None) -> Path:
-    """Return `copy_frames` of the first `count` frames."""
-    return copy_frames(path, range(count), target, matrix)
-
-
-def pick(frames: Iterable[T], numbers: Sequence[int]) -> Iterator[T]:
-    """Yield the frames with these ascending numbers, and read none after the last."""
-    return (frame for number, frame in enumerate(itertools.islice(frames, numbers[-1] + 1)) if number in numbers)
-
-
-def copy_frames(path: Path, numbers: Sequence[int], target: Path, matrix: int | None = None) -> Path:
-    """Return a clip of some frames: a folder of symlinks at `target`, or a lossless video next to it.
+    """Return a clip of the first `count` frames: a folder of symlinks at `target`, or a lossless video next to it.
 
     `matrix` (601, 709 or 2020) is the colour matrix of an untagged video.
     """
-    if _can_link(path, numbers):
+    if path.is_dir():
         shutil.rmtree(target, ignore_errors=True)
         target.mkdir(parents=True)
-        for frame in pick(_frame_files(path), numbers):
+        for frame in _frame_files(path)[:count]:
             (target / frame.name).symlink_to(frame.resolve())
         return target
     video_path = target.with_name(f"{target.name}.mkv")
@@ -272,18 +229,13 @@ def copy_frames(path: Path, numbers: Sequence[int], target: Path, matrix: int | 
 
     def write() -> None:
         video_path.parent.mkdir(parents=True, exist_ok=True)
-        frames = pick(video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), numbers)
+        frames = video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True, mask=[True] * count)
         video.write_clip(video_path, map(video.frames_to_tensor, frames), video.clip_info(path, frames=2).fps)
 
     runs.Store(target.parent / "checked").refresh(
         target.name, write, lambda _: {"of": made_of, "made": _hashes(video_path)}
     )
     return video_path
-
-
-def _can_link(path: Path, numbers: Sequence[int]) -> bool:
-    """Return whether symlinks can stand for frames. A gap in their names would be taken for a missing frame."""
-    return path.is_dir() and numbers[-1] == len(numbers) - 1
 
 
 def _depth_mark(path: Path) -> str:

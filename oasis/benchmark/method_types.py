@@ -3,7 +3,7 @@
 import secrets
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
 from pathlib import Path
@@ -15,7 +15,7 @@ from oasis import files, runs
 from oasis.benchmark import inference, isolation, legacy_outputs
 from oasis.benchmark.datasets import ClipSize, Dataset
 from oasis.benchmark.drift_check import recorded_drift
-from oasis.benchmark.inference import Written
+from oasis.benchmark.inference import StoredFrames, Written
 from oasis.benchmark.inputs import Clip, hash_if_readable
 from oasis.benchmark.network_choices import NetworkChoice
 from oasis.benchmark.protocol import DEFAULTS, Overrides, Protocol, protocol_of
@@ -28,6 +28,7 @@ from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
+from oasis.stack.chunking import chunks
 from oasis.upscale.memory import requirements
 
 T = TypeVar("T")
@@ -45,6 +46,7 @@ class Output(NamedTuple):
         drift: The frame from which it drifts from its input, if it does.
         sha256: The hash of the file, if the benchmark made it.
         is_deleted: Whether the file was deleted after it was scored.
+        stored: The frames in the file, if it does not have all.
     """
 
     path: Path | None
@@ -55,6 +57,12 @@ class Output(NamedTuple):
     drift: int | None = None
     sha256: str = ""
     is_deleted: bool = False
+    stored: StoredFrames | None = None
+
+    @property
+    def frames(self) -> Sequence[int] | None:
+        """The numbers of the frames in the file, or None if it has all."""
+        return list(self.stored.shares) if self.stored else None
 
 
 class Method(ABC):
@@ -95,15 +103,41 @@ class Method(ABC):
         cached = self.cached_output(clip)
         if cached is not None and not cached.is_deleted:
             return cached
+        return self._make_output(clip, self.write_output)
+
+    def sampled_output(self, clip: Clip, frames: Sequence[int], log: Log) -> Output:
+        """Return an output that has at least these frames, with the pixels of the whole clip's."""
+        return self.output(clip, log)
+
+    @property
+    def needs_whole_clips(self) -> bool:
+        """Whether one frame takes as long as its whole clip."""
+        return self.gets_input
+
+    def frames_computed(self, frames: Collection[int], length: int) -> int:
+        """Estimate how many frames of a clip `sampled_output` computes for these."""
+        return length if frames else 0
+
+    def output_key(self, clip: Clip) -> str:
+        """Return a hash of what determines the output for a clip, which need not exist yet."""
+        return runs.hash_of_values(**self._cache_key(clip)) if self.gets_input else self._hash_of_supplied(clip)
+
+    def _hash_of_supplied(self, clip: Clip) -> str:
+        output = self.cached_output(replace(clip, is_truncated=False))
+        return hash_if_readable(output.path) if output and output.path else ""
+
+    def _make_output(self, clip: Clip, write: Callable[[Clip], Written]) -> Output:
         folder = clip.output_path(self.name).parent
         folder.mkdir(parents=True, exist_ok=True)
-        path, elapsed, computed = self.write_output(clip)
+        path, elapsed, computed, stored = write(clip)
         record = self._cache_key(clip) | {
             "path": str(path.relative_to(folder)),
             "made": hash_if_readable(path),
             "lap": elapsed,
             "computed": computed,
         }
+        if stored:
+            record |= {"shares": list(stored.shares.items()), "seconds": stored.seconds}
         self._records(clip).put(clip.stem, record)
         return self._output_of(record, clip)
 
@@ -140,6 +174,7 @@ class Method(ABC):
             drift=record["drift"] if record.get("deleted") else recorded_drift(clip, path),
             sha256=record["made"],
             is_deleted=bool(record.get("deleted")),
+            stored=StoredFrames(path, dict(record["shares"]), record["seconds"]) if "shares" in record else None,
         )
 
     def input_files(self) -> list[Path]:
@@ -207,6 +242,7 @@ class ModelSummary:
     parameters: int | None
     assumed: tuple[str, ...]
     has_key_frames: bool
+    gives_single_frames: bool
     is_user_code: bool
     card: MethodCard | None = None
 
@@ -224,6 +260,7 @@ class ModelSummary:
             parameters=sum(weight.numel() for weight in loaded.model.parameters()) if counts_parameters else None,
             assumed=loaded.assumed,
             has_key_frames=bool(loaded.capabilities.key_frames),
+            gives_single_frames=loaded.capabilities.gives_single_frames,
             is_user_code=loaded.capabilities.is_user_code,
         )
 
@@ -248,9 +285,38 @@ class ModelMethod(Method):
         """Return `function(model, *arguments)`. `context` starts the error message if the model's process dies."""
 
     def write_output(self, clip: Clip) -> Written:
-        """Upscale a clip. The time excludes loading."""
-        arguments = (self.protocol, clip, clip.output_path(self.name), self.title)
+        """Upscale a clip, apart from the frames that a sample has computed. The time excludes loading."""
+        written = self._write(clip, None, self.cached_output(clip.sampled))
+        clip.sampled.output_path(self.name).unlink(missing_ok=True)
+        return written
+
+    def sampled_output(self, clip: Clip, frames: Sequence[int], log: Log) -> Output:
+        """Add the frames to those that are cached, or upscale the whole clip if they need all of it."""
+        if self.frames_computed(frames, clip.size.frames) == clip.size.frames:
+            return self.output(clip, log)
+        return self._make_output(clip.sampled, lambda part: self._write(part, frames, self.cached_output(part)))
+
+    def _write(self, clip: Clip, frames: Sequence[int] | None, earlier: Output | None) -> Written:
+        stored = earlier.stored if earlier and not earlier.is_deleted else None
+        arguments = (self.protocol, clip, clip.output_path(self.name), self.title, frames, stored)
         return self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
+
+    @cached_property
+    def needs_whole_clips(self) -> bool:
+        """Whether it has a state, sees whole clips, or draws noise."""
+        if not (self.summary.gives_single_frames or self.protocol.tiling):
+            return True
+        return not self.call(f"{self.title} cannot be loaded", inference.can_skip_frames, self.protocol)
+
+    def frames_computed(self, frames: Collection[int], length: int) -> int:
+        """Count the frames themselves, or those of their chunks in a clip without cuts."""
+        if len(frames) == length or self.needs_whole_clips:
+            return super().frames_computed(frames, length)
+        tiling = self.protocol.tiling
+        if tiling is None or (self.summary.gives_single_frames and not self.summary.has_key_frames):
+            return len(frames)
+        planned = chunks(((number in frames, False) for number in range(length)), tiling)
+        return sum(chunk.final_count for chunk in planned if any(chunk.frames))
 
     def requirements(self, sizes: set[ClipSize]) -> dict[ClipSize, tuple[int, int]]:
         """Return the estimated bytes of memory and of temporary files for clips of each size."""

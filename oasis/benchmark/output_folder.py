@@ -22,7 +22,7 @@ from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.files import tables
 from oasis.report.board import rows
 from oasis.report.board.conditions import Conditions
-from oasis.report.board.datasets import PROVISIONAL
+from oasis.report.board.datasets import ESTIMATES, PROVISIONAL
 from oasis.report.leaderboard import write_leaderboard
 from oasis.report.reported_rows import ReportedRow
 
@@ -43,34 +43,36 @@ class ResultsFolder:
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
 
-    def scores_path(self, method: str, dataset: str) -> Path:
-        """Return the path of a method's score file for a dataset."""
-        return self.out / "results" / "measured" / f"{method}-{dataset}.csv"
+    def scores_path(self, method: str, dataset: str, kind: type[tables.Score] = tables.Score) -> Path:
+        """Return the path of a method's scores or estimates for a dataset."""
+        return self.out / "results" / (kind.KIND or "measured") / f"{method}-{dataset}.csv"
 
-    def frames_folder(self, dataset: str) -> Path:
-        """Return the folder of a dataset's preview images."""
-        return self.out / "frames" / dataset
+    def frames_folder(self, dataset: str, kind: type[tables.Score] = tables.Score) -> Path:
+        """Return the folder of the preview images of a dataset's scores or estimates."""
+        return self.out / "frames" / (dataset + ESTIMATES if kind is tables.Estimate else dataset)
 
     def has(self, method: str, dataset: str, content: str, made_by: str) -> bool:
         """Return whether the folder has scores of this version of the method on exactly these clips."""
         stated = self._conditions(dataset).get(self.scores_path(method, dataset))
         return stated is not None and (stated.material, stated.made_by) == (content, made_by)
 
-    def _conditions(self, dataset: str) -> dict[Path, Conditions]:
+    def _conditions(self, dataset: str, kind: type[tables.Score] = tables.Score) -> dict[Path, Conditions]:
         conditions = {}
-        for path in sorted((self.out / "results" / "measured").glob(f"*-{dataset}.csv")):
-            fingerprint = tables.read_texts(path, tables.Score)[0]
+        pattern = self.scores_path("*", dataset, kind)
+        for path in sorted(pattern.parent.glob(pattern.name)):
+            fingerprint = tables.read_texts(path, kind)[0]
             if fingerprint.get("dataset") == dataset:
                 conditions[path] = Conditions.of_fingerprint(fingerprint, path)
         return conditions
 
-    def put_scores(self, scored: Scored, conditions: Conditions) -> bool:
-        """Write the scores of a method on a dataset, and return whether the file changed."""
+    def put_scores(self, scored: Scored, conditions: Conditions, kind: type[tables.Score] = tables.Score) -> bool:
+        """Write the scores or estimates of a method on a dataset, and return whether the file changed."""
         method, dataset = scored.fingerprint["method"], scored.fingerprint["dataset"]
-        path, stated = self.scores_path(method, dataset), self._conditions(dataset)
+        path = self.scores_path(method, dataset, kind)
+        stated = self._conditions(dataset, kind)
         other_clips = [file for file, stored in stated.items() if stored.material not in ("", conditions.material)]
         if other_clips:
-            frames = self.frames_folder(dataset)
+            frames = self.frames_folder(dataset, kind)
             self._set_aside([*other_clips, frames], f"scores of different clips or frames of {dataset}")
         elif path in stated and stated[path].made_by != conditions.made_by:
             what = f"scores of {method} on {dataset} from a different version or with different metrics"
@@ -79,7 +81,7 @@ class ResultsFolder:
             self._set_aside([path], f"scores of {method} on {dataset} by another protocol than {conditions.protocol}")
         before = path.read_bytes() if path.exists() else None
         path.parent.mkdir(parents=True, exist_ok=True)
-        tables.write_rows(path, tables.Score, scored.rows, conditions.added_to(scored.fingerprint))
+        tables.write_rows(path, kind, scored.rows, conditions.added_to(scored.fingerprint))
         self.written.add(path)
         return path.read_bytes() != before
 
@@ -91,8 +93,21 @@ class ResultsFolder:
         files.set_aside(self.out, paths, self._replaced)
         self.log(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
+    def drop_estimates(self, dataset: str, methods: Collection[str], content: str) -> None:
+        """Remove the estimates of what now has exact scores. They stay cached in the work folder."""
+        stated = self._conditions(dataset, tables.Estimate)
+        for method in methods:
+            path = self.scores_path(method, dataset, tables.Estimate)
+            if path in stated and stated[path].material.startswith(content):
+                del stated[path]
+                path.unlink()
+                self.written.discard(path)
+        if not stated:
+            shutil.rmtree(self.frames_folder(dataset, tables.Estimate), ignore_errors=True)
+        self.drop_provisional(dataset)
+
     def drop_provisional(self, dataset: str) -> None:
-        """Remove a dataset's provisional table. Its scores stay cached in the work folder."""
+        """Remove the table of the first frames that an interrupted run of an earlier version has left."""
         for path in self._conditions(dataset + PROVISIONAL):
             path.unlink()
             self.written.discard(path)
@@ -150,7 +165,9 @@ class ResultsFolder:
         results = self.out / "results"
         every_row = rows.load(results, self.out / "methods")
         write_leaderboard(every_row, self.out, self.out / "frames")
-        run_rows = every_row.of_files([rows.path_in_report(path, results) for path in self.written])
+        # The tables keep a dataset's estimates until all its methods have exact scores.
+        shown = {path.name: path for path in sorted(self.written, key=lambda path: path.parent.name != "measured")}
+        run_rows = every_row.of_files([rows.path_in_report(path, results) for path in shown.values()])
         result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported)
         for name in TABLES:
             result.save(self.out / name)

@@ -2,7 +2,7 @@
 
 import itertools
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -29,6 +29,7 @@ class Inference:
 
     Attributes:
         seconds: Estimated seconds per `FRAME`.
+        frames: How many frames are computed, if not all.
         memory: Estimated bytes on the device.
         disk: Estimated bytes of temporary files.
         is_copy: The output exists, and only some of its frames are copied.
@@ -36,6 +37,7 @@ class Inference:
     """
 
     seconds: float
+    frames: int | None = None
     memory: int = 0
     disk: int = 0
     is_copy: bool = False
@@ -51,10 +53,11 @@ class Item:
         method: The name of the method.
         clip: The name of the clip.
         size: The clip as the method gets it.
-        frames: The frames that are scored.
+        frames: The frames that the metrics read.
         has_gt: Whether there is ground truth.
         inference: None if the output is cached.
-        metrics: Those without a cached result.
+        metrics: Those of the whole clip without a cached result.
+        sample: For each sampled metric, the frames or pairs without one.
         lacks_previews: Whether its images for the report are missing.
     """
 
@@ -66,6 +69,7 @@ class Item:
     has_gt: bool = False
     inference: Inference | None = None
     metrics: tuple[str, ...] = ()
+    sample: Mapping[str, Sequence[int]] = field(default_factory=dict)
     lacks_previews: bool = False
 
     @property
@@ -76,7 +80,17 @@ class Item:
     @property
     def frame_area(self) -> float:
         """The pixels of one output frame, in units of `FRAME`."""
-        return self.size.height * self.size.width * self.size.scale**2 / FRAME
+        return frame_area(self.size)
+
+    @property
+    def computed_frames(self) -> int:
+        """The number of frames that its inference computes."""
+        return (self.inference.frames or self.size.frames) if self.inference else 0
+
+
+def frame_area(size: ClipSize) -> float:
+    """Return the pixels of one output frame, in units of `FRAME`."""
+    return size.height * size.width * size.scale**2 / FRAME
 
 
 @dataclass(frozen=True, eq=False)
@@ -121,16 +135,14 @@ def make_plan(items: Sequence[Item], settings: Settings) -> list[Job]:
     """
     jobs: list[Job] = []
     finishes: list[Job] = []
-    latest: dict[tuple[str, str], Job] = {}  # two tables may share the output file of a short clip
     for batch in _batches(items, settings):
         batch_jobs: list[Job] = []
         for number, group in enumerate(batch):
-            earlier = [latest[key] for item in group if (key := (item.method, item.clip)) in latest]
+            earlier = []
             if settings.deletes_outputs:
-                earlier += finishes[number * len(group) : (number + 1) * len(group)] or finishes
+                earlier = finishes[number * len(group) : (number + 1) * len(group)] or finishes
             batch_jobs += _jobs_of_group(group, tuple(earlier), settings)
         finishes = [job for job in batch_jobs if job.kind == "finish"]
-        latest |= {(job.item.method, job.item.clip): job for job in finishes}
         jobs += sorted(batch_jobs, key=lambda job: ("upscale", "align", "score", "preview", "finish").index(job.kind))
     return jobs
 
@@ -152,8 +164,10 @@ def _jobs_of_group(group: Sequence[Item], earlier: tuple[Job, ...], settings: Se
         jobs += [_reading_job("align", item, (*earlier, *jobs), len(item.frames)) for item in group]
     ready = (*earlier, *jobs)
     for item in group:
-        for metrics in workload.split_by_device(item.metrics, settings.device):
-            jobs.append(_score_job(item, metrics, ready, settings))
+        for names in (item.metrics, tuple(item.sample)):
+            jobs += [
+                _score_job(item, part, ready, settings) for part in workload.split_by_device(names, settings.device)
+            ]
         if item.lacks_previews:
             jobs.append(_reading_job("preview", item, ready, min(len(item.frames), previews.MAX_FRAMES)))
     return jobs + [Job("finish", item, (*earlier, *jobs)) for item in group]
@@ -172,7 +186,7 @@ def _upscale_job(item: Item, inference: Inference, after: tuple[Job, ...], setti
     else:
         memory = workload.GPU_WORKER_BYTES
         needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
-    frames = item.size.frames * item.frame_area
+    frames = item.computed_frames * item.frame_area
     return Job("upscale", item, after, needs, JOB_SECONDS + frames * (seconds + FILE_SECONDS))
 
 
@@ -180,7 +194,7 @@ def _score_job(item: Item, metrics: tuple[str, ...], after: tuple[Job, ...], set
     computed = [name for name in metrics if name not in settings.skipped]
     needs = workload.needs_of(computed, item.scored_size, settings.device, has_gt=item.has_gt)
     seconds = _reading_seconds(item, len(item.frames)) + sum(
-        costs.seconds(name, *item.scored_size) for name in computed
+        costs.seconds(name, len(item.sample.get(name, item.frames)), *item.scored_size[1:]) for name in computed
     )
     return Job("score", item, after, needs, seconds, metrics)
 

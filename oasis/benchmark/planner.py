@@ -1,5 +1,6 @@
 """Gather what `plan.make_plan` needs: what is cached, and the speed and memory of each method."""
 
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -28,13 +29,17 @@ class Planner:
     costs: Mapping[str, MethodCosts]
     skipped_metrics: Collection[str]
     _requirements: dict[Method, dict[ClipSize, tuple[int, int]]] = field(default_factory=dict, init=False)
+    _observed: dict[Method, float] = field(default_factory=dict, init=False)
 
     def forecast(self, rows: Sequence[Row], resources: Resources) -> Forecast:
         """Load what is cached into the rows, and return the plan for the rest, with its forecast."""
+        return self.forecast_items(list(survey(rows, self.inference)), rows, resources)
+
+    def forecast_items(self, items: Sequence[plan.Item], rows: Sequence[Row], resources: Resources) -> Forecast:
+        """Return the plan for some items of the rows, with its forecast."""
         request = self.request
-        sizes = {clip.whole.size for row in rows for clip in row.clips.values()}
-        items = list(survey(rows, lambda method, clip: self._inference(method, clip, sizes)))
-        frames = sum(item.size.frames * item.frame_area for item in items if item.inference or item.metrics)
+        unfinished = (item for item in items if item.inference or item.metrics or item.sample)
+        frames = sum(max(len(item.frames), item.computed_frames) * item.frame_area for item in unfinished)
         if frames < FRAMES_FOR_WORKERS and request.engine == "local":
             resources = replace(resources, workers=1)
         settings = plan.Settings(
@@ -57,23 +62,43 @@ class Planner:
             return not self.request.timed or method.summary.has_key_frames
         return costs.seconds is None or row.prepared.original.name in costs.flops_by_dataset
 
-    def _inference(self, method: Method, clip: Clip, sizes: set[ClipSize]) -> plan.Inference:
+    def observe(self, rows: Sequence[Row]) -> None:
+        """Learn the speed of the methods from their outputs."""
+        seconds = defaultdict[Method, float](float)
+        frames = defaultdict[Method, float](float)
+        for row in rows:
+            for name, output in row.made_outputs().items():
+                if output.elapsed:
+                    seconds[row.method] += output.elapsed.seconds
+                    frames[row.method] += row.pixels(name, output) * row.clips[name].size.scale ** 2 / plan.FRAME
+        self._observed |= {method: max(0.0, seconds[method] / frames[method] - plan.FILE_SECONDS) for method in frames}
+
+    def inference(self, row: Row, clip: Clip) -> plan.Inference:
+        """Return what it takes to make the whole output of a clip."""
+        method = row.method
         if isinstance(method, ModelMethod) and clip.size not in self._requirements.get(method, ()):
-            self._requirements[method] = method.requirements(sizes)
+            sizes = {other.size for other in row.clips.values()}
+            self._requirements.setdefault(method, {}).update(method.requirements(sizes))
         memory, disk = self._requirements.get(method, {}).get(clip.size, (0, 0))
-        seconds = self.seconds_per_frame(method)
         return plan.Inference(
-            seconds=UNKNOWN_SECONDS if seconds is None else seconds,
+            seconds=self.expected_seconds(method),
             memory=memory,
             disk=disk,
             is_copy=not method.gets_input,
             in_caller=method.runs_in_caller,
         )
 
+    def expected_seconds(self, method: Method) -> float:
+        """Return `seconds_per_frame`, or a guess."""
+        seconds = self.seconds_per_frame(method)
+        return UNKNOWN_SECONDS if seconds is None else seconds
+
     def seconds_per_frame(self, method: Method) -> float | None:
         """Return the estimated seconds per 1280x720 frame, or None if nothing is known."""
         if not method.gets_input:
             return 0.0
+        if method in self._observed:
+            return self._observed[method]
         if method.name in self.costs and (seconds := self.costs[method.name].seconds):
             return seconds
         if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":

@@ -11,7 +11,9 @@ from PIL import Image
 
 from oasis import files, runs, video
 from oasis.benchmark.inputs import Clip, hash_if_readable
+from oasis.benchmark.method_types import Method, Output
 from oasis.report.board.site import GT_NAME, SLICE
+from oasis.video.upright import Pixels
 
 MAX_SIZE = (288, 480)
 """Maximum height and width of a preview."""
@@ -19,6 +21,8 @@ SLICE_HEIGHT = 4
 """Rows of pixels per frame in an x-t slice."""
 MAX_FRAMES = 32
 """Only this many frames at the start of a clip are decoded."""
+MAX_SAMPLED_CLIPS = 4
+"""The clips of a sample that are shown, each by one frame."""
 
 
 def write_previews(clip: Path, folder: Path, name: str, checked: runs.Store) -> None:
@@ -55,6 +59,20 @@ def copy_previews(clip: Clip, method: str, folder: Path) -> None:
             files.write_bytes(folder / path.name, path.read_bytes())
 
 
+def write_frame_previews(clip: Clip, method: str, output: Output, frame: int, folder: Path) -> None:
+    """Write one frame of an output and of its ground truth into `frame_folder`."""
+    for name, source in _sources(clip, method, output.path):
+        stored = output.frames if output.frames and source == output.path else range(clip.size.frames)
+        with contextlib.suppress(ValueError):
+            (pixels,) = video.frame_arrays(source, mask=[number == frame for number in stored])
+            _save(folder / f"{name}.png", _centre(pixels))
+
+
+def frame_folder(clip: Clip, method: Method, frame: int) -> Path:
+    """Return the folder of a method's previews of a sampled frame."""
+    return _folder(clip) / f"{method.name}-{frame}-{method.output_key(clip)[:16]}"
+
+
 def _sources(clip: Clip, method: str, output: Path | None) -> Iterator[tuple[str, Path]]:
     return ((name, path) for name, path in ((GT_NAME, clip.gt), (method, output)) if path and path.exists())
 
@@ -76,13 +94,19 @@ def _is_current(clip: Path, paths: tuple[Path, Path], checked: runs.Store) -> bo
 
 
 def _render_previews(clip: Path, paths: tuple[Path, Path]) -> None:
-    parts = []
-    for frame in islice(video.frame_arrays(clip), MAX_FRAMES):
-        top, left = (max(side - limit, 0) // 2 for side, limit in zip(frame.shape[:2], MAX_SIZE, strict=True))
-        parts.append(frame[top : top + MAX_SIZE[0], left : left + MAX_SIZE[1]].copy())
+    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip), MAX_FRAMES)]
     rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
     images = parts[2 * len(parts) // 3], repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT)
-    paths[0].parent.mkdir(parents=True, exist_ok=True)
     for path, pixels in zip(paths, images, strict=True):
-        with files.replacing_file(path) as temporary:
-            Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG", optimize=True)
+        _save(path, pixels)
+
+
+def _centre(frame: Pixels) -> Pixels:
+    top, left = (max(side - limit, 0) // 2 for side, limit in zip(frame.shape[:2], MAX_SIZE, strict=True))
+    return frame[top : top + MAX_SIZE[0], left : left + MAX_SIZE[1]].copy()
+
+
+def _save(path: Path, pixels: Pixels) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with files.replacing_file(path) as temporary:
+        Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG", optimize=True)

@@ -7,11 +7,13 @@ from pathlib import Path
 
 from oasis import runs
 from oasis.benchmark import previews
+from oasis.benchmark.frame_scores import FrameScores
 from oasis.benchmark.inputs import Clip, PreparedDataset, hash_if_readable
 from oasis.benchmark.method_types import Method, Output
 from oasis.benchmark.plan import Inference, Item
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.scores import Scored, plan_scoring, uncorrected
+from oasis.score import sampling
 from oasis.score.execution import ScoreRun
 from oasis.score.request import ClipJob, Region
 
@@ -24,6 +26,7 @@ class Row:
         clips: The clips.
         peers: The other rows of its table under --align common, whose outputs then determine what is scored.
         outputs: The outputs that are known so far.
+        sampled: The outputs that have only some frames.
         regions: The part of the reference that each output covers, under --align common.
         misaligned: The clips that are scored as they are, although they fail the alignment check.
         has_new_scores: Whether this run has scored anything.
@@ -35,6 +38,7 @@ class Row:
     clips: dict[str, Clip]
     peers: Sequence["Row"] = field(default=(), repr=False)
     outputs: dict[str, Output] = field(default_factory=dict)
+    sampled: dict[str, Output] = field(default_factory=dict)
     regions: dict[str, Region | None] = field(default_factory=dict)
     misaligned: set[str] = field(default_factory=set)
     has_new_scores: bool = False
@@ -44,6 +48,52 @@ class Row:
         """Its scores so far, with their cache."""
         plan = plan_scoring(self.method, self.prepared, list(self.clips.values()), self.request)
         return ScoreRun(plan, self.prepared.work / "scores" / self.prepared.dataset / plan.method, per_frame=False)
+
+    @cached_property
+    def frame_scores(self) -> FrameScores:
+        """Its scores of sampled frames."""
+        return FrameScores(self.method, self.clips, self.scores)
+
+    @cached_property
+    def previewed_frames(self) -> dict[str, int]:
+        """The frame that the report shows of the first clips of a sample."""
+        seed = self.request.seed
+        names = sampling.clip_order(self.clips, seed)[: previews.MAX_SAMPLED_CLIPS]
+        return {name: sampling.frame_order(self.clips[name].size.frames, seed, name)[0] for name in names}
+
+    def readable_output(self, clip: str) -> Output | None:
+        """Return the whole output of a clip, or else its sampled frames. A failure counts, but no deleted file."""
+        outputs = (self.outputs.get(clip), self.sampled.get(clip))
+        return next((output for output in outputs if output and not output.is_deleted), None)
+
+    def stored_frames(self, clip: str) -> Sequence[int]:
+        """Return the frames of a clip for which the method need not run again."""
+        output = self.readable_output(clip)
+        return (output.frames or range(self.clips[clip].size.frames)) if output else ()
+
+    def made_outputs(self) -> dict[str, Output]:
+        """Return the largest output of each clip that has one, deleted or not."""
+        return self.sampled | self.outputs
+
+    def pixels(self, clip: str, output: Output | None = None) -> int:
+        """Return the input pixels of a clip, or of the frames that an output has."""
+        size = self.clips[clip].size
+        return len((output and output.frames) or range(size.frames)) * size.height * size.width
+
+    def delete_outputs(self, name: str) -> None:
+        """Delete the files that the benchmark made for a clip."""
+        for outputs, clip in ((self.outputs, self.clips[name]), (self.sampled, self.clips[name].sampled)):
+            if name in outputs and outputs[name].path and not outputs[name].is_deleted:
+                self.method.delete_output(clip)
+                outputs[name] = outputs[name]._replace(is_deleted=True)
+
+    def load_outputs(self) -> None:
+        """Load the records of the cached outputs."""
+        for name, clip in self.clips.items():
+            if (output := self.method.cached_output(clip)) is not None:
+                self.outputs[name] = output
+            if self.method.protocol and (output := self.method.cached_output(clip.sampled)) is not None:
+                self.sampled[name] = output
 
     @property
     def made_by(self) -> str:
@@ -118,17 +168,16 @@ def table_rows(methods: Sequence[Method], prepared: PreparedDataset, request: Be
     return rows
 
 
-def survey(rows: Sequence[Row], inference_of: Callable[[Method, Clip], Inference]) -> Iterator[Item]:
+def survey(rows: Sequence[Row], inference_of: Callable[[Row, Clip], Inference]) -> Iterator[Item]:
     """Load what is cached into the rows, and yield an item for each of their clips. Nothing is written."""
     pairs = [(row, name) for row in rows for name in row.clips]
-    for row, name in pairs:
-        if (output := row.method.cached_output(row.clips[name])) is not None:
-            row.outputs[name] = output
+    for row in rows:
+        row.load_outputs()
     missing = {(row, name): row.load_scores(name) for row, name in pairs}
     for row, name in pairs:
         output = row.outputs.get(name)
         if output and output.is_deleted and any(missing[other, name] for other in (row, *row.peers)):
-            del row.outputs[name]
+            row.sampled.setdefault(name, row.outputs.pop(name))  # its time still counts for an estimate
     for row, name in pairs:
         clip = row.clips[name]
         output = row.outputs.get(name)
@@ -137,10 +186,10 @@ def survey(rows: Sequence[Row], inference_of: Callable[[Method, Clip], Inference
             dataset=row.prepared.dataset,
             method=row.method.name,
             clip=name,
-            size=clip.whole.size,
-            frames=clip.selection.frames if clip.selection else range(clip.size.frames),
+            size=clip.size,
+            frames=range(clip.size.frames),
             has_gt=clip.gt is not None,
-            inference=None if output else inference_of(row.method, clip.whole),
+            inference=None if output else inference_of(row, clip),
             metrics=missing[row, name] if is_known else row.load_scores(name),
             lacks_previews=output is None or not previews.are_current(clip, row.method.name, output.path),
         )

@@ -6,7 +6,9 @@ run with more methods, datasets or weights computes only what is missing.
 
 import errno
 import itertools
+import math
 import os
+import sys
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -29,15 +31,24 @@ from oasis.benchmark.planner import Planner
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.rows import Row, table_rows
+from oasis.benchmark.sample_plan import FIRST_SIZE, MAX_SIZE
+from oasis.benchmark.sampling import Sampling
 from oasis.benchmark.scores import metrics_for
 from oasis.benchmark.tabulation import Tabulation
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
-from oasis.report.board.datasets import input_name, title
+from oasis.report.board.datasets import input_name
 from oasis.runs import allocator, dist, limits
 from oasis.runs.executor import Executor, local_resources
+from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
 from oasis.score.devices import describe_device
+
+HOUR = 3600
+FIRST_LOOK = 0.05
+"""The most of its forecast time that a run without --sample or --budget spends on estimates."""
+PUBLISHING_SECONDS = 30
+"""The least time between two tables of estimates."""
 
 
 @dataclass
@@ -52,9 +63,13 @@ class Bench:
     started: float = field(default_factory=time.monotonic)
     failed_downloads: set[str] = field(default_factory=set, init=False)
     costs: dict[str, method_profiling.MethodCosts] = field(default_factory=dict, init=False)
+    _is_profiled: bool = field(default=False, init=False)
+    _publishing_seconds: float = field(default=2.0, init=False)
 
     def __post_init__(self) -> None:
         """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
+        if self.request.budget is not None:  # the timing could take all of it
+            self.request = replace(self.request, timed=False)
         request = self.request
         self.results = ResultsFolder(self.out, self.log)
         check_folders(self.out, self.work)
@@ -112,7 +127,7 @@ class Bench:
             release_models()
 
     def _prepare(self, executor: Executor) -> None:
-        """Download weights, reject what cannot run, and count and time the models while no job is running."""
+        """Download weights, and reject what cannot run."""
         if self.request.may_download:
             self._download_weights()
         self._drop_unavailable()
@@ -125,33 +140,96 @@ class Bench:
         if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
             self._profile_heads()
         allocator.keep_freed_memory()  # as in the jobs
-        self._profile_methods()
 
     def _execute(self, executor: Executor) -> list[Row]:
-        """Run the jobs, and update the tables after each row."""
+        """Score a sample and then all frames, as far as the request asks. Return the rows that have exact scores."""
+        resources = executor.resources
         rows = self._rows(self.prepared_datasets)
-        planned = self.planner.forecast(rows, executor.resources)
+        planned = self.planner.forecast(rows, resources)
         for row in rows:
             row.scores.cache.adopt_legacy_records()
             folder = next(iter(row.clips.values())).output_path(row.method.name).parent
             runs.log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
-        release_models()
-        limits.release_memory()
-        executor.limit_workers(planned.resources.workers)
-        open_rows = Counter(row.prepared.dataset for row in rows)
-        for row in execution.Execution(planned, rows, executor, self.log, self.paper.shown_clips()).finished_rows():
-            prepared = row.prepared
-            has_changed = self.tabulation.add(row)
-            open_rows[prepared.dataset] -= 1
-            is_complete = not open_rows[prepared.dataset]
-            if is_complete and not prepared.provisional:
-                self.results.drop_provisional(prepared.dataset)
-            if has_changed and open_rows.total():
-                self._publish()
-            if is_complete and prepared.provisional:
-                self.log(f"A provisional table of {title(prepared.dataset)} is in {self.out / 'leaderboard.md'}")
+        if self.request.budget is not None:
+            self._profile_methods()
+        sampling = self._sampling(rows, planned, resources)
+        goes_on = not sampling.rows or self._estimate(sampling, planned, executor)
+        self._profile_methods()
+        finished = self._score_exactly(rows, resources, executor) if goes_on else []
         executor.close()
-        return rows
+        sampling.update()
+        for row in sampling.rows:
+            if row not in finished:
+                self.tabulation.add_estimates(row, sampling.scored(row))
+        return finished
+
+    @cached_property
+    def sample_size(self) -> int | None:
+        """The frames per clip at which the run ends, or None if it may score all."""
+        longest = max(size.frames for prepared in self.prepared_datasets for size in prepared.sizes.values())
+        size = self.request.sample or longest
+        if MAX_SIZE < size < longest:
+            raise UserError(f"--sample is {size}; pass at most {MAX_SIZE}, or leave it out to score all frames")
+        return size if size < longest else None
+
+    @property
+    def deadline(self) -> float:
+        """The `time.monotonic` after which only the tables and figures are written."""
+        return self.started + (self.request.budget or math.inf) - 1.5 * self._publishing_seconds
+
+    def _sampling(self, rows: Sequence[Row], planned: forecast.Forecast, resources: Resources) -> Sampling:
+        """Return the sample that was asked for, or else a first one of the long datasets that are unfinished."""
+        unfinished = {job.item.dataset for job in planned.jobs if job.kind == "score"}
+        if self.sample_size or (self.request.budget and unfinished):
+            return Sampling(rows, self.sample_size, self.planner, resources)
+        long = [row for row in rows if row.prepared.is_long and row.prepared.dataset in unfinished]
+        return Sampling(long if self.request.can_sample else [], FIRST_SIZE, self.planner, resources)
+
+    def _estimate(self, sampling: Sampling, planned: forecast.Forecast, executor: Executor) -> bool:
+        """Enlarge a sample and publish its tables. Return whether all frames are to be scored next."""
+        is_first_look = not (self.sample_size or self.request.budget)
+        published = time.monotonic()
+        until = published + max(PUBLISHING_SECONDS, FIRST_LOOK * planned.estimate().seconds)
+        while sampling.run_round(executor, self.log, until if is_first_look else self.deadline):
+            if time.monotonic() > published + PUBLISHING_SECONDS:
+                self._publish_estimates(sampling)
+                published = time.monotonic()
+            if self.request.budget and not self.sample_size and self._all_frames_fit(sampling):
+                return True
+        if is_first_look or self.request.timed:
+            self._publish_estimates(sampling)
+        return is_first_look or (not self.sample_size and sampling.is_finished and time.monotonic() < self.deadline)
+
+    def _all_frames_fit(self, sampling: Sampling) -> bool:
+        if any(self.planner.seconds_per_frame(row.method) is None for row in sampling.rows):
+            return False
+        planned = self.planner.forecast(sampling.rows, sampling.resources)
+        has_time = time.monotonic() + 1.3 * planned.estimate().seconds < self.deadline
+        return has_time and not any(planned.obstacles(limits.free_disk(self.work)))
+
+    def _publish_estimates(self, sampling: Sampling) -> None:
+        start = time.monotonic()
+        for row in sampling.rows:
+            self.tabulation.add_estimates(row, sampling.scored(row))
+        self._publish()
+        self._publishing_seconds = time.monotonic() - start
+        self.log(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
+
+    def _score_exactly(self, rows: Sequence[Row], resources: Resources, executor: Executor) -> list[Row]:
+        """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
+        planned = self.planner.forecast(rows, resources)
+        running = execution.Execution(
+            planned, rows, executor, self.log, self.paper.shown_clips(), deadline=self.deadline
+        )
+        open_rows = Counter(row.prepared.dataset for row in rows)
+        for row in running.finished_rows():
+            has_changed = self.tabulation.add(row)
+            open_rows[row.prepared.dataset] -= 1
+            if not open_rows[row.prepared.dataset]:
+                self.results.drop_estimates(row.prepared.dataset, self.results.order, row.prepared.content)
+            if has_changed and open_rows.total() and self.request.budget is None:
+                self._publish()
+        return [row for row in rows if not open_rows[row.prepared.dataset]]
 
     def _finish(self, rows: Sequence[Row]) -> BenchResult:
         """Study the heads, and write the final tables and figures."""
@@ -231,13 +309,22 @@ class Bench:
                 self.log(f"{method.title}: {method.protocol}")
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
+        whole = planned.estimate().seconds
+        if self.sample_size:
+            self.log(f"scoring all frames would take about {format_duration(whole)}; this is the plan of the sample:")
+            items = Sampling(rows, self.sample_size, self.planner, resources).rest().items()
+            planned = self.planner.forecast_items(items, rows, resources)
         for line in planned.describe(extra_seconds=extra, free_bytes=free):
             self.log(line)
+        if self.request.budget:
+            self.log(f"the run ends after {format_duration(self.request.budget)}, with estimates if it is not complete")
+        elif planned.estimate().seconds > HOUR:
+            self.log("that is over an hour; estimates come first, and --budget 30m would end with those")
         to_run = {job.item.method for job in planned.jobs if job.kind == "upscale"}
         unknown = [method for method in self.methods if self.planner.seconds_per_frame(method) is None]
         if titles := ", ".join(method.title for method in unknown if method.name in to_run):
             self.log(f"the estimate is a guess until these methods have run: {titles}")
-        return next(planned.obstacles(free), None)
+        return next(planned.obstacles(sys.maxsize if self.request.budget else free), None)
 
     @cached_property
     def prepared_datasets(self) -> list[PreparedDataset]:
@@ -248,23 +335,18 @@ class Bench:
         ]
 
     def _rows(self, datasets: Sequence[PreparedDataset]) -> list[Row]:
-        """Return all rows: provisional tables first, and within a table the user's methods, then the fastest."""
+        """Return all rows: within a table the user's methods, then the fastest."""
         custom = [method for method in self.methods if not isinstance(method, NetworkMethod)]
         methods = [*custom, *sorted(self.networks, key=lambda network: self.planner.seconds_per_frame(network) or 0.0)]
-        provisional: list[Row] = []
-        complete: list[Row] = []
-        for prepared in datasets:
-            rows = table_rows(methods, prepared, self.request)
-            complete += rows
-            published = (
-                self.results.has(row.method.name, prepared.dataset, prepared.content, row.made_by) for row in rows
-            )
-            if (subset := prepared.provisional_subset()) and not all(published):
-                provisional += table_rows(methods, subset, self.request)
-        return provisional + complete
+        return [row for prepared in datasets for row in table_rows(methods, prepared, self.request)]
 
     def _profile_methods(self) -> None:
-        self.costs |= method_profiling.profile_methods(self.methods, self.prepared_datasets, self.request, self.results)
+        """Count and time the models, once, while no job is running."""
+        if not self._is_profiled:
+            self._is_profiled = True
+            self.costs |= method_profiling.profile_methods(
+                self.methods, self.prepared_datasets, self.request, self.results
+            )
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark import routing_fidelity

@@ -10,7 +10,6 @@ from oasis.benchmark.datasets import BUILTIN, Dataset
 from oasis.benchmark.inputs import Clip, PreparedDataset
 from oasis.benchmark.method_types import Method
 from oasis.benchmark.request import BenchRequest
-from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board.columns import dataset_metrics
 from oasis.score import registry, workload
@@ -31,7 +30,7 @@ class Outcome(NamedTuple):
 class Scored:
     """The rows of one method on one dataset, with their fingerprint."""
 
-    rows: list[tables.Score]
+    rows: Sequence[tables.Score]
     fingerprint: dict[str, Any]
 
 
@@ -49,10 +48,8 @@ def plan_scoring(method: Method, prepared: PreparedDataset, clips: Sequence[Clip
     if prepared.original.name == BUILTIN and not allowed.unregistered:
         allowed = replace(allowed, as_is=True)
     known = [_known_clip(method, clip) for clip in clips]
-    card = replace(prepared.original.card, name=prepared.dataset)
+    card = prepared.original.card
     names = metrics_for(prepared.original, request)
-    if prepared.selected and (temporal := [name for name in names if not registry.find(name).single_frames]):
-        raise UserError(f"{temporal[0]} needs consecutive frames, so it cannot score selected ones; leave it out")
     return plan_known_clips(method.name, card, known, names, align=str(allowed), device=request.device)
 
 

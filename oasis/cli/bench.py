@@ -50,7 +50,7 @@ def add(commands: Commands) -> None:
         --sample N         score only N random frames of each clip, the same for all methods
         --budget TIME      enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); repeat the
                            command to go on
-        --seed N=0         seed of the sample
+        --seed INT=0       seed of the sample
         [subsets]
         --sets NAMES       only these test sets of the folder, such as reds4,udm10
         --clips N          only the first N clips of each test set

@@ -27,6 +27,9 @@ _NETWORKS = {
     "sources trial user_models",
 }
 """The modules that were directly in `oasis.networks`, by their subpackage."""
+_MOVED_TO_SCORED_DATASET = (
+    "ColumnWithCells DEMONSTRATION Entry FLOPS_NOTE GAPS IS_MISSING NOT_SCORED REDUCED TUNING_SET badness"
+)
 MODULES = {
     "align": "score.align",
     "attention": "model.attention",
@@ -344,7 +347,10 @@ NAMES = {
     },
     "report.board.datasets": {"set_name": "dataset_name"},
     "report.board.figures": {"Picture": "Plot", "find_pictures": "find_plots", "write_pictures": "write_plots"},
-    "report.board.measured": {"leading_measure": "sort_column_of"},
+    "report.board.measured": {
+        "leading_measure": "sort_column_of",
+        **{name: f"report.board.scored_dataset:{name}" for name in _MOVED_TO_SCORED_DATASET.split()},
+    },
     "report.board.statistics": {"group_by_measure": "group_by_metric"},
     "report.board.tables": {"unmeasured_sets": "unmeasured_datasets"},
     "report.charts": {"is_oasis_picture": "is_oasis_figure"},

@@ -10,7 +10,7 @@ from dataclasses import dataclass, fields
 from functools import partial
 from pathlib import Path
 from types import NoneType
-from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from oasis import files
 from oasis.errors import UserError, prefixed
@@ -82,6 +82,9 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     hints = get_type_hints(row_type)
     numbers = {name: not {int, float}.isdisjoint(get_args(hint) or (hint,)) for name, hint in hints.items()}
     table = records.read_csv_texts(path, numbers)
+    if row_type is Score and table.header == [field.name for field in fields(Estimate)]:
+        advice = "run `oasis bench` without --sample and --budget, and pass a file of results/measured"
+        raise UserError(f"{path} has estimates from a sample, which cannot stand for scores; {advice}")
     if table.header != list(numbers):
         raise UserError(f"{path} has the columns {', '.join(table.header)}; expected {', '.join(numbers)}")
     if not hasattr(row_type, "KIND"):
@@ -162,7 +165,7 @@ class Score:
         reference_sha256: The same for the ground truth.
     """
 
-    KIND = None
+    KIND = cast(str | None, None)
 
     method: str
     dataset: str
@@ -181,6 +184,40 @@ class Score:
         if (self.status == "ok") != (self.value is not None):
             allowed = "a row must have a value exactly if its status is 'ok'"
             raise UserError(f"status is {self.status!r} with the value {self.value}; {allowed}")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Estimate(Score):
+    """A `Score` from a random sample of a clip's frames. No reader of scores accepts it.
+
+    Attributes:
+        population: How many frames or pairs the clip has, or 1 for a metric of the whole clip.
+        sample: The scores by frame, such as "12=5.25 71=5.5". A pair has the number of its first frame.
+    """
+
+    KIND = "estimates"
+
+    population: int
+    sample: str
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        try:
+            is_valid = self.status != "ok" or 0 < len(self.parse_sample(self.sample)) <= self.population
+        except ValueError:
+            is_valid = False
+        if not is_valid:
+            raise UserError(f"sample is {self.sample!r:.80}; allowed: 1 to {self.population} times FRAME=SCORE")
+
+    @staticmethod
+    def format_sample(values: Mapping[int, float]) -> str:
+        """Return the text of `sample`."""
+        return " ".join(f"{frame}={float(value)}" for frame, value in values.items())
+
+    @staticmethod
+    def parse_sample(text: str) -> dict[int, float]:
+        """Return the scores of `sample` by frame."""
+        return {int(frame): _parse_number(value) for frame, value in (word.split("=") for word in text.split())}
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -17,6 +17,8 @@ LATEX_CHARACTERS = {
     "†": r"$^\dagger$",
     "‡": r"$^\ddagger$",
     "§": r"$^\S$",
+    "±": r"$\pm$",
+    "≈": r"$\approx$",
     "≥": r"$\geq$",
     "↑": r"$\uparrow$",
     "↓": r"$\downarrow$",

@@ -24,7 +24,7 @@ from oasis.score import registry
 COLUMNS_PER_PAGE = 7
 COLUMNS = [
     *("kind", "dataset", "measure", "protocol", "method", "mean", "low", "high", "n_ok", "n_expected"),
-    *("rank", "rank_low", "rank_high", "unit", "better", "apart", "align", "source"),
+    *("rank", "rank_low", "rank_high", "unit", "better", "apart", "align", "source", "sampling_error"),
 ]
 
 
@@ -116,7 +116,9 @@ def _values_csv(rows: Rows) -> str:
     lines: list[dict[str, Any]] = []
     for row in rows.summary.to_dict("records"):
         metric = registry.find(row["measure"])
-        numbers = {name: rounded_text(row[name], metric.digits + 2) for name in ("mean", "low", "high")}
+        numbers = {
+            name: rounded_text(row[name], metric.digits + 2) for name in ("mean", "low", "high", "sampling_error")
+        }
         ranks = {name: "" if pd.isna(row[name]) else row[name] for name in ("rank", "rank_low", "rank_high")}
         lines.append({**row, **numbers, **ranks, "unit": metric.unit, "better": metric.better, "source": row["file"]})
     for row in rows.reported.to_dict("records"):

@@ -14,8 +14,10 @@ from oasis.files import cells, tables
 from oasis.report.board import datasets
 from oasis.report.board.cells import SIGNS, BoardTable, Cell, Column, Line
 from oasis.report.board.columns import WON_BY_BLUR, family
-from oasis.report.board.measured import IS_MISSING, measured_tables
+from oasis.report.board.estimates import NOT_SAMPLED
+from oasis.report.board.measured import measured_tables
 from oasis.report.board.rows import Rows
+from oasis.report.board.scored_dataset import IS_MISSING
 from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
 from oasis.report.reported_rows import COST_COLUMNS, KIND, ReportedRow, with_reported
@@ -26,7 +28,7 @@ FIRST = ("psnr", "ssim", "lpips", "dists")
 """The metrics that papers list first."""
 CSV_COLUMNS = (
     *("set", "input", "method", "measure", "protocol", "value"),
-    *("clips", "clips_of", "frames", "status", "reason"),
+    *("clips", "clips_of", "frames", "status", "reason", "sampling_error"),
 )
 _COSTS = (
     (COST_COLUMNS["params_m"], 1e6),
@@ -114,7 +116,7 @@ def _in_unit(cell: Cell, unit: float) -> Cell:
 
 def _caption(table: BoardTable) -> Iterator[str]:
     """Yield the sentences that a reader of the paper needs."""
-    if _has_one_extent(table):
+    if _has_one_extent(table) and not table.name.endswith(datasets.ESTIMATES):
         count, frames = table.lines[0].clips, table.lines[0].frames
         yield f"Metrics are averaged over {count} clip{'s' * (count != 1)} ({frames} frame{'s' * (frames != 1)})"
     else:
@@ -193,11 +195,22 @@ def _labels(boards: Sequence[BoardTable]) -> list[Markup]:
 def value_rows(rows: Rows) -> list[dict[str, Any]]:
     """Return a row of `CSV_COLUMNS` for every dataset, method and metric, at full precision.
 
-    `status` is "ok", "provisional", "incomplete" (only some clips have a value), or else the status of the clips.
+    `status` is "ok", "estimate", "incomplete" (only some clips have a value), or else the status of the clips.
+    Only an estimate can have a `sampling_error`.
     """
     expected = rows.scores.groupby("dataset", observed=True)["clip"].nunique()
     groups = rows.scores.groupby(["dataset", "method", "measure"], observed=True)
-    return [_value_row(part, int(expected[dataset])) for (dataset, _, _), part in groups]
+    values = []
+    for (dataset, method, metric), part in groups:
+        row = _value_row(part, int(expected[dataset]))
+        if mean := rows.estimates.get((dataset, metric, method)):
+            reason = mean.bound.reason and f"no error bound, because {mean.bound.reason}"
+            row |= {"value": mean.value, "status": "estimate", "sampling_error": mean.bound.error}
+            row["reason"] = "; ".join(
+                filter(None, (reason, row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")))
+            )
+        values.append(row)
+    return values
 
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
@@ -223,6 +236,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
         "frames": int(scored["frames"].sum()),
         "status": status,
         "reason": next(iter(failed["reason"]), "; ".join(notes)),
+        "sampling_error": None,
     }
 
 

@@ -10,8 +10,9 @@ from oasis.files.markdown import markdown_table
 from oasis.report.board import datasets
 from oasis.report.board.cells import BUSY, Cell
 from oasis.report.board.columns import family
-from oasis.report.board.measured import REDUCED, scored_datasets
+from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
+from oasis.report.board.scored_dataset import REDUCED
 from oasis.report.escaping import escape_markdown
 
 BLOCK = re.compile(r"(<!-- generated: ([^\n]+) -->\n).*?(<!-- end -->)", re.DOTALL)

@@ -153,6 +153,8 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
     matching = [row for row in rows if row.belongs_to(table.name)]
     if not matching:
         return table
+    if table.name.endswith(datasets.ESTIMATES):
+        return replace(table, caveats=(*table.caveats, "Reported results are shown only beside exact scores"))
     columns = list(table.columns)
     indices = {
         name: _column_index(name, columns) for name in dict.fromkeys(name for row in matching for name in row.values)

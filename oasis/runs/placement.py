@@ -80,6 +80,11 @@ class Placement(Generic[Key]):
         """Queue a job. Lower priorities start first."""
         heapq.heappush(self._queues[needs.gpu], (priority, next(self._arrivals), job, needs))
 
+    def drop_waiting(self) -> None:
+        """Forget the jobs that have not started."""
+        for queue in self._queues.values():
+            queue.clear()
+
     def start(self) -> Iterator[Key]:
         """Yield the jobs that fit now, and count them as running."""
         while queue := self._next_queue():

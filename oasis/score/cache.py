@@ -90,7 +90,11 @@ class ScoreCache:
 
     def put(self, job: ClipJob, metric: str, hashes: Mapping[str, str], record: Mapping[str, Any]) -> None:
         """Store the record of a metric for a clip whose files have `hashes`."""
-        self.store.put(runs.hash_of_values(**self._key_parts(job, metric, hashes)), record)
+        self.store.put(self.key(job, metric, hashes), record)
+
+    def key(self, job: ClipJob, metric: str, hashes: Mapping[str, str]) -> str:
+        """Return a hash of everything that a value depends on."""
+        return runs.hash_of_values(**self._key_parts(job, metric, hashes))
 
     def adopt_legacy_records(self) -> None:
         """Rename the legacy records that `get` returned, and say why values of another version were not returned."""

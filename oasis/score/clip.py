@@ -128,15 +128,22 @@ def _find_region(job: ClipJob) -> Region | None:
 def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
     """Open a clip restricted to the frames in `mask`, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
-    read_all = functools.partial(video.frame_arrays, path, untagged=untagged, keep_depth=True)
-    if by_opencv:
-        read_all = functools.partial(opencv.read_frames, path)
-    return DecodedClip(read_all if mask is None else lambda: itertools.compress(read_all(), mask), path)
+
+    def read() -> Iterator[Rgb]:
+        if by_opencv:
+            return itertools.compress(opencv.read_frames(path), mask or itertools.repeat(True))
+        return video.frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask)
+
+    return DecodedClip(read, path, None if mask is None else sum(mask))
 
 
 def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     """Align an output with its reference, using the first pairing of frames that passes the check."""
     allowed = policy.parse_policy(job.policy)
+    if job.sample:
+        if job.sample.checks_alignment and _align_output(replace(job, sample=None), output).paired:
+            raise UserError("the output lacks some frames, so it cannot be sampled; leave out --sample and --budget")
+        return _AlignedClips(job, output, replace(allowed, as_is=not allowed.unregistered), job.sample.paired)
     compared = job.reference if job.has_reference else job.lq
     by_name = []
     if compared is not None and not (allowed.frames or allowed.unregistered):
@@ -245,6 +252,8 @@ class _AlignedClips:
         inspection = Inspection(output=sizes[0], reference=sizes[1])
         if self.job.generated:
             self.alignment = "not checked: generated videos drift apart"
+        elif self.job.sample:
+            self.alignment = "not checked on sampled frames"
         elif self.other == "output":
             self.alignment = "not checked: neither --gt nor --lq was given"
         else:
@@ -325,11 +334,12 @@ class _AlignedClips:
             cuts=self._scene_starts(),
             true_flow=(lambda t: (rendered.flow[t], rendered.occluded[t])) if rendered and whole else None,
             device=self.job.device,
+            sampled=self.job.sample.scored if self.job.sample else {},
         )
 
     def _check_needs(self, metric: Metric) -> None:
         """Raise `Unavailable` if a metric's requirements are not met, or UserError if the input's length is wrong."""
-        if self.paired and not self.paired.consecutive and not metric.single_frames:
+        if self.paired and not (self.paired.consecutive or metric.single_frames or self.job.sample):
             raise Unavailable("it needs consecutive frames, and some are missing")
         if metric.needs_gt and "reference" not in self.clips:
             raise Unavailable("it needs a reference, and --gt was not given")

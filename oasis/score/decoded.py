@@ -19,11 +19,14 @@ class DecodedClip:
     """A clip that can be iterated repeatedly in bounded memory.
 
     Its `beginning` stays in memory, which is the `whole` clip if it fits into `CACHED_BYTES`. The first pass continues
-    with the decoder that read the beginning, so inspecting the beginning costs no extra decoding.
+    with the decoder that read the beginning, so inspecting the beginning costs no extra decoding. `length` is needed
+    if `read` gives only some frames of `path`.
     """
 
-    def __init__(self, read: FrameReader, path: Path | None = None) -> None:
-        self._read, self._path = read, path
+    def __init__(self, read: FrameReader, path: Path | None = None, length: int | None = None) -> None:
+        self._read = read
+        self._path = path
+        self._length = length
         self._rest: Iterator[Rgb] | None = read()
         self.beginning: list[Rgb] = []
         size = 0
@@ -54,4 +57,4 @@ class DecodedClip:
     @property
     def frames(self) -> int:
         """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
-        return len(self.beginning) if self.whole or self.info is None else self.info.frames
+        return len(self.beginning) if self.whole or self.info is None else self._length or self.info.frames

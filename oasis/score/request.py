@@ -72,6 +72,20 @@ class Region(NamedTuple):
     fit: Fit
 
 
+class FrameSample(NamedTuple):
+    """Some frames of a clip.
+
+    Attributes:
+        paired: The frames that are read from the output and from its reference.
+        scored: For each metric, the positions among those that it scores; for a pair, that of the later frame.
+        checks_alignment: Whether the output has all frames, and its length and its beginning are checked.
+    """
+
+    paired: PairedFrames
+    scored: Mapping[str, Sequence[int]]
+    checks_alignment: bool
+
+
 @dataclass(frozen=True, kw_only=True)
 class ClipJob:
     """One clip to score.
@@ -87,6 +101,7 @@ class ClipJob:
         opencv: As in `ScoreRequest`.
         regions: The region that each of `others` covers (None if it cannot be compared), if already known.
         own: The custom metrics among `measures`.
+        sample: The frames to score, if not all.
     """
 
     clip: str
@@ -105,6 +120,7 @@ class ClipJob:
     opencv: bool = False
     regions: tuple[Region | None, ...] | None = None
     own: tuple[CustomMetric, ...] = field(default=(), repr=False)  # a job's repr is in every metric's cache key
+    sample: FrameSample | None = None
     device: str
     threads: int
 

@@ -1,6 +1,6 @@
 """Build the stack of wrappers around a model. Everything that upscales, times or verifies video calls this."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TypedDict, Unpack
 
 import torch
@@ -19,6 +19,7 @@ from oasis.stack.interface import Frame, Output, Stream, as_stepper, as_stream, 
 from oasis.stack.key_frames import on_key_frames
 from oasis.stack.network import network, recurrent
 from oasis.stack.restarts import with_restarts
+from oasis.stack.selection import only_chunks, only_frames
 from oasis.stack.tiles import in_tiles
 from oasis.stack.unchanged import skipping_unchanged
 
@@ -44,6 +45,7 @@ def build_stack(
     key_frames: KeyFrameSettings | None = None,
     name: object = "the video",
     log: Callable[[str], object] | None = None,
+    wanted: Collection[int] | None = None,
 ) -> Stream:
     """Return a model as a stream, inside every wrapper that its capabilities and the options allow.
 
@@ -57,6 +59,7 @@ def build_stack(
         key_frames: Settings for key frames, instead of those of the model, if it has any.
         name: What messages call the video.
         log: If given, a lack of memory is reported there, and the stream continues in smaller tiles.
+        wanted: Compute only what the frames with these numbers need. Other frames are yielded if that gives them too.
     """
     capabilities = capabilities_of(model)
     key_frames = key_frames or capabilities.key_frames
@@ -64,8 +67,9 @@ def build_stack(
     if tiling is None and key_frames and capabilities.gives_single_frames:
         tiling = model.tiling(1, 1)  # the length of a chunk does not depend on the frame size
     if tiling is None or (capabilities.is_frame_wise and not key_frames):  # nothing needs a scene or a chunk
-        return lambda frames: inner(with_windows(frames, capabilities.sliding_window))
-    chunk_stream = _for_chunks(inner, model, key_frames)
+        single = wanted if capabilities.gives_single_frames else None
+        return lambda frames: inner(only_frames(with_windows(frames, capabilities.sliding_window), single))
+    chunk_stream = _for_chunks(inner, model, key_frames, wanted)
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
         marked = with_cuts(frames) if find_cuts else frames
@@ -137,10 +141,14 @@ def _wrapped(
     return _on_device(stream, model)
 
 
-def _for_chunks(inner: Stream, model: Model, key_frames: KeyFrameSettings | None) -> ChunkStream:
-    if capabilities_of(model).gives_single_frames:
-        return without_overlap(inner, chunk_by_chunk=key_frames is not None)
-    return in_chunks(inner)
+def _for_chunks(
+    inner: Stream, model: Model, key_frames: KeyFrameSettings | None, wanted: Collection[int] | None = None
+) -> ChunkStream:
+    if not capabilities_of(model).gives_single_frames:
+        return only_chunks(in_chunks(inner), wanted, blends=True)
+    if key_frames:
+        return only_chunks(without_overlap(inner, chunk_by_chunk=True), wanted, blends=False)
+    return without_overlap(lambda frames: inner(only_frames(frames, wanted)), chunk_by_chunk=False)
 
 
 def _on_device(inner: Stream, model: Model) -> Stream:

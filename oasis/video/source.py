@@ -7,7 +7,7 @@
 import contextlib
 import itertools
 from collections import deque
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from fractions import Fraction
 from pathlib import Path
@@ -124,11 +124,14 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
     return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=is_constant)
 
 
-def frame_arrays(path: Path | str, *, untagged: int | None = None, keep_depth: bool = False) -> Iterator[Pixels]:
+def frame_arrays(
+    path: Path | str, *, untagged: int | None = None, keep_depth: bool = False, mask: Sequence[bool] | None = None
+) -> Iterator[Pixels]:
     """Yield the frames of a clip, RGB 0..255, in bounded memory.
 
     `untagged` is the colour matrix, a code of H.273, for frames that do not name one; by default it depends on their
-    height. With `keep_depth`, frames of more than 8 bits are not rounded, but scaled to 0..65535.
+    height. With `keep_depth`, frames of more than 8 bits are not rounded, but scaled to 0..65535. `mask`
+    selects frames, and spares the decoding of other images and of the rest of a video.
 
     Videos are rotated as players do. Raises FileNotFoundError if `path` is missing, and UserError if it is not a video,
     is truncated or damaged, has no frames or transparent ones, or is an image with a rotation flag (programs disagree
@@ -138,7 +141,11 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None, keep_depth: b
     """
     path = Path(path)
     with _open_clip(path) as (images, opened):
-        for number, frame in enumerate(turned_alike(path, _decode_clip(path, images, opened))):
+        chosen = images if mask is None else list(itertools.compress(images, mask))
+        frames: Iterator[tuple[int, VideoFrame]] = enumerate(turned_alike(path, _decode_clip(path, chosen, opened)))
+        if mask is not None and not images:
+            frames = itertools.islice(itertools.compress(frames, mask), sum(mask))
+        for number, frame in frames:
             if images and containers.display_directions(frame) != containers.UPRIGHT:
                 raise UserError(
                     f"{path}: the image has a rotation or mirroring flag; apply it and save the frames upright"

@@ -173,7 +173,7 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
 
 
 @pytest.mark.slow
-def test_a_provisional_table_comes_first_and_a_stopped_run_resumes(empty_folder: None) -> None:
+def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None) -> None:
     gt = clip(16)
     save(Path("SETS/REDS4/GT/011"), gt)
     stop = Path("stop")
@@ -182,7 +182,7 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_resumes(empty_folder:
         if frames.shape[2:] != (16, 20):  # a trial clip
             return nearest(frames)
         print(len(frames), file=Path("calls.txt").open("a"), flush=True)  # noqa: SIM115
-        if len(frames) > 10 and stop.exists():
+        if stop.exists() and Path("runs/bench/results/measured").exists():
             raise KeyboardInterrupt
         return nearest(frames)
 
@@ -192,13 +192,17 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_resumes(empty_folder:
         run()
     page = Path("runs/bench/leaderboard.md").read_text(encoding="utf-8")
     first, second = page.split("\n## ")[1:3]
-    assert first.startswith("REDS4, bicubic, 1 of 4 clips, first 10 frames, provisional") and "| mine |" in first
+    assert (
+        first.startswith("REDS4, bicubic, 1 of 4 clips, not at full length")
+        and "estimated" in first
+        and "| mine |" in first
+    )
     assert "| other |" in second and "| mine |" not in second
-    assert values()["mine"]["status"] == "provisional"
+    assert values()["mine"]["status"] == "estimate"
     stop.unlink()
     result = run()
-    assert Path("calls.txt").read_text().split() == ["10", "16", "16"]
-    assert "provisional" not in Path("runs/bench/leaderboard.md").read_text(encoding="utf-8") + str(result)
+    assert sum(map(int, Path("calls.txt").read_text().split())) == 16 + 1  # and the interrupted one
+    assert "estimated" not in Path("runs/bench/leaderboard.md").read_text(encoding="utf-8") + str(result)
     expected = psnr(enlarged(recipes.FIXED["bi"](gt), Image.Resampling.NEAREST), gt, None)  # of RGB
     assert f"{expected:.2f}" in str(result) and "PSNR (RGB)" in str(result) and "011 (16 frames)" in str(result)
     assert result.values.query("measure == 'psnr'")["value"].tolist() == pytest.approx([expected] * 2, abs=1e-4)
@@ -278,7 +282,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
     assert main(["bench", "--data", "SETS", "--dry-run", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
     assert "REDS4, bi: 4 of 4 clips" in output and "400 frames" in output and "0.7 GB of disk" in output
-    assert "provisional table" in output and os.listdir() == ["SETS"]
+    assert "--budget" in output and os.listdir() == ["SETS"]
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,6 @@ def test_generated_input_follows_the_stated_colour_matrix(inputs, limit, matrix,
         assert np.array_equal(list(video.frame_arrays(path)), list(video.frame_arrays(expected_path)))
 
 
-def test_a_short_limit_gets_no_provisional_table(tmp_path):
+def test_a_short_limit_gets_no_first_estimates(tmp_path):
     dataset = reds4(tmp_path, 32)
-    subsets = [PreparedDataset(dataset, limit, tmp_path).provisional_subset() for limit in (None, 31, 30)]
-    assert [subset and subset.frames for subset in subsets] == [10, 10, None]
+    assert [PreparedDataset(dataset, limit, tmp_path).is_long for limit in (None, 31, 30)] == [True, True, False]

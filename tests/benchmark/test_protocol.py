@@ -1,6 +1,7 @@
 """One method has one protocol, and so one score, however it is named."""
 
 import runpy
+from dataclasses import replace
 from pathlib import Path
 
 import mini_models
@@ -49,6 +50,10 @@ class Recurrent(Base):
 class Whole(Base):
     def forward(self, x):
         return up(0.8 * x[0] + 0.15 * x[0].mean(0, keepdim=True) + self.conv(x[0]))[None]
+
+class Noisy(Base):
+    def forward(self, x):
+        return up(x + 0.01 * torch.randn_like(x))
 
 class Adaptive(Base):
     def forward(self, x):
@@ -211,3 +216,35 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
     runs.Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
     output = method_of("net.onnx").output(CLIP, print)
     assert output.cached == (output.elapsed.seconds == 7) == is_reused
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "tile", "most_frames"),
+    [
+        ("Single", None, 3),
+        ("Single", "8x24x24", 3),
+        ("Window", None, 3),
+        ("Window", "8x24x24", 3),
+        ("Whole", "9x32x40", 27),
+        ("span-48", None, 3),
+        ("tiny", None, 40),
+        ("Whole", None, 47),
+        ("Recurrent", None, 47),
+        ("Noisy", None, 47),
+    ],
+)
+def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile, most_frames, published):
+    options = {"layout": "btchw", "window": 5} if kind == "Window" else {}
+    if kind == "span-48":
+        published(kind)
+    source = oasis.load_model(nets[kind](), **options) if kind in nets else kind
+    method = method_of(source, tiles=(("", tile),) if tile else ())
+    expected = video.read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames
+    for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
+        output = method.sampled_output(CLIP, wanted, print)
+        stored = list(output.frames or range(47))
+        assert set(wanted) <= set(stored)
+        assert len(stored) <= most_frames
+        assert torch.equal(video.read_clip(output.path).frames, expected[stored])
+    assert torch.equal(video.read_clip(method.output(CLIP, print).path).frames, expected)

@@ -299,7 +299,7 @@ def test_the_benchmark_warns_and_does_not_restart(
     (warning,) = {line for line in "".join(capsys.readouterr()).splitlines() if "drifts" in line and "warning" in line}
     assert_mentions(warning, "unsteady shot 12")
     assert "drifts" in (tmp_path / "out" / "leaderboard.md").read_text()
-    stored = max((tmp_path / "out").rglob("unsteady/shot.mkv"), key=video.count_frames)  # not the provisional one
+    stored = next((tmp_path / "out").rglob("unsteady/shot.mkv"))
     assert largest_error(video.read_clip(stored).frames, lq) > 25
 
 

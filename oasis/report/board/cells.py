@@ -4,11 +4,15 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from oasis.report.board.datasets import ESTIMATES
 from oasis.score.registry import Metric
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
 NOT_SIGNIFICANT, BUSY = "†", "‡"
+CAPTION_SENTENCES = 3
+UNDECIDED = "?"
 SIGNS = {
+    UNDECIDED: "the sample cannot decide this lead (95 % bound of the difference on paired frames)",
     NOT_SIGNIFICANT: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
     BUSY: "timed while other programs were running",
 }
@@ -38,8 +42,8 @@ class Column(NamedTuple):
 class Cell(NamedTuple):
     """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
-    `best` and `second` rank it within its column, by the displayed digits. `sign` is `NOT_SIGNIFICANT`, `BUSY` or "".
-    `gap` says in a few words why there is no text.
+    `best` and `second` rank it within its column, by the displayed digits. `sign` is one of `SIGNS`, or "".
+    `gap` says in a few words why there is no text. `error` bounds the sampling error of an estimate.
     """
 
     text: str = ""
@@ -49,6 +53,7 @@ class Cell(NamedTuple):
     second: bool = False
     sign: str = ""
     gap: str = ""
+    error: float | None = None
 
 
 class Line(NamedTuple):
@@ -93,6 +98,20 @@ class BoardTable:
     is_partial: bool = False
     is_aside: bool = False
     remarks: tuple[str, ...] = ()
+
+    @property
+    def caption(self) -> list[str]:
+        """The first sentences below the table in the leaderboard."""
+        return self._sentences()[:CAPTION_SENTENCES]
+
+    @property
+    def details(self) -> list[str]:
+        """The other sentences, which are folded."""
+        return self._sentences()[CAPTION_SENTENCES:]
+
+    def _sentences(self) -> list[str]:
+        texts = (*self.caveats, *self.remarks) if self.name.endswith(ESTIMATES) else (*self.remarks, *self.caveats)
+        return list(texts)
 
     @property
     def main_indices(self) -> list[int]:

@@ -107,7 +107,7 @@ def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
 
 def describe_incomparable_rows(scores: pd.DataFrame) -> Iterator[str]:
     """Yield a sentence on each file and reason for rows that are not compared."""
-    rows = scores[scores["apart"] != ""]
+    rows = scores[(scores["apart"] != "") & ~scores["dataset"].astype(str).str.endswith(datasets.ESTIMATES)]
     for (file, reason), part in rows.groupby(["file", "apart"], observed=True, sort=True):
         first = part.loc[part["line"].idxmin()]
         sentence = _SENTENCES[str(reason)].format(rows=f"{len(part)} row{'s are' if len(part) > 1 else ' is'}")

@@ -1,7 +1,7 @@
 """Look up the clips, titles and order of datasets on their cards.
 
 Rows name a dataset with its input, such as reds4-bi. A suffix after "+" distinguishes several tables that share a card,
-as in reds4-bi+provisional.
+as in reds4-bi+estimates.
 """
 
 from functools import lru_cache
@@ -11,7 +11,10 @@ from oasis.data.cards import DatasetCard
 
 CORE_DATASETS = ("videolq", "reds4", "udm10")
 """The datasets that the leaderboard starts with, and mentions even if nothing was measured on them."""
+ESTIMATES = "+estimates"
+"""What a report adds to the dataset of sampled scores, which never share a table with exact or published ones."""
 PROVISIONAL = "+provisional"
+"""The suffix under which earlier versions stored the scores of the first frames."""
 _INPUTS = {"bi": "bicubic", "bd": "blurred", "real": "real-world", "dove": "DOVE's input", "pfnl": "PFNL's input"}
 
 
@@ -27,13 +30,13 @@ def card_of(dataset: str) -> DatasetCard | None:
 
 @lru_cache
 def dataset_name(dataset: str) -> str:
-    """Return a dataset's name without its input and suffix: reds4 for reds4-bi+provisional."""
+    """Return a dataset's name without its input and suffix: reds4 for reds4-bi+estimates."""
     card = card_of(dataset)
-    return cards.ground_truth_name(card.name) if card else dataset.removesuffix(PROVISIONAL)
+    return cards.ground_truth_name(card.name) if card else _without_suffix(dataset)
 
 
 def input_name(dataset: str) -> str:
-    """Return the name of a dataset's LQ input, "" if it has only one: bi for reds4-bi+provisional."""
+    """Return the name of a dataset's LQ input, "" if it has only one: bi for reds4-bi+estimates."""
     card = card_of(dataset)
     return card.name.removeprefix(dataset_name(dataset)).lstrip("-") if card else ""
 
@@ -61,7 +64,7 @@ def accepted_clip_names(dataset: str) -> set[str] | None:
 def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
     """Return the sort key of a dataset: `CORE_DATASETS` first, then in the order of the cards, and built-in ones last.
 
-    A provisional table, which has every method, precedes the table that will replace it.
+    A table of estimates, which has every method, precedes the table that will replace it.
     """
     known = [*_cards_by_dataset()]
     card = card_of(dataset)
@@ -70,9 +73,13 @@ def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
         card is not None and card.task == "built-in",
         CORE_DATASETS.index(name) if name in CORE_DATASETS else len(CORE_DATASETS),
         known.index(card.name) if card else len(known),
-        dataset.removesuffix(PROVISIONAL),
-        not dataset.endswith(PROVISIONAL),
+        _without_suffix(dataset),
+        dataset == _without_suffix(dataset),
     )
+
+
+def _without_suffix(dataset: str) -> str:
+    return dataset.removesuffix(PROVISIONAL).removesuffix(ESTIMATES)
 
 
 def canonical_name(dataset: str) -> str:
@@ -85,6 +92,6 @@ def title(dataset: str) -> str:
     """Return the title of a dataset with its input: "Vid4, bicubic"; the name itself without a card."""
     card = card_of(dataset)
     if card is None:
-        return dataset.removesuffix(PROVISIONAL)
+        return _without_suffix(dataset)
     kind = input_name(dataset)
     return f"{card.title}, {_INPUTS.get(kind, kind)}" if kind else card.title

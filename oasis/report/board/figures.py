@@ -22,7 +22,9 @@ from matplotlib.transforms import Bbox
 
 from oasis.report import charts
 from oasis.report.board import costs, measured
+from oasis.report.board.datasets import ESTIMATES
 from oasis.report.board.rows import KINDS, Rows
+from oasis.report.board.scored_dataset import REDUCED, ScoredDataset
 
 FOLDER = "pictures"
 PARTS = {
@@ -61,6 +63,8 @@ def find_plots(rows: Rows) -> list[Plot]:
     for dataset, part in points.groupby("dataset", sort=False, observed=True) if len(points) else ():
         name = f"quality-time-{len(plots) + 1}" if plots else "quality-time"
         bars = "; bars span the 20th to 80th percentile of the time" if (part["p80"] > part["p20"]).any() else ""
+        if part["sampling_error"].notna().any():
+            bars += "; vertical bars are 95 % bounds of the sampling error"
         text = f"Top left is better{bars}."
         plots.append(Plot(name, "Quality against time", text, draw_quality, part, str(dataset)))
     plots += [
@@ -105,7 +109,8 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
         seconds, label = _seconds_as_in_table(scored)
         points = means[means["measure"] == column.key].merge(seconds, on="method")
         if len(points) > 1:
-            panel = f"{textwrap.fill(scored.table.title, 90)}\n{column.name}, {_DIRECTIONS[column.better]} is better"
+            name = f"estimated {column.name}" if scored.dataset.endswith(ESTIMATES) else column.name
+            panel = f"{textwrap.fill(scored.table.title, 90)}\n{name}, {_DIRECTIONS[column.better]} is better"
             parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()
@@ -113,10 +118,11 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     counts = Counter(short.values())
     titles = {name: title if counts[title] == 1 else rows.cards[name].title for name, title in short.items()}
     both = pd.concat(parts, ignore_index=True)
-    return both.assign(title=both["method"].map(titles))
+    is_unbounded = both["dataset"].str.endswith(ESTIMATES) & both["sampling_error"].isna()
+    return both.assign(title=is_unbounded.map({True: "≈ ", False: ""}) + both["method"].map(titles))
 
 
-def _seconds_as_in_table(scored: measured.ScoredDataset) -> tuple[pd.DataFrame, str]:
+def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
     """Return the runtimes that the table of a dataset shows, all by one protocol, and the label of their axis."""
     timed, label = costs.seconds_per_frame(scored.rows)[["p20", "p50", "p80"]], "seconds per frame"
     if with_io := {method: seconds for (method, _), seconds in scored.seconds_with_io.items()}:
@@ -130,14 +136,20 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
 
     With `size` the figure is for a paper, whose caption replaces the title.
     """
-    names, (title, _, ylabel) = sorted(table["title"].unique()), table["panel"].iloc[0].rpartition("\n")
-    colours = dict(zip(names, charts.palette(len(names)), strict=True))
-    figure = Figure(figsize=size, layout="constrained") if size else _figure(min(max(2.6, 0.36 * len(names)), 6), title)
+    title, _, ylabel = table["panel"].iloc[0].rpartition("\n")
+    table = table.assign(original=table["method"].str.removesuffix(REDUCED).str.removesuffix("-routed"))
+    originals = sorted(table["original"].unique())
+    colours = dict(zip(originals, charts.palette(len(originals)), strict=True))
+    figure = Figure(figsize=size, layout="constrained") if size else _figure(min(max(2.6, 0.36 * len(table)), 6), title)
     axes = figure.subplots()
     axes.hlines(table["mean"], table["p20"], table["p80"], color="0.6", linewidth=1)
-    for _, pair in table.groupby(table["method"].str.removesuffix(measured.REDUCED)):
+    if "sampling_error" in table and table["sampling_error"].notna().any():
+        axes.errorbar(
+            table["p50"], table["mean"], table["sampling_error"], fmt="none", color="0.4", linewidth=1, zorder=0
+        )
+    for _, pair in table.groupby("original"):
         axes.plot(pair["p50"], pair["mean"], ":", color="0.5", linewidth=1, zorder=0)
-    sns.scatterplot(table, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
+    sns.scatterplot(table, x="p50", y="mean", hue="original", palette=colours, legend=False, s=45, ax=axes)
     for row in table.sort_values("mean").to_dict("records"):
         axes.annotate(
             charts.shorten(row["title"], 26 if size else 40),

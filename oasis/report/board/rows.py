@@ -18,9 +18,10 @@ from oasis.data.cards import methods, reported
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.files.tables import Score
-from oasis.report.board import checks, statistics
+from oasis.files.tables import Estimate, Score
+from oasis.report.board import checks, datasets, statistics
 from oasis.report.board.conditions import Conditions
+from oasis.report.board.estimates import SampledMean, add_to_summary, sampled_means
 
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """The folders of score files, and the origin (`kind`) of their values."""
@@ -73,7 +74,12 @@ class Rows:
     @cached_property
     def summary(self) -> pd.DataFrame:
         """Return `statistics.summary` of the scores, computed once."""
-        return statistics.summary(self.scores)
+        return add_to_summary(statistics.summary(self.scores), self.estimates)
+
+    @cached_property
+    def estimates(self) -> dict[tuple[str, str, str], SampledMean]:
+        """The samples by dataset, metric and method."""
+        return sampled_means(self.scores)
 
     @cached_property
     def comparisons(self) -> pd.DataFrame:
@@ -105,8 +111,10 @@ def load(results: Path, methods_folder: Path, card: MethodCard | None = None, ot
     kind_by_path = {path.resolve(): (path, KINDS["others"]) for path in others}
     for name, kind in KINDS.items():
         kind_by_path |= {path.resolve(): (path, kind) for path in _csv_files(results / name)}
+    score_files = [(path, kind, Score) for path, kind in kind_by_path.values()]
+    estimate_files = [(path, KINDS["measured"], Estimate) for path in _csv_files(results / "estimates")]
     efficiency_files = [results / EFFICIENCY] if (results / EFFICIENCY).exists() else []
-    scores, conditions = _read_all_scores(results, kind_by_path.values(), cards)
+    scores, conditions = _read_all_scores(results, [*score_files, *estimate_files], cards)
     return Rows(
         scores=scores,
         reported=_read_published_values(results),
@@ -122,15 +130,17 @@ def load(results: Path, methods_folder: Path, card: MethodCard | None = None, ot
 
 
 def _read_all_scores(
-    results: Path, score_files: Iterable[tuple[Path, str]], cards: dict[str, MethodCard]
+    results: Path, score_files: Iterable[tuple[Path, str, type[Score]]], cards: dict[str, MethodCard]
 ) -> tuple[pd.DataFrame, dict[str, Conditions]]:
     parts = []
     conditions = {}
-    for path, kind in score_files:
+    for path, kind, row_type in score_files:
         name = path_in_report(path, results)
-        part, fingerprint = read_scores(path)
+        part, fingerprint = read_scores(path, row_type)
         part = part.assign(kind=kind, file=name)
         checks.check_score_file(name, part, fingerprint, cards)
+        if row_type is Estimate:
+            part = part.assign(dataset=fingerprint["dataset"] + datasets.ESTIMATES)
         conditions[name] = Conditions.of_fingerprint(fingerprint, name)
         hashes = fingerprint.get("lq_sha256") or {}
         inputs = [str(hashes.get(clip, "")) for clip in part["clip"]]
@@ -145,15 +155,15 @@ def _read_all_scores(
     return checks.mark_incomparable_rows(frame), conditions
 
 
-def read_scores(path: Path) -> tuple[pd.DataFrame, dict[str, Any]]:
+def read_scores(path: Path, row_type: type[Score] = Score) -> tuple[pd.DataFrame, dict[str, Any]]:
     """Return the rows of a score file with their `line` numbers, and its fingerprint.
 
     Text columns are categorical, which keeps a million rows small. A missing `value` is NaN. Errors are those of
     `tables.read_rows`.
     """
-    fingerprint, table = tables.read_texts(path, Score)
-    scores = tables.parse_rows(path, Score, table)
-    frame = pd.DataFrame(map(vars, scores), columns=[field.name for field in fields(Score)])
+    fingerprint, table = tables.read_texts(path, row_type)
+    scores = tables.parse_rows(path, row_type, table)
+    frame = pd.DataFrame(map(vars, scores), columns=[field.name for field in fields(row_type)])
     frame = frame.astype({"value": float, **dict.fromkeys(TEXT_COLUMNS, "category")})
     return frame.assign(line=table.lines), fingerprint
 

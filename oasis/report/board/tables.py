@@ -11,9 +11,10 @@ from oasis.report.board.cells import Cell as Cell
 from oasis.report.board.cells import Column as Column
 from oasis.report.board.cells import Line as Line
 from oasis.report.board.cells import three_digits as three_digits
-from oasis.report.board.measured import badness, measured_tables
+from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours, tables_by_source
 from oasis.report.board.rows import Rows
+from oasis.report.board.scored_dataset import badness
 from oasis.report.board.statistics import ALPHA
 from oasis.score import intervals, registry
 

@@ -8,7 +8,7 @@ import itertools
 import math
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
@@ -29,6 +29,7 @@ from oasis.score.registry import split_name
 from oasis.video import luma, pixels
 
 TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]
+NO_USABLE_PAIR = "has no usable pair of frames"
 
 
 class Unavailable(Exception):
@@ -109,6 +110,7 @@ class Setting:
         true_flow: If the motion is known, maps t to the flow (H, W, 2) from frame t to t+1 as (dx, dy) in pixels, and
             to the mask (H, W) of pixels that are occluded in frame t+1.
         device: Device for metrics that run a network.
+        sampled: For metrics that score only a sample, its frames; for a pair, the later one.
     """
 
     clip: str
@@ -118,6 +120,7 @@ class Setting:
     cuts: tuple[int, ...] = ()
     true_flow: TrueFlow | None = None
     device: str = "cpu"
+    sampled: Mapping[str, Sequence[int]] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -172,7 +175,7 @@ class Framewise:
         self._scores = scores
         self._clip = setting.clip
         self._index = 0
-        self._frames = {name: scored_frames(name, setting)[first:] for name in scores}
+        self._frames = {name: setting.sampled.get(name) or scored_frames(name, setting)[first:] for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
         self._undefined: dict[str, dict[int, str]] = {name: {} for name in scores}
         self._errors: dict[str, str] = {}
@@ -214,7 +217,7 @@ class Framewise:
         values = self._values[name]
         note = undefined_frames.describe(name, self._undefined[name], len(self._frames[name]))
         if not values:
-            reason = note or f"{name} has no usable pair of frames: {self._reasons[name]}"
+            reason = note or f"{name} {NO_USABLE_PAIR}: {self._reasons[name]}"
             raise NoScore(f"{self._clip}: {reason}{self._errors.get(name, '')}")
         series = list(values.values())
         return Result(value=self._mean(series), series=tuple(series), numbers=tuple(values), reason=note)

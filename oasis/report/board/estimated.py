@@ -1,0 +1,92 @@
+"""The table of a dataset whose scores are estimated from a sample."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from functools import cached_property
+
+from oasis.report.board import columns
+from oasis.report.board.cells import NOT_SIGNIFICANT, UNDECIDED, Cell, Column, fixed_decimals
+from oasis.report.board.estimates import NOT_SAMPLED, SampledMean, describe_sizes
+from oasis.report.board.rows import KINDS
+from oasis.report.board.scored_dataset import Entry, ScoredDataset, marked
+from oasis.score import registry, significance
+from oasis.score.registry import Metric
+
+
+class EstimatedDataset(ScoredDataset):
+    """A `ScoredDataset` whose cells have sampling errors."""
+
+    @cached_property
+    def _sampled(self) -> dict[tuple[str, str], SampledMean]:
+        """The samples by metric and method."""
+        return {key[1:]: mean for key, mean in self.rows.estimates.items() if key[0] == self.dataset}
+
+    def _metric_cells(self, name: str) -> dict[Entry, Cell]:
+        metric = registry.find(name)
+        cells = super()._metric_cells(name)
+        means = {(key[1], KINDS["measured"]): mean for key, mean in self._sampled.items() if key[0] == name}
+        cells |= {entry: _with_error(cells[entry], mean, metric) for entry, mean in means.items()}
+        if len(means) > 1:
+            cells |= marked({entry: cells[entry] for entry in means}, metric, _sign_of_lead(means, metric))
+        return cells
+
+    def _remarks(self, shown: list[Column]) -> Iterator[str]:
+        return (remark for remark in super()._remarks(shown) if NOT_SAMPLED not in remark)
+
+    def _coverage(self) -> Iterator[str]:
+        return iter(())
+
+    def _caveats(self) -> Iterator[str]:
+        yield "These are estimates from random frames, so do not compare them with published results"
+        yield "± is the 95 % bound of the distance from the score of all frames, not the spread between clips"
+        methods = dict.fromkeys(method for _, method in self._sampled)
+        samples = {name: [mean for key, mean in self._sampled.items() if key[1] == name] for name in methods}
+        sizes = self._grouped({key: describe_sizes(samples[key[1]]) for key in self._sampled})
+        if sizes:
+            yield "Sample: " + ", ".join(f"{size} ({who})" if len(sizes) > 1 else size for size, who in sizes.items())
+        unbounded = {key: mean.bound.reason for key, mean in self._sampled.items() if mean.bound.error is None}
+        for reason, who in self._grouped(unbounded).items():
+            yield f"≈ has no error bound, because {reason} ({who})"
+        yield from self._waiting_caveats()
+        yield from super()._caveats()
+        if self.seconds_with_io:
+            yield "Time is estimated from the frames that were computed"
+
+    def _waiting_caveats(self) -> Iterator[str]:
+        """Yield the time that each method needs for the cells that have no estimate, or too few clips for a bound."""
+        needs = defaultdict[tuple[str, str], list[str]](list)
+        names = {column.key: column.name for column in self.metric_columns}
+        for (method, _, metric), reason in self._reasons.items():
+            mean = self._sampled.get((metric, method))
+            if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (mean is None or mean.bound.error is None):
+                needs[self.rows.cards[method].title, need].append(names[metric])
+        for (title, need), metrics in needs.items():
+            yield f"{title} lacks time for {', '.join(metrics)}: {need}"
+
+    def _grouped(self, texts: Mapping[tuple[str, str], str]) -> dict[str, str]:
+        """Return the titles of the methods to which each text applies."""
+        titles = defaultdict[str, set[str]](set)
+        for (_, method), text in texts.items():
+            titles[text].add(self.rows.cards[method].title)
+        return {text: "; ".join(sorted(names)) for text, names in titles.items()}
+
+
+def _with_error(cell: Cell, mean: SampledMean, metric: Metric) -> Cell:
+    details = f"{cell.exact}, {describe_sizes([mean])}"
+    if (error := mean.bound.error) is None:
+        return cell._replace(text=f"≈ {cell.text}", exact=details)
+    decimals = columns.reported_decimals(metric)
+    rounded_up = fixed_decimals(math.ceil(error * 10**decimals) / 10**decimals, decimals)
+    return cell._replace(text=f"{cell.text} ± {rounded_up}", exact=details, error=error)
+
+
+def _sign_of_lead(means: Mapping[Entry, SampledMean], metric: Metric) -> str:
+    best, *others = sorted(means.values(), key=lambda mean: metric.badness(mean.value))
+    if not all(best.is_surely_better(other, metric) for other in others):
+        return UNDECIDED
+    for other in others:
+        paired = {"best": best.shared_with(other).clip_means, "other": other.shared_with(best).clip_means}
+        if best.total_clips > 1 and not significance.lead_significance(metric.name, paired).carried:
+            return NOT_SIGNIFICANT
+    return ""

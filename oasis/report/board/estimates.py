@@ -1,0 +1,111 @@
+"""Means of sampled scores with their sampling errors, and comparisons on the frames that two methods share.
+
+The sampling error is the distance from the score of all frames of these clips. It is not the spread between clips.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from statistics import fmean
+from typing import Self
+
+import pandas as pd
+
+from oasis.files.tables import Estimate
+from oasis.report.board import datasets
+from oasis.score.registry import Metric
+from oasis.score.sampling_error import Bound, ClipSample, sampling_error
+
+NOT_SAMPLED = "not in the sample"
+"""How the `reason` of a clip starts that the sample has not reached."""
+
+
+@dataclass(frozen=True)
+class SampledMean:
+    """The sample of one method and metric: its scored `clips` by name, of `total_clips`."""
+
+    clips: Mapping[str, ClipSample]
+    total_clips: int
+
+    @property
+    def clip_means(self) -> list[float]:
+        """The estimate of each clip."""
+        return [fmean(clip.values.values()) for clip in self.clips.values()]
+
+    @property
+    def value(self) -> float:
+        """The estimate of the mean over all clips."""
+        return fmean(self.clip_means)
+
+    @cached_property
+    def bound(self) -> Bound:
+        """The 95 % bound on its error."""
+        return sampling_error(list(self.clips.values()), self.total_clips)
+
+    def shared_with(self, other: "SampledMean") -> Self:
+        """Return the part of the sample that another one has too."""
+        clips = {}
+        for name in sorted(self.clips.keys() & other.clips.keys()):
+            clip = self.clips[name]
+            if values := {frame: value for frame, value in clip.values.items() if frame in other.clips[name].values}:
+                clips[name] = ClipSample(values, clip.frames)
+        return type(self)(clips, self.total_clips)
+
+    def is_surely_better(self, other: "SampledMean", metric: Metric) -> bool:
+        """Return whether their shared frames show that it has the better score on the whole set."""
+        ours, theirs = self.shared_with(other), other.shared_with(self)
+        if not ours.clips:
+            return False
+        signs = [1]
+        if metric.better in ("zero", "one"):  # |a| < |b| is certain if the signs of a - b and a + b both are
+            signs.append(-1)
+        for sign in signs:
+            difference = ours._minus(theirs, sign)
+            ideal = (1 - sign) * (metric.better == "one")
+            if difference.bound.error is None or abs(difference.value - ideal) <= difference.bound.error:
+                return False
+        return bool(metric.badness(ours.value) < metric.badness(theirs.value))
+
+    def _minus(self, other: "SampledMean", sign: int) -> "SampledMean":
+        clips = {}
+        for name, clip in self.clips.items():
+            values = {frame: value - sign * other.clips[name].values[frame] for frame, value in clip.values.items()}
+            clips[name] = ClipSample(values, clip.frames)
+        return SampledMean(clips, self.total_clips)
+
+
+def sampled_means(scores: pd.DataFrame) -> dict[tuple[str, str, str], SampledMean]:
+    """Return the estimates by dataset, metric and method. A failed clip leaves none, as it leaves no exact mean."""
+    means = {}
+    sampled = scores[scores["dataset"].astype(str).str.endswith(datasets.ESTIMATES)]
+    for (dataset, metric, method), part in sampled.groupby(["dataset", "measure", "method"], observed=True):
+        scored = part[part["status"] == "ok"].to_dict("records")
+        clips = {
+            row["clip"]: ClipSample(Estimate.parse_sample(row["sample"]), int(row["population"])) for row in scored
+        }
+        if clips and not (part["status"] == "failed").any():
+            means[str(dataset), str(metric), str(method)] = SampledMean(clips, len(part))
+    return means
+
+
+def add_to_summary(summary: pd.DataFrame, means: Mapping[tuple[str, str, str], SampledMean]) -> pd.DataFrame:
+    """Return `statistics.summary` with the estimates, which have no ranks, and with the column `sampling_error`."""
+    summary = summary.assign(sampling_error=float("nan"))
+    for index, key in enumerate(zip(summary["dataset"], summary["measure"], summary["method"], strict=True)):
+        if mean := means.get(key):
+            summary.loc[index, ["rank", "rank_low", "rank_high"]] = pd.NA
+            summary.loc[index, ["mean", "complete", "apart"]] = [mean.value, True, ""]
+            summary.loc[index, "sampling_error"] = mean.bound.error
+    return summary
+
+
+def describe_sizes(means: Sequence[SampledMean]) -> str:
+    """Return the sizes of some samples, such as "2 to 4 frames of 50 clips"."""
+    clips = _span([len(mean.clips) for mean in means])
+    frames = _span([len(clip.values) for mean in means for clip in mean.clips.values() if clip.frames > 1])
+    part = f"{frames} frame{'s' * (frames != '1')} of " if frames else ""
+    return f"{part}{clips} clip{'s' * (clips != '1')}"
+
+
+def _span(numbers: Sequence[int]) -> str:
+    return " to ".join(map(str, sorted({min(numbers), max(numbers)}))) if numbers else ""

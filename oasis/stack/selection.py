@@ -1,0 +1,32 @@
+"""Skip the frames and chunks that some wanted frames do not depend on. None stands for all frames."""
+
+import itertools
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from oasis.stack.chunking import Chunk
+from oasis.stack.chunks import ChunkStream
+from oasis.stack.interface import Frame, Output
+
+
+def only_frames(frames: Iterable[Frame], wanted: Collection[int] | None) -> Iterable[Frame]:
+    """Return the wanted frames, which must already have their windows."""
+    if wanted is None:
+        return frames
+    return itertools.islice((frame for frame in frames if frame.number in wanted), len(wanted))
+
+
+def only_chunks(inner: ChunkStream, wanted: Collection[int] | None, *, blends: bool) -> ChunkStream:
+    """Run only the chunks that have a wanted frame, and yield those of their outputs that need no other chunk."""
+    if wanted is None:
+        return inner
+
+    def is_needed(chunk: Chunk[Frame]) -> bool:
+        return any(frame.number in wanted for frame in (chunk.frames if blends else chunk.final_frames))
+
+    def stream(chunks: Iterable[Chunk[Frame]], overlap: Sequence[Output]) -> Iterator[Output]:
+        for run in (run for needed, run in itertools.groupby(chunks, is_needed) if needed):
+            first = next(run)
+            outputs = inner(itertools.chain([first], run), ())
+            yield from itertools.islice(outputs, first.overlap_before if blends else 0, None)
+
+    return stream
