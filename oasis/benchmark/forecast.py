@@ -75,6 +75,10 @@ class Forecast:
         planned = sum(self._planned[key] for key in keys)
         return sum(self._measured[key] for key in keys) / planned if planned else None
 
+    def inference_seconds(self, method: str) -> float:
+        """Return the time of a method's finished inference jobs."""
+        return self._measured["upscale", method]
+
     def estimate(self, running: Mapping[Job, float] | None = None) -> Estimate:
         """Estimate the rest of the run. `running` has the seconds that each started job has run."""
         estimate = Estimate()

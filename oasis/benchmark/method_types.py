@@ -74,6 +74,8 @@ class Method(ABC):
     """Whether outputs of an earlier run may be reused."""
     runs_in_caller = False
     """Whether it must run in the calling process. Other methods are pickled for the workers."""
+    takes_many_clips = False
+    """Whether it starts once for all clips of `expect`, so that few large rounds are faster than many small ones."""
     skipped_sets: frozenset[str] = frozenset()
 
     def __init__(self, name: str, title: str) -> None:

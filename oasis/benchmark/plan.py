@@ -30,6 +30,7 @@ class Inference:
     Attributes:
         seconds: Estimated seconds per `FRAME`.
         frames: How many frames are computed, if not all.
+        overhead: Estimated seconds per job, such as for starting a process.
         memory: Estimated bytes on the device.
         disk: Estimated bytes of temporary files.
         is_copy: The output exists, and only some of its frames are copied.
@@ -38,6 +39,7 @@ class Inference:
 
     seconds: float
     frames: int | None = None
+    overhead: float = JOB_SECONDS
     memory: int = 0
     disk: int = 0
     is_copy: bool = False
@@ -187,7 +189,7 @@ def _upscale_job(item: Item, inference: Inference, after: tuple[Job, ...], setti
         memory = workload.GPU_WORKER_BYTES
         needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
     frames = item.computed_frames * item.frame_area
-    return Job("upscale", item, after, needs, JOB_SECONDS + frames * (seconds + FILE_SECONDS))
+    return Job("upscale", item, after, needs, inference.overhead + frames * (seconds + FILE_SECONDS))
 
 
 def _score_job(item: Item, metrics: tuple[str, ...], after: tuple[Job, ...], settings: Settings) -> Job:

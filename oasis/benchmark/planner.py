@@ -29,6 +29,7 @@ class Planner:
     costs: Mapping[str, MethodCosts]
     skipped_metrics: Collection[str]
     _requirements: dict[Method, dict[ClipSize, tuple[int, int]]] = field(default_factory=dict, init=False)
+    overheads: dict[Method, float] = field(default_factory=dict, init=False)
     _observed: dict[Method, float] = field(default_factory=dict, init=False)
 
     def forecast(self, rows: Sequence[Row], resources: Resources) -> Forecast:
@@ -73,6 +74,17 @@ class Planner:
                     frames[row.method] += row.pixels(name, output) * row.clips[name].size.scale ** 2 / plan.FRAME
         self._observed |= {method: max(0.0, seconds[method] / frames[method] - plan.FILE_SECONDS) for method in frames}
 
+    def observe_overhead(self, method: Method, executed: Forecast) -> None:
+        """Learn how much longer a method's jobs take than their frames, as for loading it or checking for drift."""
+        items = [job.item for job in executed.finished if job.kind == "upscale" and job.item.method == method.name]
+        if items:
+            for_frames = sum(self.frame_seconds(method, item.size) * item.computed_frames for item in items)
+            self.overheads[method] = max(0.0, executed.inference_seconds(method.name) - for_frames) / len(items)
+
+    def frame_seconds(self, method: Method, size: ClipSize) -> float:
+        """Return the estimated time to compute and write one frame of a clip."""
+        return plan.frame_area(size) * (self.expected_seconds(method) + plan.FILE_SECONDS)
+
     def inference(self, row: Row, clip: Clip) -> plan.Inference:
         """Return what it takes to make the whole output of a clip."""
         method = row.method
@@ -82,6 +94,7 @@ class Planner:
         memory, disk = self._requirements.get(method, {}).get(clip.size, (0, 0))
         return plan.Inference(
             seconds=self.expected_seconds(method),
+            overhead=self.overheads.get(method, plan.JOB_SECONDS),
             memory=memory,
             disk=disk,
             is_copy=not method.gets_input,

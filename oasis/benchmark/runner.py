@@ -48,7 +48,7 @@ HOUR = 3600
 FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
 PUBLISHING_SECONDS = 30
-"""The least time between two tables of estimates."""
+"""The tables are updated before a round that would leave them older than this."""
 
 
 @dataclass
@@ -190,10 +190,13 @@ class Bench:
         is_first_look = not (self.sample_size or self.request.budget)
         published = time.monotonic()
         until = published + max(PUBLISHING_SECONDS, FIRST_LOOK * planned.estimate().seconds)
-        while sampling.run_round(executor, self.log, until if is_first_look else self.deadline):
-            if time.monotonic() > published + PUBLISHING_SECONDS:
+        while chosen := sampling.next_round(deadline := until if is_first_look else self.deadline):
+            is_due = time.monotonic() + chosen.seconds > published + PUBLISHING_SECONDS
+            if sampling.has_scores and (is_due or not chosen.is_predictable):
                 self._publish_estimates(sampling)
                 published = time.monotonic()
+            if not sampling.run_round(chosen, executor, self.log, deadline):
+                break
             if self.request.budget and not self.sample_size and self._all_frames_fit(sampling):
                 return True
         if is_first_look or self.request.timed:
@@ -307,13 +310,17 @@ class Bench:
         for method in self.methods:
             if method.protocol:
                 self.log(f"{method.title}: {method.protocol}")
+            if self.request.asks_for_estimates and method.needs_whole_clips:
+                is_custom = method.protocol and method not in self.networks
+                hint = " (pass --layout bchw if it upscales each frame alone)" if is_custom else ""
+                self.log(f"{method.title} needs whole clips, and gets them in a random order{hint}")
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
         whole = planned.estimate().seconds
         if self.sample_size:
             self.log(f"scoring all frames would take about {format_duration(whole)}; this is the plan of the sample:")
-            items = Sampling(rows, self.sample_size, self.planner, resources).rest().items()
-            planned = self.planner.forecast_items(items, rows, resources)
+            sampling = Sampling(rows, self.sample_size, self.planner, resources)
+            planned = self.planner.forecast_items(sampling.rest(sampling.cells).items(), rows, resources)
         for line in planned.describe(extra_seconds=extra, free_bytes=free):
             self.log(line)
         if self.request.budget:

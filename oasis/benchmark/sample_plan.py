@@ -107,6 +107,11 @@ class Round:
             if index + 1 < len(cell.steps):
                 heapq.heappush(queue, (self._price(cell, index + 1), number, index + 1))
 
+    @property
+    def is_predictable(self) -> bool:
+        """Whether the speed of all its methods is known."""
+        return all(self.planner.seconds_per_frame(row.method) is not None for row, _ in self.samples)
+
     def add(self, cell: Cell, step: Step) -> None:
         """Add a step."""
         self.seconds += self.cost(cell, step)
@@ -137,8 +142,10 @@ class Round:
             count = size.frames if unit_of(metric) == "clip" else len(numbers)
             scoring += costs.seconds(metric, count, size.height * size.scale, size.width * size.scale)
         computed = row.method.frames_computed(set(frames).difference(stored), size.frames)
-        per_frame = frame_area(size) * (self.planner.expected_seconds(row.method) + FILE_SECONDS)
-        return self.scoring_pace * scoring + computed * per_frame
+        inference = self.planner.overheads.get(row.method, 0.0) + computed * self.planner.frame_seconds(
+            row.method, size
+        )
+        return self.scoring_pace * scoring + (inference if computed else 0.0)
 
     def items(self) -> list[Item]:
         """Return the items of its plan: row by row, so that each network is loaded once, and the safest first."""

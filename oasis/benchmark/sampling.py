@@ -61,45 +61,65 @@ class Sampling:
         for cell in self.cells:
             cell.advance()
 
-    def rest(self) -> Round:
-        """Return all steps that are left, as one round."""
+    def rest(self, cells: Sequence[Cell]) -> Round:
+        """Return all steps that are left of some cells, as one round."""
         rest = self._new_round()
-        for cell in self.cells:
+        for cell in cells:
             for step in cell.steps[cell.done :]:
                 rest.add(cell, step)
         return rest
 
-    def run_round(self, executor: Executor, log: Log, deadline: float) -> bool:
-        """Run the next round, and return False if there is none. `deadline` is a value of `time.monotonic`."""
-        start = time.monotonic()
-        if not (self._rounds or any(cell.done for cell in self.cells)):  # even the smallest budget gets a value
-            deadline = max(deadline, start + MIN_ROUND_SECONDS)
-        chosen = self._choose(deadline - start)
+    @property
+    def has_scores(self) -> bool:
+        """Whether any cell has an estimate."""
+        return any(cell.done for cell in self.cells)
+
+    def next_round(self, deadline: float) -> Round | None:
+        """Plan a round that ends before a `time.monotonic`, if any step fits.
+
+        It takes only a part of the time that is left, so that the next one can correct its errors.
+        """
+        left = self._extended(deadline) - time.monotonic()
+        seconds = min(FIRST_ROUND_SECONDS * 2 ** min(self._rounds, 10), MAX_ROUND_SECONDS)
+        seconds = min(seconds, max(left / 3, MIN_ROUND_SECONDS), left)
+        is_quick = self._rounds < QUICK_ROUNDS
+        chosen = self._fill(seconds, min(1.5 * seconds, left) if is_quick else 2 / 3 * left, is_quick=is_quick)
         if not chosen.samples:
-            return False
+            chosen = self._fill(seconds, left, is_quick=False)
+        if not chosen.samples and left > 0:
+            chosen = self.rest([cell for cell in self.cells if self._runs_once(cell)])
+        return chosen if chosen.samples else None
+
+    def _extended(self, deadline: float) -> float:
+        """Return a deadline with which even the smallest budget gets a value."""
+        return deadline if self._rounds or self.has_scores else max(deadline, time.monotonic() + MIN_ROUND_SECONDS)
+
+    def _runs_once(self, cell: Cell) -> bool:
+        return cell.row.method.takes_many_clips and self.planner.request.budget is None
+
+    def run_round(self, chosen: Round, executor: Executor, log: Log, deadline: float) -> bool:
+        """Run a round until the deadline. Return False if it does not fit into memory or onto the disk."""
+        start = time.monotonic()
+        deadline = self._extended(deadline)
+        was_predictable = chosen.is_predictable
         planned = self.planner.forecast_items(chosen.items(), self.rows, self.resources)
         if obstacle := next(planned.obstacles(limits.free_disk(self.rows[0].prepared.work)), None):
             log(f"warning: the sample grows no further: {obstacle}")
             return False
         Execution(planned, self.rows, executor, log, deadline=deadline, is_round=True).run()
         self._rounds += 1
-        self._pace = (time.monotonic() - start) / chosen.seconds
+        if was_predictable:
+            self._pace = max(time.monotonic() - start, 1e-3) / chosen.seconds
         if pace := planned.scoring_pace():
             self._scoring_pace = pace / planned.settings.workers
         self.update()
+        for row in self.rows:
+            self.planner.observe_overhead(row.method, planned)
         self._delete_finished_outputs()
         return True
 
     def _new_round(self) -> Round:
         return Round(self.planner, self._scoring_pace)
-
-    def _choose(self, left: float) -> Round:
-        """Plan a round. It takes only a part of the time that is left, so that the next one can correct its errors."""
-        seconds = min(FIRST_ROUND_SECONDS * 2 ** min(self._rounds, 10), MAX_ROUND_SECONDS)
-        seconds = min(seconds, max(left / 3, MIN_ROUND_SECONDS), left)
-        is_quick = self._rounds < QUICK_ROUNDS
-        chosen = self._fill(seconds, 1.5 * seconds if is_quick else 2 / 3 * left, is_quick=is_quick)
-        return chosen if chosen.samples else self._fill(seconds, left, is_quick=False)
 
     def _fill(self, seconds: float, limit: float, *, is_quick: bool) -> Round:
         chosen = self._new_round()
@@ -112,7 +132,8 @@ class Sampling:
                     return False
             return self._pace * chosen.seconds + cost <= limit
 
-        chosen.fill([cell for cell in self.cells if not cell.is_finished], seconds / self._pace, admits)
+        cells = [cell for cell in self.cells if not (cell.is_finished or self._runs_once(cell))]
+        chosen.fill(cells, seconds / self._pace, admits)
         return chosen
 
     def _delete_finished_outputs(self) -> None:

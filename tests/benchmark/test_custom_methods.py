@@ -18,7 +18,7 @@ import torch
 from messages import assert_mentions, raises_about
 from PIL import Image
 
-from oasis import bench, video
+from oasis import bench, load_model, video
 from oasis.benchmark import inputs, stopwatch, timing
 from oasis.cli import main
 from oasis.data.degrade import recipes
@@ -187,7 +187,8 @@ def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None) -> N
         return nearest(frames)
 
     stop.touch()
-    run = functools.partial(bench, {"other": nearest, "mine": upscale}, data="SETS", sets=["reds4"], version="1")
+    mine = load_model(upscale, layout="bchw")
+    run = functools.partial(bench, {"other": nearest, "mine": mine}, data="SETS", sets=["reds4"], version="1")
     with pytest.raises(KeyboardInterrupt):
         run()
     page = Path("runs/bench/leaderboard.md").read_text(encoding="utf-8")

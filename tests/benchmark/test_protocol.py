@@ -220,31 +220,33 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("kind", "tile", "most_frames"),
+    ("kind", "tile", "needed_for_last"),
     [
-        ("Single", None, 3),
-        ("Single", "8x24x24", 3),
-        ("Window", None, 3),
-        ("Window", "8x24x24", 3),
-        ("Whole", "9x32x40", 27),
-        ("span-48", None, 3),
-        ("tiny", None, 40),
+        ("Single", None, 1),
+        ("Single", "8x24x24", 1),
+        ("Window", None, 1),
+        ("Window", "8x24x24", 1),
+        ("Whole", "9x32x40", 9),
+        ("Single with key frames", None, 9),
+        ("span-48", None, 1),
+        ("tiny", None, 9),
         ("Whole", None, 47),
         ("Recurrent", None, 47),
         ("Noisy", None, 47),
     ],
 )
-def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile, most_frames, published):
+def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile, needed_for_last, published):
     options = {"layout": "btchw", "window": 5} if kind == "Window" else {}
+    kind, key_frames, _ = kind.partition(" with key frames")
     if kind == "span-48":
         published(kind)
-    source = oasis.load_model(nets[kind](), **options) if kind in nets else kind
+    source = oasis.load_model(nets[kind](), key_frames=bool(key_frames), **options) if kind in nets else kind
     method = method_of(source, tiles=(("", tile),) if tile else ())
     expected = video.read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames
     for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
         output = method.sampled_output(CLIP, wanted, print)
         stored = list(output.frames or range(47))
         assert set(wanted) <= set(stored)
-        assert len(stored) <= most_frames
+        assert len(stored) == needed_for_last or len(wanted) > 1
         assert torch.equal(video.read_clip(output.path).frames, expected[stored])
     assert torch.equal(video.read_clip(method.output(CLIP, print).path).frames, expected)

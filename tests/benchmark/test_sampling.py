@@ -44,6 +44,7 @@ def write_clips(names, frames=FRAMES):
 @pytest.fixture(autouse=True)
 def empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("oasis.benchmark.inference.record_drift", lambda *_: None)  # it would call the models again
 
 
 def counting(counts, *, layout="bchw", mode="bilinear", on_frames=lambda count: None):
