@@ -21,6 +21,7 @@ layouts:
   - used_by: mmagic (the four clips alone)
     gt: ["GT/{clip}"]
     lq: ["sharp_bicubic/{clip}"]
+    note: also what `oasis fetch reds4` downloads
   - used_by: StableVSR
     gt: ["gt/{clip}"]
     lq: ["lr/{clip}"]
