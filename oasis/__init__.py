@@ -28,6 +28,7 @@ from oasis import compat as compat
 __version__ = "0.2.0"
 __all__ = [
     "ModelSpec",
+    "ScriptSpec",
     "analyze",
     "bench",
     "evaluate",
@@ -41,6 +42,7 @@ __all__ = [
 
 _MODULES_OF_FUNCTIONS = {
     "ModelSpec": "oasis.networks.spec",
+    "ScriptSpec": "oasis.benchmark.script_spec",
     "analyze": "oasis.redundancy.api",
     "bench": "oasis.benchmark.api",
     "evaluate": "oasis.score.evaluation",

@@ -1,104 +1,215 @@
-"""Run a command as a benchmark method, once per clip, with folders of PNG files as {input} and {output}."""
+"""Run a command or a published script as a benchmark method: write its inputs, and collect its outputs."""
 
-import os
-import shlex
+import contextlib
+import itertools
+import math
+import re
 import shutil
-import subprocess
 import sys
 import warnings
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 from pathlib import Path
+from typing import Any
+
+import numpy as np
+from tqdm import tqdm
 
 from oasis import runs, video
+from oasis.benchmark.datasets import ClipSize, Dataset
 from oasis.benchmark.inference import Written
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.method_hashes import hashes_of_named_files
 from oasis.benchmark.method_types import Method
-from oasis.benchmark.stopwatch import Stopwatch
-from oasis.data import clips
+from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.benchmark.script_process import INPUTS, Script
+from oasis.benchmark.script_spec import ScriptSpec
+from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
+from oasis.networks.spec import Convention
+from oasis.report.html import file_name
+from oasis.score.align.policy import MATRICES
+from oasis.video import ffmpeg
 
 INPUT, OUTPUT = "{input}", "{output}"
-SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 LAST_LINES = 3
 
 
 class CommandMethod(Method):
-    """A command that runs without a shell, in the folder where the benchmark was started.
+    """A command that gets copies of the clips under neutral names, because it might give a name to a shell.
 
-    It runs on one clip at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
+    One process runs at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
     """
 
     runs_in_caller = True
+    rules: Sequence[str] = ()
+    """The values of --names."""
 
-    def __init__(self, name: str, title: str, command: str) -> None:
-        super().__init__(name, title)
-        self.arguments = _split_command(command)
+    def __init__(self, name: str, title: str, command: str | ScriptSpec) -> None:
+        spec = ScriptSpec(command) if isinstance(command, str) else command
+        self.script = Script(spec)
+        super().__init__(name or file_name(title or self.script.title), title or self.script.title)
+        self.arguments = self.script.arguments
+        self.padding = Convention(frame_multiple=spec.frame_multiple, size_multiple=spec.size_multiple)
+        self._takes_many = "{}" in INPUTS[self.script.input]
+        self._expected: list[Clip] = []
+        self._written: dict[Path, Written] = {}  # by `Clip.output_path`
 
     @cached_property
     def identity(self) -> str:
-        """A hash of the command, and of the scripts, settings and weights that it names."""
-        return runs.hash_of_values(words=self.arguments, files=hashes_of_named_files(self.arguments))
+        """A hash of the command and its options, and of the scripts, settings and weights that it names."""
+        options = self.padding.declared() | ({"names": list(self.rules)} if self.rules else {})
+        if self.script.has_recipe:
+            options["output"] = [self.script.recipe.output_multiple, self.script.recipe.untagged_bt601]
+        return runs.hash_of_values(**self.script.dependencies(), **options)
+
+    def _cache_key(self, clip: Clip) -> dict[str, Any]:
+        is_decoded = self._padded(clip.size) != clip.size
+        return super()._cache_key(clip) | self._values(clip) | ({"matrix": clip.matrix} if is_decoded else {})
+
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
+        """Say how far a recipe was tried, and skip the datasets whose scale it does not support."""
+        recipe = self.script.recipe
+        if recipe.commit:
+            yield f"{self.title}: the recipe was tried with commit {recipe.commit}, but only with the network replaced"
+        if recipe.scale:
+            yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
+        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.arguments):
+            yield f"warning: SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2"
+
+    def caveats(self, dataset: Dataset) -> list[str]:
+        """Return the recipe's caveat, and one if clips are padded."""
+        is_padded = any(self._padded(size) != size for size in dataset.sizes.values())
+        remarks = (self.script.recipe.caveat, "its input was padded, and its output cropped" if is_padded else "")
+        return [f"{self.title}: {remark}" for remark in remarks if remark]
+
+    def expect(self, clips: Sequence[Clip]) -> None:
+        """Remember the clips that will be asked for, if one call can take them all."""
+        if self._takes_many:
+            self._expected = list(filter(self._lacks, clips))
+
+    def _lacks(self, clip: Clip) -> bool:
+        output = self._written.get(clip.output_path(self.name)) or self.cached_output(clip)
+        return not (output and output.path and output.path.exists())
 
     def write_output(self, clip: Clip) -> Written:
-        """Run the command on a copy of the input, and return the clip that it wrote (frames or a video)."""
-        scratch = (clip.work / ".oasis-script").absolute()  # without the clip's name, which a shell might read
+        """Run the command on a clip and on the expected ones like it. Those that such a call leaves out run alone."""
+        if clip in self._expected:
+            kind = (clip.dataset, self._values(clip))
+            batch = [other for other in self._expected if (other.dataset, self._values(other)) == kind]
+            self._expected = [other for other in self._expected if other not in batch]
+            self._run(batch)
+            for other in batch:
+                if other != clip and not self._lacks(other):
+                    self.output(other, warnings.warn)  # cached now, in case the run is interrupted
+        if clip.output_path(self.name) not in self._written or self._lacks(clip):
+            self._run([clip])
+        return self._written[clip.output_path(self.name)]
+
+    def _padded(self, size: ClipSize) -> ClipSize:
+        multiple = math.lcm(self.script.recipe.output_multiple, size.scale * self.padding.padded_side(1)) // size.scale
+        height, width = (side + -side % multiple for side in (size.height, size.width))
+        return ClipSize(self.padding.padded_length(size.frames), height, width, size.scale)
+
+    def _values(self, clip: Clip) -> dict[str, int]:
+        """Return the values of those of the command's placeholders that depend on the clip."""
+        _, height, width, scale = self._padded(clip.size)
+        values = {"{scale}": scale, "{output_height}": scale * height, "{output_width}": scale * width}
+        return {key: value for key, value in values.items() if key in self.script.placeholders}
+
+    def _run(self, batch: Sequence[Clip]) -> None:
+        """Call the command once, and keep its outputs. The clips share its time in proportion to their pixels."""
+        scratch = (batch[0].work / ".oasis-script").absolute()
         shutil.rmtree(scratch, ignore_errors=True)
-        input_dir, output_dir = scratch / "input", scratch / "output"
-        output_dir.mkdir(parents=True)
-        video.write_clip(input_dir, video.frame_tensors(clip.lq), video.FPS)
-        log = clip.output_path(self.name, ".log")
-        arguments = [arg.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for arg in self.arguments]
+        (scratch / "output").mkdir(parents=True)
+        named = {f"clip{number:04d}" if self._takes_many else "input": clip for number, clip in enumerate(batch)}
+        for name, clip in named.items():
+            _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
+            clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
+        log = batch[0].output_path(self.name, ".log" if len(batch) == 1 else ".batch.log")
         stopwatch = Stopwatch()
-        with log.open("wb") as stream:
-            process = subprocess.run(arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False)
+        status = self.script.run(scratch, self._values(batch[0]), log)
         elapsed = stopwatch.elapsed()
-        if status := process.returncode:
-            raise UserError(f"{self.title} exited with status {status} on {clip.name}: {_log_tail(log)}")
-        written = _clips_in(output_dir)
-        if len(written) != 1:
-            raise UserError(
-                f"{self.title} wrote {len(written)} clips to {OUTPUT} for {clip.name}; it must write numbered frames "
-                f"or one video to that folder. It printed: {_log_tail(log)}"
-            )
-        out = clip.output_path(self.name, suffix="")
-        shutil.rmtree(out, ignore_errors=True)
-        output_dir.rename(out)
+        outputs = self._outputs(scratch / "output", named, status, log)
+        for name, path in outputs.items():
+            clip = named[name]
+            if not self._written:
+                tqdm.write(f"{self.title}: matched {clip.name} to {path.relative_to(scratch)}", file=sys.stderr)
+            share = math.prod(clip.size) / sum(math.prod(named[other].size) for other in outputs)
+            time = Elapsed(*(share * seconds for seconds in elapsed))
+            self._written[clip.output_path(self.name)] = Written(self._keep(clip, path), time)
         shutil.rmtree(scratch)
-        return Written(out / written[0].relative_to(output_dir), elapsed)
 
+    def _outputs(self, folder: Path, named: dict[str, Clip], status: int, log: Path) -> dict[str, Path]:
+        """Return the outputs of a call, but only complete ones if it failed. A call on one clip must have an output."""
+        harmless = self.script.recipe.harmless_error
+        outputs = {}
+        if not status or len(named) > 1 or (harmless and re.search(harmless, _log_tail(log))):
+            outputs = self._match(folder, named)
+        if status:
+            outputs = {key: path for key, path in outputs.items() if _readable_frames(path) >= named[key].size.frames}
+        if missing := ", ".join(clip.name for name, clip in named.items() if name not in outputs):
+            problem = "" if status else f", but wrote neither numbered frames nor a video to {OUTPUT}"
+            message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {_log_tail(log)}"
+            if len(named) == 1:
+                raise UserError(message)
+            warnings.warn(f"{message}. These clips now run one at a time", stacklevel=2)
+        return outputs
 
-def _split_command(command: str) -> list[str]:
-    """Split a command into arguments. Raises UserError if it cannot be run."""
-    try:
-        arguments = shlex.split(command)
-    except ValueError as error:
-        raise UserError(f"the command {command!r} cannot be parsed ({error}); check its quotes") from error
-    if INPUT not in command or OUTPUT not in command:
-        raise UserError(f"the command {command!r} must contain both {INPUT} and {OUTPUT}")
-    if operator := next((argument for argument in arguments if argument in SHELL_OPERATORS), None):
-        raise UserError(
-            f"the command {command!r} contains {operator}, but it is not run by a shell; put it into a script"
+    def _match(self, folder: Path, named: dict[str, Clip]) -> dict[str, Path]:
+        paths = list(find_outputs(folder))
+        matched = match_outputs(folder, paths, named, self.rules) if self._takes_many else {}
+        if not matched and len(named) == 1:
+            return match_only_output(folder, paths, next(iter(named)), self.rules)
+        return matched
+
+    def _keep(self, clip: Clip, path: Path) -> Path:
+        """Move an output into the cache, without its padding, and as RGB if the recipe knows its colour matrix."""
+        folder = clip.output_path(self.name, suffix="")
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        padded = self._padded(clip.size)
+        is_bt601 = self.script.recipe.untagged_bt601
+        if padded == clip.size and not is_bt601:
+            return path.rename(folder / path.name)
+        count, height, width, scale = clip.size
+        info = video.clip_info(path)
+        if (info.height, info.width) != (scale * padded.height, scale * padded.width):
+            raise UserError(
+                f"{self.title} made {info.width}x{info.height} pixels of {clip.name}, which is not x{scale} of its "
+                f"input, {padded.width}x{padded.height}; check the script's scale and --size-multiple"
+            )
+        matrix = 601 if is_bt601 else clip.matrix
+        frames = itertools.islice(
+            video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
         )
-    program = Path(arguments[0]).expanduser()
-    if shutil.which(os.path.expanduser(arguments[0])):
-        return [os.path.expanduser(arguments[0]), *arguments[1:]]
-    interpreter = {".py": sys.executable, ".sh": "bash"}.get(program.suffix)
-    if interpreter is None or not program.is_file():
-        raise UserError(
-            f"the command {command!r} begins with {arguments[0]!r}, which is not an executable or an existing .py or "
-            ".sh file"
-        )
-    return [interpreter, str(program), *arguments[1:]]
+        cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
+        video.write_clip(folder / "output.mkv", cropped, info.fps)
+        return folder / "output.mkv"
 
 
-def _clips_in(folder: Path) -> list[Path]:
-    try:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # about logs and other files next to the frames
-            return list(clips.find_clips(folder).values())
-    except (FileNotFoundError, ValueError):
-        return []
+def _write_input(clip: Clip, size: ClipSize, path: Path) -> None:
+    """Write PNG files, or lossless RGB H.264: some scripts accept only MP4, in which older readers lack FFV1."""
+
+    def frames() -> Iterator[np.ndarray]:
+        for frame in video.frame_arrays(clip.lq):
+            margins = ((0, size.height - clip.size.height), (0, size.width - clip.size.width), (0, 0))
+            padded = np.pad(frame, margins, mode="reflect")
+            yield padded
+        yield from itertools.repeat(padded, size.frames - clip.size.frames)
+
+    path.parent.mkdir(exist_ok=True)
+    if not path.suffix:
+        video.write_clip(path, map(video.frames_to_tensor, frames()), video.FPS)
+        return
+    source = f"-f rawvideo -pix_fmt rgb24 -s {size.width}x{size.height} -r {video.FPS} -i -"
+    with ffmpeg.ffmpeg_with_pipe(path, [*source.split(), "-c:v", "libx264rgb", "-qp", "0", str(path)]) as pipe:
+        pipe.writelines(frame.tobytes() for frame in frames())
+
+
+def _readable_frames(path: Path) -> int:
+    with contextlib.suppress(OSError, ValueError):
+        return sum(1 for _ in video.frame_arrays(path))
+    return 0
 
 
 def _log_tail(log: Path) -> str:

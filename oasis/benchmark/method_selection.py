@@ -14,6 +14,7 @@ from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod
 from oasis.benchmark.outputs_method import OutputsMethod
 from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
 from oasis.benchmark.request import BenchRequest, MethodSource
+from oasis.benchmark.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.report.board.site import GT_NAME
@@ -32,7 +33,7 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
         UserError: If something is not a method, or if two methods have the same name.
     """
     names = () if request.methods is None and request.named else request.methods  # None selects the defaults
-    code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
+    code = [name for name in names or () if split_reference(name) or is_script(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
     choices = network_choices.choose_networks(builtin_names, request.model, heads)
     methods = _networks(choices, request)
@@ -80,6 +81,8 @@ def _networks(choices: list[network_choices.NetworkChoice], request: BenchReques
 
 
 def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
+    if isinstance(source, ScriptSpec):
+        return [CommandMethod("", title, source)]
     if isinstance(source, ModelSpec):
         return _resolve_spec(title, source, request, heads)
     if isinstance(source, str | Path):
@@ -96,7 +99,7 @@ def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Pat
 
 
 def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
-    code = None if INPUT in spec.source else split_reference(spec.source)
+    code = None if is_script(spec.source) else split_reference(spec.source)
     if code is None and spec == ModelSpec(spec.source):
         return _resolve_text(title, spec.source, request, heads)
     takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
@@ -117,15 +120,14 @@ def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: 
     if _is_network(source):
         choices = network_choices.choose_networks([text], request.model, heads)
         return _networks(_renamed(choices, title), request)
-    if INPUT in text or OUTPUT in text:
-        title = title or Path(text.split()[0]).stem
-        return [CommandMethod(file_name(title), title, text)]
+    if is_script(text):
+        return [CommandMethod("", title, text)]
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
         return [OutputsMethod(file_name(title), title, Path(text))]
     if split_reference(text):
         return _resolve_spec(title, ModelSpec(text), request, heads)
-    known_names = ", ".join(("oasis", *network_choices.OASIS_MODELS, *networks.NAMES))
+    known_names = ", ".join(("oasis", *network_choices.OASIS_MODELS, *networks.NAMES, *RECIPES))
     raise UserError(
         f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "
         f"the folder or file of a model, or one of {known_names}"

@@ -1,7 +1,7 @@
 """Finished outputs as a benchmark method."""
 
 import contextlib
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -11,8 +11,9 @@ from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
 from oasis.benchmark.inference import Written
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
 from oasis.benchmark.method_types import Method, Output
-from oasis.data import clips, layout
+from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.errors import UserError
+from oasis.report.board.datasets import card_of
 from oasis.video import folders
 
 
@@ -20,6 +21,8 @@ class OutputsMethod(Method):
     """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
 
     gets_input = False
+    rules: Sequence[str] = ()
+    """The values of --names."""
 
     def __init__(self, name: str, title: str, folder: Path) -> None:
         super().__init__(name, title)
@@ -35,37 +38,44 @@ class OutputsMethod(Method):
         return self._hashes[dataset.name]
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
-        """Find the outputs of all clips, and say which are missing."""
-        counts = Counter(clip for dataset in sets for clip in dataset.clips)
-        shared = {clip for clip, count in counts.items() if count > 1}
-        self.paths = {dataset.name: self._outputs_of_dataset(dataset, shared) for dataset in sets}
+        """Find the outputs of all clips, and say what was matched and what is missing."""
+        self.paths = {dataset.name: self._outputs_of_dataset(dataset, sets) for dataset in sets}
         if not any(self.paths.values()):
             first = sets[0]
             example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
             raise UserError(
                 f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
-                f"the clips, such as {self.folder / example}.mkv"
+                f"the clips, such as {self.folder / example}.mkv, or map their names with --names"
             )
         for dataset in sets:
+            yield from self._describe_matches(dataset)
             if missing := [clip for clip in dataset.clips if clip not in self.paths[dataset.name]]:
                 lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
                 yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
 
-    def _outputs_of_dataset(self, dataset: Dataset, shared: set[str]) -> dict[str, Path]:
-        inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
-        dataset_folders = [entry for entry in inside if entry.is_dir() and plain_name(entry.name) in dataset.spellings]
+    def _describe_matches(self, dataset: Dataset) -> Iterator[str]:
+        """Yield one example for each pattern of the outputs' paths."""
+        by_pattern = defaultdict(list)
+        for clip, path in self.paths[dataset.name].items():
+            by_pattern[tuple(str(path.relative_to(self.folder)).rsplit(clip, 1))].append(f"{clip} to {path}")
+        for first, *more in by_pattern.values():
+            yield f"{self.title}: matched {first}" + (f", and {len(more)} more likewise" if more else "")
+
+    def _outputs_of_dataset(self, dataset: Dataset, sets: Sequence[Dataset]) -> dict[str, Path]:
+        inside = list(filter(Path.is_dir, folders.visible_entries(self.folder))) if self.folder.is_dir() else []
+        dataset_folders = [entry for entry in inside if plain_name(entry.name) in dataset.spellings]
         dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
-        try:
-            paths = clips.find_clips(dataset_folders[0] if dataset_folders else self.folder)
-            by_name = {name.replace("/", "-"): path for name, path in paths.items()}
-            matched = layout.find_dataset_clips(dataset.card, self.folder, "outputs", clips_by_name=by_name).clips
-        except (FileNotFoundError, ValueError):  # no clips, or none of this set
-            return {}
-        return {
-            clip: path
-            for clip, path in matched.items()
-            if clip in dataset.clips and (dataset_folders or clip not in shared)
-        }
+        folder = dataset_folders[0] if dataset_folders else self.folder
+        other_sets = [] if dataset_folders else [other for other in sets if other is not dataset]
+        other_clips = {clip for other in other_sets for clip in other.clips}
+        # REDS4, UDM10 and VideoLQ all have a clip 000.
+        foreign = {entry for entry in inside if card_of(entry.name.lower()) and card_of(dataset.name)} - {folder}
+        paths = [path for path in find_outputs(folder) if foreign.isdisjoint(path.parents)]
+        names = [clip for clip in dataset.clips if clip not in other_clips]
+        matched = match_outputs(folder, paths, names, self.rules, other_clips.union(dataset.card.clips.names or ()))
+        if not matched and dataset.card.clips.count == 1 and not other_sets:
+            return match_only_output(folder, paths, names[0], self.rules)
+        return matched
 
     def applies_to(self, dataset: Dataset) -> bool:
         """Return whether it has any output of a dataset."""

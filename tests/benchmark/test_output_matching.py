@@ -1,0 +1,85 @@
+"""Outputs are found under the names and in the layouts of published scripts, and never guessed."""
+
+import re
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import mini_models
+import pytest
+from messages import raises_about
+
+from oasis import video
+from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.errors import UserError
+
+Match = Callable[..., list[str]]
+
+
+@pytest.fixture(scope="module")
+def samples(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("samples")
+    for suffix in ("", ".mp4", ".mkv"):
+        video.write_clip(folder / f"clip{suffix}", mini_models.moving(3, 32, 32), 25)
+    shutil.copy(min((folder / "clip").iterdir()), folder / "clip.png")
+    return folder
+
+
+@pytest.fixture
+def match(samples: Path, tmp_path: Path) -> Match:
+    def matched(written: str, names: str, *rules: str) -> list[str]:
+        for path in map(tmp_path.joinpath, written.split()):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            (shutil.copy if path.suffix else shutil.copytree)(samples / f"clip{path.suffix}", path)
+        paths = list(find_outputs(tmp_path))
+        if names == "input":
+            outputs = match_only_output(tmp_path, paths, names, rules)
+        else:
+            outputs = match_outputs(tmp_path, paths, names.split(), rules, others=["a_night"])
+        return [str(path.relative_to(tmp_path)) for path in outputs.values()]
+
+    return matched
+
+
+@pytest.mark.parametrize(
+    ("written", "names", "expected"),
+    [
+        ("frame/000_n120_s30 video/000_n120_s30.mp4", "000 030 120", "frame/000_n120_s30"),
+        ("Flash_1_seed0.mp4 Flash_11_seed0.mp4", "0 1 11", "Flash_1_seed0.mp4 Flash_11_seed0.mp4"),
+        ("a_2_out.mp4 a_out.mp4", "a a_2", "a_out.mp4 a_2_out.mp4"),
+        ("a a.mp4 b.mkv b.mp4", "a b", "a b.mkv"),
+        ("a a/movie.mp4 b.mp4 frames/b", "a b", "a frames/b"),
+        ("a.mp4 a_old old/a", "a", "a.mp4"),
+        ("run/a/sr run/x/y/sr", "a x-y", "run/a/sr run/x/y/sr"),
+        ("a_night_x4 ab", "a", ""),
+        ("sr movie.mp4", "input", "sr"),
+        ("1.png 2.png 3.png movie.mp4", "input", "."),
+        ("1.png 2.png movie.mp4", "input", "movie.mp4"),
+    ],
+)
+def test_each_clip_gets_its_best_output(match: Match, written: str, names: str, expected: str) -> None:
+    assert match(written, names) == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("written", "names"),
+    [
+        ("a_n120 a_n150", "a"),
+        ("a_n120 a_n150.mp4", "a"),
+        ("one/a two/a", "a"),
+        ("frames/a/1.png frames/a/2.png video/a.mp4", "a"),
+        ("input sr", "input"),
+        ("flow input", "input"),
+    ],
+)
+def test_several_outputs_are_an_error_whose_advice_works(match: Match, written: str, names: str) -> None:
+    with pytest.raises(UserError, match="ambiguous") as error:
+        match(written, names)
+    rule = re.search(r"--names '(.*)'", str(error.value))[1]
+    assert match("", names, rule) == written.split()[-1:]
+
+
+def test_a_name_that_fits_two_clips_needs_a_rule(match: Match) -> None:
+    with raises_about(UserError, "24_p_26 ambiguous --names"):
+        match("frame/24_p_26 video/24_p_26.mp4", "24 26")
+    assert match("", "24 26", "{clip}_p_26") == ["frame/24_p_26"]

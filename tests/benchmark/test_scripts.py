@@ -1,0 +1,173 @@
+"""Commands and recipes: what a script is given, where it runs, and what is kept of its outputs."""
+
+import shutil
+import venv
+from pathlib import Path
+
+import cv2
+import numpy as np
+import pytest
+import torch
+from messages import assert_mentions, raises_about
+
+from oasis import ScriptSpec, video
+from oasis.benchmark.command_method import CommandMethod
+from oasis.benchmark.datasets import ClipSize
+from oasis.benchmark.inputs import Clip
+from oasis.benchmark.script_spec import RECIPES, load_recipe
+from oasis.errors import UserError
+
+COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    write("copy.sh", COPY)
+
+
+def write(path: str | Path, text: str = "") -> None:
+    Path(path).parent.mkdir(parents=True, exist_ok=True)
+    Path(path).write_text(text)
+
+
+def make_clip(stem: str, frames: int = 2, height: int = 17) -> Clip:
+    """Return a clip of noise at scale 1, so that a copy is a valid output."""
+    Path(stem).mkdir()
+    for number, frame in enumerate(np.random.default_rng(ord(stem)).integers(0, 256, (frames, height, 22, 3), "uint8")):
+        cv2.imwrite(f"{stem}/{number}.png", frame)
+    size = ClipSize(frames, height, 22, 1)
+    fixed = {"dataset": "set", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
+    return Clip(name=f"{stem}; $(x)", stem=stem, lq=Path(stem), size=size, **fixed)
+
+
+def method_of(source: str, **options: object) -> CommandMethod:
+    return CommandMethod("m", "m", ScriptSpec(source, **options))
+
+
+def assert_copies(method: CommandMethod, *clips: Clip) -> None:
+    method.expect(clips)
+    for clip in clips:
+        assert torch.equal(video.read_clip(method.output(clip, print).path).frames, video.read_clip(clip.lq).frames)
+
+
+def calls() -> list[str]:
+    return Path("calls").read_text().splitlines()
+
+
+@pytest.mark.parametrize(("kind", "count"), [("input", 2), ("input_video", 2), ("input_videos", 1), ("input_clips", 1)])
+def test_every_kind_of_input_is_lossless_and_hides_the_names(kind: str, count: int) -> None:
+    method = method_of(f"copy.sh {{{kind}}} {{output}}")
+    method.uses_cache = False
+    assert_copies(method, make_clip("a"), make_clip("b", 3))
+    assert len(calls()) == count
+    assert ";" not in "".join(calls())
+
+
+def test_one_call_caches_all_its_clips_and_shares_its_time() -> None:
+    a, b, c = make_clip("a"), make_clip("b", 4), make_clip("c")
+    first, resumed = (method_of("copy.sh {input_clips} {output}") for _ in range(2))
+    first.expect([a, b])
+    seconds = first.output(a, print).elapsed.seconds
+    assert resumed.cached_output(b).elapsed.seconds == pytest.approx(2 * seconds)
+    assert_copies(resumed, a, b, c)
+    resumed.delete_output(c)
+    assert_copies(resumed, c)
+    assert calls() == ["clip0000 clip0001", "clip0000", "clip0000"]
+
+
+def test_a_command_that_is_told_the_size_runs_once_per_size() -> None:
+    method = method_of("copy.sh {input_clips} {output} {output_width}x{output_height}x{scale}")
+    assert_copies(method, make_clip("a"), make_clip("b", height=20), make_clip("c"))
+    assert calls() == ["clip0000 clip0001 22x17x1", "clip0000 22x20x1"]
+
+
+def test_a_failed_call_keeps_its_complete_outputs_and_the_other_clips_run_alone() -> None:
+    write("copy.sh", COPY + '; ! truncate -s 60 "$2"/input/clip0001/*1.png')
+    with pytest.warns(UserWarning, match="status 1 on b"):
+        assert_copies(method_of("copy.sh {input_clips} {output}"), make_clip("a"), make_clip("b"))
+    assert calls() == ["clip0000 clip0001", "clip0000"]
+
+
+def test_padding_is_given_to_the_script_and_removed_from_its_output() -> None:
+    write("copy.sh", COPY + '; cp -r "$1" given')
+    assert_copies(method_of("copy.sh {input} {output}", frame_multiple="8n+5", size_multiple=16), make_clip("a"))
+    assert video.read_clip("given").frames.shape == (5, 3, 32, 32)
+
+
+def test_a_command_runs_in_its_clone_and_environment() -> None:
+    venv.create("env", symlinks=True)
+    write("clone/helper.py", "import sys; print(sys.prefix, open(sys.argv[3]).read(), file=open('seen', 'w'))")
+    write("clone/tools/run.py", "import helper, shutil, sys; shutil.copy(*sys.argv[1:3])")
+    write("best.pth", "weights")
+    options = {"clone": "clone", "python": "env", "weights": "best.pth"}
+    method = method_of(command := "tools/run.py {input_video} {output} {weights}", **options)
+    assert_copies(method, make_clip("a"))
+    assert Path("clone/seen").read_text().split() == [str(Path("env").absolute()), "weights"]
+    identities = {method.identity, method_of(command, **options).identity}
+    for changed in ("clone/helper.py", "best.pth"):
+        write(changed, "new")
+        identities.add(method_of(command, **options).identity)
+    assert len(identities) == 3
+
+
+def test_a_recipe_provides_weights_and_settings_without_changing_the_clone() -> None:
+    clone = {"run.sh": 'cat models/net configs/a > "$3"; cp -r $1 $2', "models/net": "old", "configs/a": "/x/net"}
+    for name, text in clone.items():
+        write(f"clone/{name}", text)
+    write("net", "new ")
+    recipe = "command: run.sh {input} {output}\nweights: models/net\ncopies: {configs/a: configs/a}\n"
+    write("mine.yaml", recipe + "replacements: {/x: models}")
+    assert_copies(method_of(f"mine.yaml {Path('seen').absolute()}", clone="clone", weights="net"), make_clip("a"))
+    assert Path("seen").read_text() == "new models/net"
+    files = filter(Path.is_file, Path("clone").rglob("*"))
+    assert {str(path.relative_to("clone")): path.read_text() for path in files} == clone
+
+
+def test_only_the_known_error_after_a_complete_output_is_ignored() -> None:
+    write("clone/run.sh", "cp $1/$3.png $2; echo $4; exit 1")
+    write("mine.yaml", "command: run.sh {input} {output}\nharmless_error: IndexError")
+    clip = make_clip("a")
+    assert_copies(method_of("mine.yaml * IndexError", clone="clone"), clip)
+    for arguments in ("*1 IndexError", "* KeyError"):
+        with raises_about(UserError, "status 1"):
+            method_of(f"mine.yaml {arguments}", clone="clone").output(clip, print)
+
+
+def test_untagged_hd_video_is_read_with_the_matrix_of_its_recipe() -> None:
+    clip = make_clip("a", height=720)
+    for path in clip.lq.iterdir():
+        cv2.imwrite(str(path), np.full((720, 22, 3), (40, 200, 40), "uint8"))
+    command = "ffmpeg -pattern_type glob -i {input}/*.png -pix_fmt yuv420p -crf 0 {output}/out.mp4"
+    write("mine.yaml", f"command: env {command}\nuntagged_bt601: true")
+    Path("clone").mkdir()
+    frames = video.read_clip(method_of("mine.yaml", clone="clone").output(clip, print).path).frames
+    assert frames[0, :, 0, 0].tolist() == pytest.approx([40, 200, 40], abs=2)
+
+
+@pytest.mark.parametrize("name", ["dove", "seedvr2", "star", "upscale-a-video", "mgld-vsr", "realviformer"])
+def test_a_published_recipe_names_what_is_missing(name: str) -> None:
+    recipe = load_recipe(name)
+    (script,) = (word for word in recipe.command.split() if word.endswith(".py"))
+    with raises_about(UserError, f"{recipe.repository} --clone"):
+        method_of(name)
+    with raises_about(UserError, f"{script} --clone"):
+        method_of(name, clone=".")
+    for path in (script, *recipe.copies.values()):
+        write(path)
+    with raises_about(UserError, "--weights"):
+        method_of(name, clone=".")
+    for path in recipe.weight_files or [""]:
+        write(Path(recipe.weights, path))
+    method = method_of(f"{name} --seed 1", clone=".")
+    assert method.arguments[-2:] == ["--seed", "1"]
+    assert_mentions(next(method.prepare([])), f"{recipe.commit} replaced")
+    shutil.copy(RECIPES[name], "mine.yaml")
+    assert method_of("mine.yaml --seed 1", clone=".").identity == method.identity
+
+
+@pytest.mark.parametrize("line", ["weights: ../w", "copies: {/a: b}", "harmless_error: (", "wieghts: w"])
+def test_an_invalid_recipe_names_its_field(line: str) -> None:
+    write("mine.yaml", f"command: cp {{input}} {{output}}\n{line}")
+    with raises_about(UserError, f"mine.yaml {line.partition(':')[0]}"):
+        method_of("mine.yaml", clone=".")
