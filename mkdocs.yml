@@ -56,6 +56,7 @@ nav:
       - FLOPs and speed: docs/flops-and-speed.md
   - Benchmark:
       - Benchmarking: docs/benchmarking.md
+      - Published methods: docs/published-methods.md
       - Datasets: docs/datasets.md
       - Metrics and scoring: docs/metrics.md
       - Equivalence tests: docs/equivalence-tests.md

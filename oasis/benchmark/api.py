@@ -1,7 +1,7 @@
 """`oasis.bench`: the benchmark as one Python call."""
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -43,6 +43,7 @@ def bench(
     sample: int | None = None,
     budget: str | float | None = None,
     seed: int = 0,
+    names: Sequence[str] | str | Mapping[str, Sequence[str] | str] = (),
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -58,7 +59,7 @@ def bench(
     Args:
         methods: The methods by name. Each is a function or torch module, ``"file.py:Name"``, a `ModelSpec` (which
             adds a checkpoint and a calling convention), the result of `oasis.load_model`, a published name such as
-            ``"bicubic"``, a folder of outputs, or a command with ``{input}`` and ``{output}``.
+            ``"bicubic"``, a folder of outputs, a command with ``{input}`` and ``{output}``, or a `ScriptSpec`.
         data: A folder of test sets or of plain clips. Defaults to the built-in clips.
         sets: Use only these test sets of the folder.
         limit: Use only the first frames of each clip.
@@ -83,6 +84,7 @@ def bench(
         sample: Score only this many random frames of each clip, and show estimates with their sampling error.
         budget: Enlarge the sample until this time is spent: seconds, or a text such as "30m".
         seed: The seed of the sample.
+        names: How outputs are named, such as ``"{clip}_x4"`` or ``"result=calendar"``: for all methods, or by name.
 
     Returns:
         The table, which can be printed and saved.
@@ -115,6 +117,7 @@ def bench(
         versions=_by_method(version),
         dtypes=tuple((name, value.removeprefix("torch.")) for name, value in _by_method(dtype)),
         tiles=_by_method(tile),
+        names=tuple(_naming_rules(names)),
         engine=engine,
         sample=sample and int(sample),
         budget=parse_budget(budget),
@@ -130,6 +133,12 @@ def _by_method(option: str | Mapping[str, str] | None) -> tuple[tuple[str, str],
     if isinstance(option, Mapping):
         return tuple((str(name), str(value)) for name, value in option.items())
     return () if option is None else (("", str(option)),)
+
+
+def _naming_rules(names: Sequence[str] | str | Mapping[str, Sequence[str] | str]) -> Iterator[tuple[str, str]]:
+    for method, rules in (names if isinstance(names, Mapping) else {"": names}).items():
+        check_arguments({"names": rules})
+        yield from ((method, rule) for rule in ([rules] if isinstance(rules, str) else rules or ()))
 
 
 def _existing(path: Path | str | None) -> Path | None:

@@ -48,9 +48,8 @@ class CommandMethod(Method):
         spec = ScriptSpec(command) if isinstance(command, str) else command
         self.script = Script(spec)
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
-        self.arguments = self.script.arguments
         self.padding = Convention(frame_multiple=spec.frame_multiple, size_multiple=spec.size_multiple)
-        self._takes_many = "{}" in INPUTS[self.script.input]
+        self.takes_many_clips = "{}" in INPUTS[self.script.input]
         self._expected: list[Clip] = []
         self._written: dict[Path, Written] = {}  # by `Clip.output_path`
 
@@ -73,7 +72,7 @@ class CommandMethod(Method):
             yield f"{self.title}: the recipe was tried with commit {recipe.commit}, but only with the network replaced"
         if recipe.scale:
             yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
-        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.arguments):
+        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
             yield f"warning: SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2"
 
     def caveats(self, dataset: Dataset) -> list[str]:
@@ -84,7 +83,7 @@ class CommandMethod(Method):
 
     def expect(self, clips: Sequence[Clip]) -> None:
         """Remember the clips that will be asked for, if one call can take them all."""
-        if self._takes_many:
+        if self.takes_many_clips:
             self._expected = list(filter(self._lacks, clips))
 
     def _lacks(self, clip: Clip) -> bool:
@@ -121,7 +120,7 @@ class CommandMethod(Method):
         scratch = (batch[0].work / ".oasis-script").absolute()
         shutil.rmtree(scratch, ignore_errors=True)
         (scratch / "output").mkdir(parents=True)
-        named = {f"clip{number:04d}" if self._takes_many else "input": clip for number, clip in enumerate(batch)}
+        named = {f"clip{number:04d}" if self.takes_many_clips else "input": clip for number, clip in enumerate(batch)}
         for name, clip in named.items():
             _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
             clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
@@ -157,7 +156,7 @@ class CommandMethod(Method):
 
     def _match(self, folder: Path, named: dict[str, Clip]) -> dict[str, Path]:
         paths = list(find_outputs(folder))
-        matched = match_outputs(folder, paths, named, self.rules) if self._takes_many else {}
+        matched = match_outputs(folder, paths, named, self.rules) if self.takes_many_clips else {}
         if not matched and len(named) == 1:
             return match_only_output(folder, paths, next(iter(named)), self.rules)
         return matched

@@ -42,6 +42,7 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
         methods += _resolve("", name, request, heads)
     for index, (title, source) in enumerate(request.named):
         methods += _resolve(title, source, _with_overrides_of(request, index, title), heads)
+        _set_naming_rules(methods[-1], index, request)
         if {index, methods[-1].title} & overridden and not isinstance(methods[-1], ModelMethod):
             raise UserError(f"--dtype and --tile apply to models, and {methods[-1].title} is none; leave them out")
     for method in methods:
@@ -50,11 +51,20 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     return methods
 
 
+def _set_naming_rules(method: Method, index: int, request: BenchRequest) -> None:
+    rules = [rule for key, rule in request.names if key in (index, method.title)]
+    if isinstance(method, CommandMethod | OutputsMethod):
+        method.rules = rules or [rule for key, rule in request.names if key == ""]
+    elif rules:
+        raise UserError(f"--names does not apply to {method.title}; put it after a folder of outputs or a command")
+
+
 def _check_names(methods: list[Method], request: BenchRequest) -> None:
     titles = [method.title for method in methods]
     known = {"", *titles, *dict(request.named), *range(len(request.named))}
     known |= {method.name for method in methods if isinstance(method, NetworkMethod)}
-    for option, pairs in (("version", request.versions), ("dtype", request.dtypes), ("tile", request.tiles)):
+    options = {"version": request.versions, "dtype": request.dtypes, "tile": request.tiles, "names": request.names}
+    for option, pairs in options.items():
         if unused := [key for key, _ in pairs if key not in known]:
             raise UserError(
                 f"{option} has the key {unused[0]!r}, which is not a method; use one of {', '.join(titles)}"
@@ -99,7 +109,9 @@ def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Pat
 
 
 def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
-    code = None if is_script(spec.source) else split_reference(spec.source)
+    if is_script(spec.source):
+        return [CommandMethod("", title, ScriptSpec.from_options(**spec.to_json()))]
+    code = split_reference(spec.source)
     if code is None and spec == ModelSpec(spec.source):
         return _resolve_text(title, spec.source, request, heads)
     takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())

@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from oasis.benchmark.protocol import Overrides
+from oasis.benchmark.script_spec import ScriptSpec
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.runs.dist import Engine
 from oasis.score import registry
 from oasis.score.align import policy
 
-MethodSource: TypeAlias = str | Path | ModelSpec | LoadedModel | Callable[..., Any]
+MethodSource: TypeAlias = str | Path | ModelSpec | ScriptSpec | LoadedModel | Callable[..., Any]
 """A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
 Log: TypeAlias = Callable[[str], Any]
 _UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
@@ -57,6 +58,7 @@ class BenchRequest:
         figure: Regions for the qualitative figure.
         dtypes: Precisions by a method's title or by its index in `named`; "" applies to all models.
         tiles: Values of --tile, likewise.
+        names: Rules that map the names of outputs to clips, likewise; "" applies to all folders and commands.
         engine: Whether jobs run on this machine or on a Ray cluster.
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
         sample: The most frames per clip that are scored, or None for no limit.
@@ -83,6 +85,7 @@ class BenchRequest:
     figure: tuple[str, ...] = ()
     dtypes: tuple[tuple[str | int, str], ...] = ()
     tiles: tuple[tuple[str | int, str], ...] = ()
+    names: tuple[tuple[str | int, str], ...] = ()
     engine: Engine = "local"
     delete_outputs: bool = False
     sample: int | None = None

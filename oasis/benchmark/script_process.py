@@ -32,7 +32,7 @@ class Script:
     """A command that is ready to run. Raises UserError or FileNotFoundError if something that it needs is missing."""
 
     def __init__(self, spec: ScriptSpec) -> None:
-        first, *rest = _split(str(spec.source))
+        first, *rest = [str(spec.source)] if os.path.isfile(spec.source) else _split(str(spec.source))
         recipe = load_recipe(first) if "{output}" not in str(spec.source) else None
         self.has_recipe = recipe is not None
         self.recipe = recipe or Recipe(command=str(spec.source))

@@ -4,8 +4,9 @@ import os
 import re
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any, Self
 
+from oasis.errors import UserError
 from oasis.files.records import Field, parse_file
 
 RECIPES = {path.stem: path for path in sorted(Path(__file__).with_name("recipes").glob("*.yaml"))}
@@ -31,6 +32,18 @@ class ScriptSpec:
     weights: str | Path | None = None
     frame_multiple: int | str | None = None
     size_multiple: int | None = None
+
+    def __post_init__(self) -> None:
+        for name in ("source", "clone", "python", "weights"):
+            if not isinstance(value := getattr(self, name), str | os.PathLike | None):
+                raise UserError(f"{name} is {value!r:.80}; it must be a string or a path")
+
+    @classmethod
+    def from_options(cls, source: str, **options: Any) -> Self:
+        """Return a script with the options that follow its --method. Raises UserError for those of models only."""
+        if unknown := sorted(options.keys() - {entry.name for entry in fields(cls)}):
+            raise UserError(f"--{unknown[0].replace('_', '-')} does not apply to the script {source!r}; leave it out")
+        return cls(source, **options)
 
 
 def _inner_path(value: Field) -> str:

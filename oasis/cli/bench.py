@@ -32,8 +32,8 @@ def add(commands: Commands) -> None:
         action="append",
         default=[],
         help="a method to compare; repeat it for each. WHAT is a torch module or function (net.py:Net, followed by "
-        "--weights), a folder of outputs (SET/CLIP, or CLIP), a command that reads and writes folders of PNG "
-        "('./infer.sh {input} {output}'), or anything that --methods takes",
+        "--weights), a folder of outputs (SET/CLIP, or CLIP), a command ('./infer.sh {input} {output}'), a recipe "
+        "(see --clone), or anything that --methods takes",
     )
     parser.add_usage(f"""
         --data FOLDER      folder of test sets as they are distributed, of GT/LQ (or HR/LR) pairs, or of GT clips,
@@ -89,6 +89,17 @@ def add(commands: Commands) -> None:
         metavar="TxHxW",
         help="frames per chunk and LQ pixels per tile, or 'whole' (default: whole, except for OASIS and key frames)",
     )
+    scripts = parser.add_argument_group(
+        "scripts and their outputs (these options apply to the --method before them)",
+        "A command takes {input} (PNG frames) or {input_video}, or many clips as {input_videos} or {input_clips}. "
+        "The recipes are dove, seedvr2, star, upscale-a-video, mgld-vsr and realviformer.",
+    )
+    for flag, metavar, description in (
+        ("--clone", "FOLDER", "the method's code, in which its command or recipe runs"),
+        ("--python", "PATH", "the Python of the method's environment"),
+        ("--names", "PAIR", "OUTPUT=CLIP or a template such as '{clip}_x4'; repeatable; before any --method, for all"),
+    ):
+        scripts.add_argument(flag, action=_PerMethod, metavar=metavar, help=description)
     add_model_options(parser, "your own model (these options apply to the --method before them)")
 
 
@@ -119,6 +130,7 @@ def _bench(args: argparse.Namespace) -> int:
         figure=tuple(args.figure),
         dtypes=args.dtypes or (),
         tiles=args.tiles or (),
+        names=args.names or (),
         sets=_names(args.sets),
         frames=args.limit,
         budget=parse_budget(args.budget),
@@ -148,15 +160,27 @@ def _names(text: str | None) -> tuple[str, ...] | None:
 
 
 def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[str, MethodSource], ...]":
-    """Return each --method with its name, as a `ModelSpec` if options follow it."""
-    from oasis.networks.spec import ModelSpec
-
+    """Return each --method with its name."""
+    if "" in dict(args.clone or ()) | dict(args.python or ()):
+        raise UserError("--clone and --python must follow a command or a recipe, as in --method dove --clone DOVE")
     if model_options(args) and (not texts or len(texts) > max(len(args.method), 1)):
         raise UserError("--weights and the calling convention must follow a model, as in --method mine=net.py:Net")
     return tuple(
-        (name, ModelSpec(source, **options) if (options := model_options(args, number)) else source)
+        (name, _with_options(source, args, number))
         for number, (name, source) in enumerate(map(_name_and_method, texts))
     )
+
+
+def _with_options(source: str, args: argparse.Namespace, number: int) -> "MethodSource":
+    """Return a --method with the options that follow it."""
+    from oasis.benchmark.script_spec import ScriptSpec
+    from oasis.networks.spec import ModelSpec
+
+    options = model_options(args, number)
+    setup = {name: value for name in ("clone", "python") for key, value in getattr(args, name) or () if key == number}
+    if setup:
+        return ScriptSpec.from_options(source, **setup, **options)
+    return ModelSpec(source, **options) if options else source
 
 
 def _name_and_method(text: str) -> tuple[str, str]:

@@ -80,6 +80,6 @@ def test_several_outputs_are_an_error_whose_advice_works(match: Match, written: 
 
 
 def test_a_name_that_fits_two_clips_needs_a_rule(match: Match) -> None:
-    with raises_about(UserError, "24_p_26 ambiguous --names"):
+    with raises_about("24_p_26 ambiguous --names"):
         match("frame/24_p_26 video/24_p_26.mp4", "24 26")
     assert match("", "24 26", "{clip}_p_26") == ["frame/24_p_26"]

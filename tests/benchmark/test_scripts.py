@@ -5,17 +5,18 @@ import venv
 from pathlib import Path
 
 import cv2
+import mini_models
 import numpy as np
 import pytest
 import torch
 from messages import assert_mentions, raises_about
 
-from oasis import ScriptSpec, video
+from oasis import ScriptSpec, bench, video
 from oasis.benchmark.command_method import CommandMethod
 from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.script_spec import RECIPES, load_recipe
-from oasis.errors import UserError
+from oasis.cli import main
 
 COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
 
@@ -130,7 +131,7 @@ def test_only_the_known_error_after_a_complete_output_is_ignored() -> None:
     clip = make_clip("a")
     assert_copies(method_of("mine.yaml * IndexError", clone="clone"), clip)
     for arguments in ("*1 IndexError", "* KeyError"):
-        with raises_about(UserError, "status 1"):
+        with raises_about("status 1"):
             method_of(f"mine.yaml {arguments}", clone="clone").output(clip, print)
 
 
@@ -149,18 +150,18 @@ def test_untagged_hd_video_is_read_with_the_matrix_of_its_recipe() -> None:
 def test_a_published_recipe_names_what_is_missing(name: str) -> None:
     recipe = load_recipe(name)
     (script,) = (word for word in recipe.command.split() if word.endswith(".py"))
-    with raises_about(UserError, f"{recipe.repository} --clone"):
+    with raises_about(f"{recipe.repository} --clone"):
         method_of(name)
-    with raises_about(UserError, f"{script} --clone"):
+    with raises_about(f"{script} --clone"):
         method_of(name, clone=".")
     for path in (script, *recipe.copies.values()):
         write(path)
-    with raises_about(UserError, "--weights"):
+    with raises_about("--weights"):
         method_of(name, clone=".")
     for path in recipe.weight_files or [""]:
         write(Path(recipe.weights, path))
     method = method_of(f"{name} --seed 1", clone=".")
-    assert method.arguments[-2:] == ["--seed", "1"]
+    assert method.script.arguments[-2:] == ["--seed", "1"]
     assert_mentions(next(method.prepare([])), f"{recipe.commit} replaced")
     shutil.copy(RECIPES[name], "mine.yaml")
     assert method_of("mine.yaml --seed 1", clone=".").identity == method.identity
@@ -169,5 +170,46 @@ def test_a_published_recipe_names_what_is_missing(name: str) -> None:
 @pytest.mark.parametrize("line", ["weights: ../w", "copies: {/a: b}", "harmless_error: (", "wieghts: w"])
 def test_an_invalid_recipe_names_its_field(line: str) -> None:
     write("mine.yaml", f"command: cp {{input}} {{output}}\n{line}")
-    with raises_about(UserError, f"mine.yaml {line.partition(':')[0]}"):
+    with raises_about(f"mine.yaml {line.partition(':')[0]}"):
         method_of("mine.yaml", clone=".")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("--methods dove", "DOVE --clone"),
+        ("--clone . --method dove", "--clone follow"),
+        ("--method dove --clone . --python gone", "--python gone"),
+        ("--method dove --clone . --window 3", "--window dove"),
+        ("--method bicubic --names a=b", "--names folder"),
+    ],
+)
+def test_misplaced_options_are_errors(arguments: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["bench", *arguments.split()]) == 2
+    assert_mentions(capsys.readouterr().err, message)
+
+
+@pytest.mark.slow
+def test_the_benchmark_scores_the_chosen_frames_of_a_script_and_of_a_folder(undrawn: None, capsys) -> None:
+    for folder in ("clips", "clone/made/frame", "clone/made/video"):
+        Path(folder).mkdir(parents=True)
+    for seed in range(2):
+        gt = mini_models.moving(3, 64, 80, seed=seed).clamp(max=250)
+        video.write_clip(f"clips/clip000{seed}", gt, 25)
+        for offset in (1, 2):
+            video.write_clip(f"clone/made/frame/clip000{seed}_n{offset}", gt + offset, 25)
+            video.write_clip(f"clone/made/video/clip000{seed}_n{offset}.mp4", gt + offset, 25)
+    write("clone/run.sh", 'echo call >> ../calls; cp -r made/* "$2"')
+    command = "run.sh {input_videos} {output}"
+    arguments = ["bench", "--data", "clips", "--metrics", "psnr@rgb"]
+    arguments += ["--method", f"script={command}", "--clone", "clone", "--names", "{clip}_n1"]
+    arguments += ["--method", "folder=clone/made"]
+    assert main(arguments) == 2
+    assert_mentions(capsys.readouterr().err, "ambiguous clip0000_n1 clip0000_n2 --names")
+    assert main([*arguments, "--names", "{clip}_n2"]) == 0
+    assert_mentions("".join(capsys.readouterr()), "frame/clip0000_n1 frame/clip0000_n2")
+    methods = {"script": ScriptSpec(command, clone="clone"), "folder": "clone/made"}
+    result = bench(methods, data="clips", metrics="psnr@rgb", names={"script": "{clip}_n1", "folder": ["{clip}_n2"]})
+    psnr = result.values[result.values["measure"].str.startswith("psnr")].set_index("method")["value"]
+    assert psnr.to_dict() == pytest.approx({"script": 20 * np.log10(255), "folder": 20 * np.log10(255 / 2)}, abs=1e-3)
+    assert calls() == ["call"]
