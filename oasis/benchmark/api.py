@@ -98,7 +98,7 @@ def bench(
         raise UserError("out is None; the benchmark needs a folder")
     folder = Path(out).expanduser()
     files.check_file_or_folder(folder, folder=True)
-    names, functions = parse_metrics(metrics or None, workers=1)
+    metric_names, functions = parse_metrics(metrics or None, workers=1)
     if functions:
         raise UserError("metrics has a function, but the benchmark takes only names; score with it in oasis.evaluate")
     request = BenchRequest(
@@ -108,7 +108,7 @@ def bench(
         sets=tuple(map(str.strip, sets.split(",") if isinstance(sets, str) else sets)) if sets else None,
         clips=clips,
         frames=limit,
-        metrics=names,
+        metrics=metric_names,
         align=align,
         device=device if device and device != "cuda" else choose_device(device or None),
         may_download=fetch,

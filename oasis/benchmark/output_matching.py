@@ -113,6 +113,8 @@ def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
             paths = _without_previews(paths)
     if len(paths) == 1:
         return paths[0]
+    if len(versions) > 1:
+        paths.sort(key=Path.is_dir)  # so that the example selects frames
     listed = [path.relative_to(folder).as_posix() for path in paths]
     rule = listed[-1].replace(name, "{clip}") if _contains(listed[-1], name) else f"{listed[-1]}={name}"
     raise UserError(

@@ -10,7 +10,10 @@ import pytest
 from messages import raises_about
 
 from oasis import video
+from oasis.benchmark.datasets import Dataset
 from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.benchmark.outputs_method import OutputsMethod
+from oasis.data import cards
 from oasis.errors import UserError
 
 Match = Callable[..., list[str]]
@@ -65,7 +68,7 @@ def test_each_clip_gets_its_best_output(match: Match, written: str, names: str, 
     ("written", "names"),
     [
         ("a_n120 a_n150", "a"),
-        ("a_n120 a_n150.mp4", "a"),
+        ("a_n150.mp4 a_n120", "a"),
         ("one/a two/a", "a"),
         ("frames/a/1.png frames/a/2.png video/a.mp4", "a"),
         ("input sr", "input"),
@@ -83,3 +86,10 @@ def test_a_name_that_fits_two_clips_needs_a_rule(match: Match) -> None:
     with raises_about("24_p_26 ambiguous --names"):
         match("frame/24_p_26 video/24_p_26.mp4", "24 26")
     assert match("", "24 26", "{clip}_p_26") == ["frame/24_p_26"]
+
+
+def test_the_outputs_of_another_dataset_are_not_taken(match: Match, tmp_path: Path) -> None:
+    match("REDS4/000_x4 run/001_x4", "")
+    method = OutputsMethod("m", "m", tmp_path)
+    list(method.prepare([Dataset(card=cards.load("videolq"), clips=("000", "001"))]))
+    assert method.paths == {"videolq": {"001": tmp_path / "run/001_x4"}}
