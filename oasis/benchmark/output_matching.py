@@ -90,9 +90,13 @@ def _clips_of(folder: Path, path: Path, names: Collection[str], rules: Sequence[
     return _WITHIN_NAME, [clip for clip in inside if sum(_contains(other, clip) for other in inside) == 1]
 
 
+def _replace_name(text: str, name: str, replacement: str) -> str:
+    """Replace a name wherever it has no letter or digit next to it."""
+    return re.sub(rf"(?<![^\W_]){re.escape(name)}(?![^\W_])", replacement, text)
+
+
 def _contains(text: str, name: str) -> bool:
-    """Return whether a name occurs in a text with no letter or digit next to it."""
-    return name in text and re.search(rf"(?<![^\W_]){re.escape(name)}(?![^\W_])", text) is not None
+    return name in text and _replace_name(text, name, "") != text
 
 
 def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
@@ -100,7 +104,7 @@ def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
 
     def version(path: Path) -> frozenset[str]:
         text = _name_in(folder, path.parent if path.parent in ranks else path)
-        words = re.findall(r"[^\W_]+", text.replace(name, " ").lower())
+        words = re.findall(r"[^\W_]+", _replace_name(text, name, " ").lower())
         return frozenset(word for word in words if not _FORMAT_WORD.fullmatch(word))
 
     best = min(ranks.values())
@@ -116,7 +120,7 @@ def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
     if len(versions) > 1:
         paths.sort(key=Path.is_dir)  # so that the example selects frames
     listed = [path.relative_to(folder).as_posix() for path in paths]
-    rule = listed[-1].replace(name, "{clip}") if _contains(listed[-1], name) else f"{listed[-1]}={name}"
+    rule = _replace_name(listed[-1], name, "{clip}") if _contains(listed[-1], name) else f"{listed[-1]}={name}"
     raise UserError(
         f"{folder}: the output of {name} is ambiguous: {' or '.join(listed[:6])}; choose one, as in --names '{rule}'"
     )

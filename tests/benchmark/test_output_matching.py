@@ -54,6 +54,7 @@ def match(samples: Path, tmp_path: Path) -> Match:
         ("a a/movie.mp4 b.mp4 frames/b", "a b", "a frames/b"),
         ("a.mp4 a_old old/a", "a", "a.mp4"),
         ("run/a/sr run/x/y/sr", "a x-y", "run/a/sr run/x/y/sr"),
+        ("frame/a_x4 video/a_x4.mp4", "a", "frame/a_x4"),
         ("a_night_x4 ab", "a", ""),
         ("sr movie.mp4", "input", "sr"),
         ("1.png 2.png 3.png movie.mp4", "input", "."),
@@ -91,5 +92,5 @@ def test_a_name_that_fits_two_clips_needs_a_rule(match: Match) -> None:
 def test_the_outputs_of_another_dataset_are_not_taken(match: Match, tmp_path: Path) -> None:
     match("REDS4/000_x4 run/001_x4", "")
     method = OutputsMethod("m", "m", tmp_path)
-    list(method.prepare([Dataset(card=cards.load("videolq"), clips=("000", "001"))]))
+    list(method.prepare([Dataset(card=cards.load("videolq"), clips=("000", "001"), gt_paths={}, inputs={})]))
     assert method.paths == {"videolq": {"001": tmp_path / "run/001_x4"}}
