@@ -18,7 +18,8 @@ from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks import loader, spilling
 from oasis.networks.published import basicvsr, basicvsrpp, realbasicvsr
-from oasis.networks.reduced.steps import Step, set_precision
+from oasis.networks.reduced.recipe import save_reduced
+from oasis.networks.reduced.steps import Step, apply_stored_steps, set_precision
 from oasis.profiling.flops import count_flops
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
@@ -189,3 +190,17 @@ def test_an_interrupted_run_resumes_bit_identically(shallow: nn.Module, tmp_path
         upscale(tmp_path / "resumed.mkv", stop=14)
     assert any((tmp_path / ".resumed.mkv.parts").glob("segment-*.json"))
     assert torch.equal(upscale(tmp_path / "resumed.mkv"), upscale(tmp_path / "whole.mkv"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "trunk"), [("basicvsrpp", "backbone.forward_1"), ("realbasicvsr", "image_cleaning.0")]
+)
+def test_a_reduced_copy_loads_again(name: str, trunk: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    publish(name, tmp_path, monkeypatch)
+    original = loader.load(name)
+    steps = [Step("blocks", {f"{trunk}.main.2.3": []})]
+    reduced = apply_stored_steps(original.model, steps)
+    save_reduced(tmp_path / "reduced", original, reduced, steps, {})
+    clip = noise(3, 6, 7)
+    torch.testing.assert_close(loader.load(tmp_path / "reduced").model(clip), reduced(clip))
