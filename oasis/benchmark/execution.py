@@ -198,7 +198,7 @@ class Execution:
                 raise result
             result = Output(None, error=one_line(result))
         (row.sampled if result.stored else row.outputs)[item.clip] = result
-        return result.path is not None and not result.cached
+        return result.path is not None and (row.method.takes_many_clips or not result.cached)
 
     def _record_scores(self, job: Job, result: scores.Outcome | LostJob) -> bool:
         row = self._row_of(job.item)

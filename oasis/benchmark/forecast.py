@@ -16,6 +16,8 @@ NETWORK_SECONDS = {
     "bicubic": 0.02,
     "tiny-routed": 3.0,
     "tiny": 4.5,
+    "basicvsrpp": 10.0,
+    "realbasicvsr": 5.0,
     "basicvsr": 5.0,
     "dat": 30.0,
     "realesrgan": 40.0,

@@ -31,6 +31,8 @@ RECOMMENDED = ("realesr-general-x4v3",)
 """Small networks that the benchmark downloads with --fetch."""
 PUBLICATIONS = {
     "animesr": ("NeurIPS 2022", "https://arxiv.org/abs/2206.07038"),
+    "basicvsrpp": ("CVPR 2022", "https://arxiv.org/abs/2104.13371"),
+    "realbasicvsr": ("CVPR 2022", "https://arxiv.org/abs/2111.12704"),
     "basicvsr": ("CVPR 2021", "https://arxiv.org/abs/2012.02181"),
     "dat": ("ICCV 2023", "https://arxiv.org/abs/2308.03364"),
     "imdn": ("ACM MM 2019", "https://arxiv.org/abs/1909.11856"),

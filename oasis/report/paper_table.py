@@ -204,11 +204,9 @@ def value_rows(rows: Rows) -> list[dict[str, Any]]:
     for (dataset, method, metric), part in groups:
         row = _value_row(part, int(expected[dataset]))
         if mean := rows.estimates.get((dataset, metric, method)):
-            reason = mean.bound.reason and f"no error bound, because {mean.bound.reason}"
+            reason = row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")
             row |= {"value": mean.value, "status": "estimate", "sampling_error": mean.bound.error}
-            row["reason"] = "; ".join(
-                filter(None, (reason, row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")))
-            )
+            row["reason"] = "; ".join(filter(None, (mean.bound.reason, reason)))
         values.append(row)
     return values
 

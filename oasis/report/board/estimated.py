@@ -47,7 +47,7 @@ class EstimatedDataset(ScoredDataset):
             yield "Sample: " + ", ".join(f"{size} ({who})" if len(sizes) > 1 else size for size, who in sizes.items())
         unbounded = {key: mean.bound.reason for key, mean in self._sampled.items() if mean.bound.error is None}
         for reason, who in self._grouped(unbounded).items():
-            yield f"≈ has no error bound, because {reason} ({who})"
+            yield f"≈ marks a value without ±: {reason} ({who})"
         yield from self._waiting_caveats()
         yield from super()._caveats()
         if self.seconds_with_io:

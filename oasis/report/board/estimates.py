@@ -4,7 +4,7 @@ The sampling error is the distance from the score of all frames of these clips. 
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from statistics import fmean
 from typing import Self
@@ -26,6 +26,7 @@ class SampledMean:
 
     clips: Mapping[str, ClipSample]
     total_clips: int
+    metric: str
 
     @property
     def clip_means(self) -> list[float]:
@@ -40,7 +41,7 @@ class SampledMean:
     @cached_property
     def bound(self) -> Bound:
         """The 95 % bound on its error."""
-        return sampling_error(list(self.clips.values()), self.total_clips)
+        return sampling_error(list(self.clips.values()), self.total_clips, self.metric)
 
     def shared_with(self, other: "SampledMean") -> Self:
         """Return the part of the sample that another one has too."""
@@ -49,7 +50,7 @@ class SampledMean:
             clip = self.clips[name]
             if values := {frame: value for frame, value in clip.values.items() if frame in other.clips[name].values}:
                 clips[name] = ClipSample(values, clip.frames)
-        return type(self)(clips, self.total_clips)
+        return replace(self, clips=clips)
 
     def is_surely_better(self, other: "SampledMean", metric: Metric) -> bool:
         """Return whether their shared frames show that it has the better score on the whole set."""
@@ -71,7 +72,7 @@ class SampledMean:
         for name, clip in self.clips.items():
             values = {frame: value - sign * other.clips[name].values[frame] for frame, value in clip.values.items()}
             clips[name] = ClipSample(values, clip.frames)
-        return SampledMean(clips, self.total_clips)
+        return replace(self, clips=clips)
 
 
 def sampled_means(scores: pd.DataFrame) -> dict[tuple[str, str, str], SampledMean]:
@@ -84,7 +85,7 @@ def sampled_means(scores: pd.DataFrame) -> dict[tuple[str, str, str], SampledMea
             row["clip"]: ClipSample(Estimate.parse_sample(row["sample"]), int(row["population"])) for row in scored
         }
         if clips and not (part["status"] == "failed").any():
-            means[str(dataset), str(metric), str(method)] = SampledMean(clips, len(part))
+            means[str(dataset), str(metric), str(method)] = SampledMean(clips, len(part), str(metric))
     return means
 
 

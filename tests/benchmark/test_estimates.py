@@ -194,7 +194,7 @@ def test_one_frame_gives_no_bound_and_never_replaces_an_exact_score():
     result = run("bicubic", sample=1)
     (row,) = result.values.to_dict("records")
     assert (row["status"], row["sampling_error"], row["frames"]) == ("estimate", None, 2)
-    assert "no error bound" in row["reason"]
+    assert "2 frames per clip" in row["reason"]
     assert result.tables[0].lines[0].cells[0].text.startswith("≈")
     assert exact.read_bytes() == before
 
