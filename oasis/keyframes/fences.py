@@ -9,28 +9,28 @@ from jaxtyping import Bool, Float
 from torch import Tensor
 
 from oasis.keyframes.device import pick
-from oasis.keyframes.matching import grey_levels
+from oasis.keyframes.matching import colour_planes
 from oasis.video.regions import CELL
 
 MAX_PERIOD, MIN_ENERGY, MIN_SHARE = 16, 20.0, 0.45
 """In a fence, within so many pixels, so many squared levels and this share of the gradient's energy recur."""
 MAX_MISSED, MAX_LOCALLY_MISSED = 0.14, 0.15
 """What may be missed of a fence in 5x5 cells, as a share of the mean detail of the rest of the frame, and there."""
-_LINE_STEP, _CHROMA_WEIGHT, _CHROMA_RATIO = 4, 0.6, 2
+_LINE_STEP, _CHROMA_RATIO = 4, 2
 
 
 class Fences:
     """The fences in the middle one of some frames; `detail` is that frame's energy in each cell."""
 
     def __init__(self, frames: Float[Tensor, "t 3 h w"], detail: Float[Tensor, "1 rows columns"]) -> None:
-        planes = _planes(frames[len(frames) // 2, None]).transpose(0, 1)
+        planes = colour_planes(frames[len(frames) // 2, None]).transpose(0, 1)
         energy = torch.maximum(_recurring_energy(planes), _recurring_energy(planes.mT).mT)
         self.cells = energy.amax(0) > MIN_ENERGY
         self.near = F.max_pool2d(self.cells.float(), 3, 1, 1) > 0
         elsewhere = ((detail * ~self.near).sum() + detail.min()) / ((~self.near).sum() + 1)
         self.limit = torch.minimum(MAX_MISSED * elsewhere, MAX_LOCALLY_MISSED * _window_means(detail, 5))
         # The flow does not see a fence of colour alone, so whatever changes there is missed.
-        changes = _planes(frames[:, :, ::_LINE_STEP])[:, 1:].diff(dim=0).square_().mean(1, keepdim=True)
+        changes = colour_planes(frames[:, :, ::_LINE_STEP])[:, 1:].diff(dim=0).square_().mean(1, keepdim=True)
         self.changes = _line_means(changes) * (energy[1:].amax(0) > _CHROMA_RATIO * energy[0])
 
     def failing(
@@ -39,12 +39,6 @@ class Fences:
         """Return the cells that need the network, given what the key frames miss of some frames between them."""
         missed = (missed + pick(self.changes, indices)) * self.cells
         return self.near & (F.avg_pool2d(F.pad(missed, (2, 2, 2, 2)), 5, 1) > tolerance * self.limit)
-
-
-def _planes(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 3 h w"]:
-    """Return luma and two colour differences, in levels."""
-    grey = grey_levels(frames)
-    return torch.cat([grey, _CHROMA_WEIGHT * (127.5 * frames[:, ::2] - grey)], 1)
 
 
 def _window_means(cells: Float[Tensor, "... rows columns"], side: int) -> Float[Tensor, "... rows columns"]:

@@ -22,6 +22,7 @@ BAR_LEVEL, BAR_NOISE, BAR_CONTRAST = 32, 4, 0.75
 """A black bar stays below this grey level. Unlike a shadow, it ends in a step: along most of it, its level plus the
 noise is below this share of the level beside it."""
 _LUMA = (0.299, 0.587, 0.114)
+_CHROMA_WEIGHT = 0.6
 
 
 class Match(NamedTuple):
@@ -48,6 +49,12 @@ def grey_levels(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 1 h w"]:
     """Return the luma of RGB in [-1, 1], or of a difference of such frames, in levels of 8 bits."""
     red, green, blue = frames.split(1, dim=1)
     return (127.5 * _LUMA[0] * red).add_(green, alpha=127.5 * _LUMA[1]).add_(blue, alpha=127.5 * _LUMA[2])
+
+
+def colour_planes(frames: Float[Tensor, "n 3 h w"]) -> Float[Tensor, "n 3 h w"]:
+    """Return luma and two colour differences, in levels."""
+    grey = grey_levels(frames)
+    return torch.cat([grey, _CHROMA_WEIGHT * (127.5 * frames[:, ::2] - grey)], 1)
 
 
 def active_area(grey: Float[Tensor, "t 1 h w"]) -> Box:

@@ -7,10 +7,11 @@ import functools
 
 import torch
 import torch.nn.functional as F
-from jaxtyping import Float
+from jaxtyping import Float, Int
 from torch import Tensor
 
 from oasis.keyframes.device import Scalar
+from oasis.keyframes.flow import blur
 
 PHASES = 2
 """Positions per pixel, in each direction, at which a key frame is sampled."""
@@ -44,23 +45,61 @@ def mix(frame: Float[Tensor, "y x 3"], other: Float[Tensor, "y x 3"], share: Flo
     frame.view(height, -1, weights.shape[2]).lerp_(other.view(height, -1, weights.shape[2]), weights)
 
 
-def mix_upscaled(frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"]) -> None:
+def mix_smoothly(frame: Float[Tensor, "y x 3"], other: Float[Tensor, "y x 3"], share: Float[Tensor, "... h w"]) -> None:
+    """Mix as `mix` does, but interpolate the share linearly, so that it has no steps between blocks."""
+    height, width = share.shape[-2:]
+    scale = len(frame) // height
+    taps = _linear_taps(scale, frame.device).repeat_interleave(3, dim=1)
+    padded = F.pad(share.view(1, height, width), (1, 1, 1, 1), mode="replicate")[0]
+    rows = (padded.unfold(1, 3, 1).reshape(-1, 3) @ taps).view(height + 2, -1)
+    for phase in range(scale):
+        offset = (phase + 0.5) / scale - 0.5
+        weights = rows[1:-1].lerp(rows[2:] if offset > 0 else rows[:-2], abs(offset))
+        frame[phase::scale].flatten(1).lerp_(other[phase::scale].flatten(1), weights)
+
+
+def mix_upscaled(
+    frame: Float[Tensor, "y x 3"], small: Float[Tensor, "1 3 h w"], share: Float[Tensor, "h w"], smooth: bool = False
+) -> None:
     """Mix a share of a bicubically upscaled frame into a frame, in place. Only blocks with a share cost time."""
     if not frame.is_cpu:  # finding those blocks would stall the device
         add_upscaled(upscaled := torch.empty_like(frame), 0, small)
-        return mix(frame, upscaled, share)
+        return (mix_smoothly if smooth else mix)(frame, upscaled, share)
     width, scale = share.shape[1], len(frame) // len(share)
     taps, _ = _upscaling_taps(scale, small.device)
-    pixels = share.flatten().nonzero()
+    pixels = (blur(share[None, None]) if smooth else share).flatten().nonzero()
     rows, padded = pixels // width, F.pad(small, (2, 2, 2, 2), mode="replicate")[0].permute(1, 2, 0).contiguous()
     # As in `Sampler.warp`, runs of pixels are rows of a view.
     starts = pixels + 4 * rows + (width + 4) * torch.arange(5, device=small.device)
     patches = padded.view(-1).unfold(0, 15, 3).index_select(0, starts.flatten()).view(-1, 75)
     weights = torch.kron(taps, torch.kron(taps, _eye(3)))
-    runs = (pixels + (scale - 1) * width * rows + width * torch.arange(scale, device=small.device)).flatten()
+    runs = _block_rows(pixels, width, scale)
     blocks = frame.view(-1, 3 * scale).index_select(0, runs).view(-1, len(weights))
-    blocks.lerp_(patches @ weights.T, share.flatten()[pixels])
+    shares = _within_blocks(share, pixels, scale).repeat_interleave(3, dim=1) if smooth else share.flatten()[pixels]
+    blocks.lerp_(patches @ weights.T, shares)
     frame.view(-1, 3 * scale).index_copy_(0, runs, blocks.view(-1, 3 * scale))
+
+
+def _block_rows(pixels: Int[Tensor, "n 1"], width: int, scale: int) -> Int[Tensor, "n*scale"]:
+    """Return where the blocks of some LQ pixels lie in `frame.view(-1, 3 * scale)`."""
+    first = pixels + (scale - 1) * width * (pixels // width)
+    return (first + width * torch.arange(scale, device=pixels.device)).flatten()
+
+
+def _within_blocks(field: Float[Tensor, "h w"], pixels: Int[Tensor, "n 1"], scale: int) -> Float[Tensor, "n block"]:
+    """Interpolate a field linearly at every full-size pixel in the blocks of some LQ pixels."""
+    width = field.shape[1]
+    padded = F.pad(field[None], (1, 1, 1, 1), mode="replicate").flatten()
+    sides = torch.arange(3, device=field.device)
+    neighbours = pixels + 2 * (pixels // width) + ((width + 2) * sides[:, None] + sides).flatten()
+    taps = _linear_taps(scale, field.device)
+    return padded.index_select(0, neighbours.flatten()).view(-1, 9) @ torch.kron(taps, taps)
+
+
+def _linear_taps(scale: int, device: torch.device) -> Float[Tensor, "3 scale"]:
+    """Return the weights of three LQ pixels for each phase."""
+    offsets = (torch.arange(scale, dtype=torch.float32, device=device) + 0.5) / scale - 0.5
+    return torch.stack([(-offsets).relu(), 1 - offsets.abs(), offsets.relu()])
 
 
 @functools.lru_cache(maxsize=8)
@@ -128,11 +167,41 @@ class Sampler:
         Without `out`, the next call overwrites the result.
         """
         out = self._warped if out is None else out
-        positions = torch.minimum(self._origins + steps.int(), self._last).clamp_(min=PHASES)
-        (x, y), (x_phase, y_phase) = positions >> 1, positions & 1
+        self._copy(self._corners(steps)[:, None] + self._rows, out.view(-1, 3 * self.scale))
+        return out
+
+    def join_blocks(self, steps: Float[Tensor, "2 h w"], warped: Float[Tensor, "y x 3"]) -> None:
+        """Cross-fade the blocks of `warp` whose offsets differ by a pixel or more (overlapped block compensation).
+
+        Interpolating the offsets instead would show whatever lies between the two sources.
+        """
+        scale, width = self.scale, steps.shape[2]
+        padded = F.pad(steps, (1, 1, 1, 1), mode="replicate")
+        beside = torch.stack([padded[:, 1:-1, :-2], padded[:, 1:-1, 2:], padded[:, :-2, 1:-1], padded[:, 2:, 1:-1]])
+        is_torn = ((beside - steps).abs_().amax((0, 1)) >= PHASES).flatten()
+        # Finding the torn blocks would stall other devices, so they blend the intact ones with themselves.
+        chosen = is_torn.nonzero()[:, 0] if steps.is_cpu else torch.arange(len(is_torn), device=steps.device)
+        beside = beside if steps.is_cpu else beside.where(is_torn.view(-1, width), steps)
+        ramps = _linear_taps(scale, steps.device)[::2, None].expand(2, scale, scale)
+        weights = torch.cat([ramps, ramps.mT]).repeat_interleave(3, dim=2).flatten(1)
+        for pixels in chosen.split(len(is_torn) // 3 + 1):  # bounds the memory
+            runs = _block_rows(pixels[:, None], width, scale)
+            blocks = warped.view(-1, 3 * scale).index_select(0, runs).view(-1, 3 * scale**2)
+            blocks *= 1 - weights.sum(0)
+            for corners, weight in zip(self._corners(beside, pixels), weights, strict=True):
+                blocks.addcmul_(self._copy(corners + self._rows.T).view_as(blocks), weight)
+            warped.view(-1, 3 * scale).index_copy_(0, runs, blocks.view(-1, 3 * scale))
+
+    def _corners(self, steps: Float[Tensor, "... 2 h w"], pixels: Int[Tensor, "n"] | None = None) -> Tensor:
+        """Return where the source of each block starts in the planes, or a column of that for some LQ pixels."""
+        positions = self._origins + steps.int()
+        if pixels is not None:
+            positions = positions.flatten(-2)[..., pixels, None]
+        x, y = torch.minimum(positions, self._last).clamp_(min=PHASES).unbind(-3)
         height, width = self._planes.shape[2:4]
-        corners = ((PHASES * y_phase + x_phase) * height + y) * width + x
+        return ((PHASES * (y & 1) + (x & 1)) * height + (y >> 1)) * width + (x >> 1)
+
+    def _copy(self, starts: Int[Tensor, "..."], out: Tensor | None = None) -> Float[Tensor, "n 3*scale"]:
         # Every run of `scale` pixels is one row of this view, so that each is copied in one piece.
         runs = self._planes.as_strided((self._planes.numel() // 3 - self.scale + 1, 3 * self.scale), (3, 1))
-        torch.index_select(runs, 0, (corners[:, None] + self._rows).flatten(), out=out.view(-1, 3 * self.scale))
-        return out
+        return torch.index_select(runs, 0, starts.flatten(), out=out)

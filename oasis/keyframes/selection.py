@@ -4,6 +4,7 @@ What the warped key frames miss of an LQ frame, relative to the frame's own deta
 transfer loses. The constants were chosen on training clips and drawn clips, none of which is a test clip.
 """
 
+import functools
 import itertools
 import math
 from collections.abc import Callable, Iterator, Sequence
@@ -11,10 +12,11 @@ from dataclasses import dataclass
 
 import numpy as np
 import torch
-import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.keyframes import covering
+from oasis.keyframes.artefacts import ArtefactDetector, cell_means, drawn_degree, outlines
 from oasis.keyframes.device import Scalar, pick, plain_float32
 from oasis.keyframes.fences import Fences
 from oasis.keyframes.flow import blur, halve
@@ -32,15 +34,16 @@ MAX_UNSHARED = 2.0
 thin object that only one of them shows does not."""
 NOISE_WEIGHT, MIN_DETAIL = 2.0, 2.0
 """What a network removes, and this many squared levels, count as detail: both hide a mismatch."""
-DRAWN_SHARES, DRAWN_WEIGHT, FLAT = (0.4, 0.7), 60.0, 0.002
-"""Networks are nearly exact on outlines between flat colours, so a mismatch there costs up to `DRAWN_WEIGHT` times as
-much. The weight rises between these shares of the detail that lies next to something `FLAT` times as weak."""
+DRAWN_WEIGHT = 60.0
+"""Networks are nearly exact on outlines between flat colours, so in a drawn frame a mismatch costs this much more."""
 CONTEXT, MIN_CONTEXT = 8, 32
 """LQ pixels that the network sees around a region, and at least in all."""
+MAX_FRAME_COST = 0.7
+"""With `local`, regions that cost more than this share make a key frame: the transfer takes time too."""
 REGION_OVERHEAD, REGION_SLOWDOWN = 3000, 1.3
-"""A region takes about as long as so many LQ pixels of a whole frame, and this many for each of its own."""
+"""Without `local`, a region counts as so many LQ pixels of a whole frame, and this many for each of its own."""
 MAX_REGION_COST = 0.6
-"""The regions between two key frames may cost this share of a frame; otherwise a further key frame is cheaper."""
+"""Without `local`, the regions between two key frames may cost this share of a frame."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +84,8 @@ def select(
     def decide(first: int, last: int, noise: Scalar) -> list[Step]:
         with plain_float32(frames.device):
             area = active_area(grey[ends.index(first) : ends.index(last) + 1])
-            return _Group(frames, numbers[first : last + 1], area, settings, noise, is_hopeless).steps(0, last - first)
+            group = _Group(frames, numbers[first : last + 1], area, settings, noise, is_hopeless)
+            return group.cheapest_steps(0, last - first)[1] if settings.local else group.steps(0, last - first)
 
     is_hopeless = False
     for first, last in itertools.pairwise(bounds):
@@ -118,18 +122,59 @@ class _Group:
         # The edge of a black bar is neither detail that hides a mismatch, nor a drawn outline.
         detail = torch.zeros_like(self.finest)
         detail[..., *area.slices()] = self.finest[..., *area.slices()].square()
-        self.detail = _cell_means(detail) + self.floor
+        self.detail = cell_means(detail) + self.floor
         self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area.slices()]) / max(settings.tolerance, 1e-9)
         self.fences = Fences(frames, self.detail[len(frames) // 2]) if settings.adaptive else None
+        self.detector = ArtefactDetector(frames, self.matcher, detail, noise, self.floor) if settings.local else None
         self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
 
-    def steps(self, first: int, last: int) -> list[Step]:
-        """Return the steps after one key frame, up to and including another; both are indices into the group."""
-        middle, inner = (first + last) // 2, [(index, first, last) for index in range(first + 1, last)]
-        regions: list[list[Box]] = []
+    def cheapest_steps(self, first: int, last: int) -> tuple[float, list[Step]]:
+        """Return the steps after one key frame, up to and including another, and before them their cost in frames.
+
+        `first` and `last` are indices into the group. A further key frame is added only if it saves more than it costs.
+        """
+        keys = self.numbers[first], self.numbers[last]
+        middle = (first + last) // 2
+        inner = [(index, first, last) for index in range(first + 1, last)]
+        if not inner:
+            return 1.0, [keys[1]]
+        self._read_ahead(inner)
+
+        @functools.cache
+        def bisected() -> tuple[float, list[Step]]:
+            before, after = self.cheapest_steps(first, middle), self.cheapest_steps(middle, last)
+            return before[0] + after[0], before[1] + after[1]
+
+        total, steps = 1.0, {}
+        # The middle frame is the hardest, and often shows that the others need not be matched.
+        for one in sorted(inner, key=lambda one: abs(one[0] - middle)):
+            cost, regions = self._local_regions(one)
+            steps[one] = Transferred(self.numbers[one[0]], keys, self.measured[one][0], regions)
+            total += cost
+            expected = total + cost / 2 * (len(inner) - len(steps))
+            if cost > MAX_FRAME_COST or (expected > 2 and expected > bisected()[0]):
+                return bisected()
+        return total, [*(steps[one] for one in inner), keys[1]]
+
+    def _local_regions(self, one: tuple[int, int, int]) -> tuple[float, list[Box]]:
+        """Return what the regions of a frame cost, and the regions. Detail elsewhere does not excuse a smooth cell."""
+        self._measure([one])
+        measured = self.measured[one][1]
+        cells = _failing_cells(measured, np.minimum(measured[0], measured[0].mean()), self.settings.tolerance)
+        if cells.mean() > MAX_FRAME_COST / 2 * self.settings.regions:
+            return math.inf, []
+        regions = covering.cover(cells, *self.size, CONTEXT)
+        return covering.cost([with_context(box, *self.size, CELL) for box in regions], *self.size), regions
+
+    def _read_ahead(self, inner: Sequence[tuple[int, int, int]]) -> None:
         if not self.finest.is_cpu:
             self._measure(_all_parts(0, len(self.numbers) - 1) if self.measured or self.is_hard else inner)
-        # The middle frame is the hardest, and often shows that the others need not be matched.
+
+    def steps(self, first: int, last: int) -> list[Step]:
+        """Return the steps that settings without `local` take instead of `cheapest_steps`."""
+        middle, inner = (first + last) // 2, [(index, first, last) for index in range(first + 1, last)]
+        regions: list[list[Box]] = []
+        self._read_ahead(inner)
         for wanted, share in (([(middle, first, last)], 2 / (len(inner) + 1)), (inner, 1.0)) if inner else ():
             self._measure(wanted)
             if (found := self._regions([self.measured[one][1] for one in wanted], share * MAX_REGION_COST)) is None:
@@ -149,21 +194,23 @@ class _Group:
         errors = torch.cat([match.error for match in matches])
         smooth = blur(errors)
         missed = errors.sub_(smooth)
-        shared = _cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
+        shared = cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
         # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
-        mismatch = self.weight * _cell_means((smooth - blur(smooth)).square_())
-        missed = _cell_means(missed.square_())
+        mismatch = self.weight * cell_means((smooth - blur(smooth)).square_())
+        missed = cell_means(missed.square_())
         if self.fences:
             mismatch.masked_fill_(self.fences.failing(indices, missed, self.settings.tolerance), math.inf)
+        if self.detector:
+            risks = [self.detector.risk(one[0], one[1:], match) for one, match in zip(wanted, matches, strict=True)]
+            mismatch.masked_fill_(torch.cat(risks) > self.settings.tolerance, math.inf)
         cells = torch.cat([pick(self.detail, indices), shared, missed, mismatch], 1)
         self.measured |= zip(wanted, zip(matches, cells.numpy(force=True), strict=True), strict=True)
 
     def _regions(self, measured: Sequence[np.ndarray], max_cost: float) -> list[list[Box]] | None:
         """Return the regions of each frame that need the network; None if they cost more than a share of a frame."""
         pixels, regions = max_cost * math.prod(self.size) * self.settings.regions, []
-        for detail, shared, missed, mismatch in measured:
-            is_thin = missed > self.settings.tolerance * (MAX_UNSHARED * np.minimum(detail, shared) + detail.mean())
-            cells = _failing_cells(mismatch, detail) | is_thin
+        for energies in measured:
+            cells = _failing_cells(energies, energies[0].mean(), self.settings.tolerance)
             if cells.any() and REGION_OVERHEAD + REGION_SLOWDOWN * CELL**2 * cells.sum() > pixels:
                 return None
             failing = cells.repeat(CELL, 0).repeat(CELL, 1)[: self.size[0], : self.size[1]]
@@ -181,31 +228,30 @@ def _all_parts(first: int, last: int) -> list[tuple[int, int, int]]:
     return inner and inner + _all_parts(first, middle) + _all_parts(middle, last)
 
 
-def with_context(region: Box, height: int, width: int) -> Box:
+def with_context(region: Box, height: int, width: int, multiple: int = 16) -> Box:
     """Return what the network sees of a frame for a region. It has one of few sizes, which runtimes can cache."""
 
     def extended(start: int, stop: int, length: int) -> tuple[int, int]:
-        size = min(length, max(MIN_CONTEXT, 16 * math.ceil((stop - start + 2 * CONTEXT) / 16)))
+        size = min(length, max(MIN_CONTEXT, multiple * math.ceil((stop - start + 2 * CONTEXT) / multiple)))
         start = min(max((start + stop - size) // 2, 0), length - size)
         return start, start + size
 
     return Box(*extended(region.top, region.bottom, height), *extended(region.left, region.right, width))
 
 
-def _failing_cells(mismatch: Float[np.ndarray, "rows columns"], detail: np.ndarray) -> np.ndarray:
-    """Return the cells that would show a ghost, and the worst of the others until the rest is within the limit."""
-    is_ghost = ~(mismatch <= MAX_CELL_MISMATCH * (detail + detail.mean()) / 2)
+def _failing_cells(energies: Float[np.ndarray, "4 rows columns"], masking: np.ndarray, tolerance: float) -> np.ndarray:
+    """Return the cells with a ghost or a thin object, and the worst of the others until the rest is within the limit.
+
+    `masking` is the energy that hides a mismatch besides the cell's detail.
+    """
+    detail, shared, missed, mismatch = energies
+    is_thin = missed > tolerance * (MAX_UNSHARED * np.minimum(detail, shared) + masking)
+    is_ghost = ~(mismatch <= MAX_CELL_MISMATCH * (detail + masking) / 2)
     ordered = np.sort(mismatch[~is_ghost])
     passing = np.searchsorted(ordered.cumsum(), MAX_MISMATCH * detail.sum(), side="right")
-    return is_ghost | (mismatch >= ordered[passing]) if passing < len(ordered) else is_ghost
-
-
-def _cell_means(values: Float[Tensor, "n 1 h w"]) -> Float[Tensor, "n 1 rows columns"]:
-    return F.avg_pool2d(values, CELL, ceil_mode=True)
+    return is_thin | is_ghost | (mismatch >= (ordered[passing] if passing < len(ordered) else math.inf))
 
 
 def _drawn_weight(detail: Float[Tensor, "1 1 h w"]) -> Float[Tensor, ""]:
     energy = halve(detail)
-    weakest = -F.max_pool2d(F.max_pool2d(-energy, (5, 1), 1, (2, 0)), (1, 5), 1, (0, 2))
-    share = (energy * (weakest < FLAT * energy)).sum() / energy.sum().clamp(min=1e-9)
-    return DRAWN_WEIGHT ** ((share - DRAWN_SHARES[0]) / (DRAWN_SHARES[1] - DRAWN_SHARES[0])).clamp(0, 1)
+    return DRAWN_WEIGHT ** drawn_degree(outlines(energy).sum() / energy.sum().clamp(min=1e-9))

@@ -15,6 +15,8 @@ class KeyFrameSettings:
         regions: Whether the network takes crops, so that a part of a transferred frame can be computed.
         adaptive: Whether the transfer fits itself to the video's key frames, and fences get the network. Folders
             without it keep their output.
+        local: Whether each cell is also judged by its own content, and the transfer hides the borders of its blocks.
+            Folders without it keep their output.
     """
 
     tolerance: float = 1.0
@@ -22,6 +24,7 @@ class KeyFrameSettings:
     sharpening: float = 1.0
     regions: bool = True
     adaptive: bool = False
+    local: bool = False
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
@@ -29,5 +32,5 @@ class KeyFrameSettings:
                 raise TypeError(f"the {name} of key frames is {value!r}, not a finite number of at least 0")
 
 
-SELF_FITTING = KeyFrameSettings(adaptive=True)
+SELF_FITTING = KeyFrameSettings(adaptive=True, local=True)
 """Settings for any network and video, which need no calibration."""

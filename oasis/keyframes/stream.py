@@ -12,7 +12,7 @@ from oasis.keyframes.resampling import Sampler
 from oasis.keyframes.selection import CONTEXT, MAX_INTERVAL, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.keyframes.transfer import KeyFrame, transfer
-from oasis.video.regions import Box
+from oasis.video.regions import CELL, Box
 
 Network = Callable[[int, Box | None], Float[Tensor, "3 y x"]]
 """Returns the output for a frame, by its number, or for a crop of it; RGB in [-1, 1]."""
@@ -116,7 +116,7 @@ class KeyFrameStream:
             frame, pixels = self._new_frame(), 0
             transfer(self.frames[step.number, None].float(), keys, samplers, step.match, self.settings, frame)
         for region in step.regions:
-            context = with_context(region, *self.size)
+            context = with_context(region, *self.size, multiple=CELL if self.settings.local else 2 * CELL)
             part = self.network(step.number, context)
             with plain_float32(frame.device):
                 weights = self._fade(region[:2], context[:2])[:, None] * self._fade(region[2:], context[2:])

@@ -18,6 +18,9 @@ RESIDUAL_DETAIL = 0.7
 """Downscaling and upscaling both soften an LQ frame, so this share of its detail is added once more."""
 MAX_GAIN = 1.25
 """The most by which the detail of a blend is amplified."""
+LAPLACIAN_GAIN, MAX_OVERSHOOT = 0.33, 6.0
+"""That gain gives halos to the hard edges of a network that invents texture. With `local`, this multiple of it goes to
+the finest band instead, and changes a pixel by at most so many levels."""
 FALLBACK = (0.15, 0.6)
 """Bicubic upscaling takes over where the blend misses between these shares of the local detail: soft beats wrong."""
 INVENTED = 4.0
@@ -30,6 +33,7 @@ GRAIN = 2.0
 mismatch is not corrected, as far as the network removes that much."""
 _SAMPLED_ROWS = 64
 _MIN_DETAIL = 0.1
+_HARDLY = 0.1
 _ROUNDING = 0.5  # squared levels
 
 
@@ -83,9 +87,7 @@ def transfer(
     share, invents = match.share, settings.adaptive * noise / (noise + INVENTED)
     if settings.adaptive:
         share = share.lerp(share.square() / (share.square() + (1 - share).square()), invents)
-    steps = _whole_steps(match.flows * (PHASES * scale), share[0])
-    blend = samplers[1].warp(steps[1], out)
-    resampling.mix(blend, samplers[0].warp(steps[0]), share)
+    blend, spare = _blend(samplers, match.flows, share, settings.local, out)
 
     small = resampling.downscale(blend, scale)
     residual = lq - small
@@ -103,22 +105,46 @@ def transfer(
     grain = settings.adaptive * GRAIN * missed[..., ::2, ::2].median().clamp(max=noise)
     missed /= detail + (0.1 * detail.mean() + 4 * (noise + grain) + 1)
     fallback = missed.sub_(FALLBACK[0]).div_(FALLBACK[1] - FALLBACK[0]).clamp_(0, 1)
-    if settings.adaptive:
+    if settings.adaptive and not settings.local:  # it makes up for a soft region by oversharpening the others
         amplitude = detail.sqrt_() + _MIN_DETAIL
         wanted /= 1 - invents * FALLBACK_LOSS * (fallback * amplitude).sum() / amplitude.sum()
     gain = 1 + settings.sharpening * (scalar(wanted / sharpness(blend).clamp(min=1e-9)) - 1)
     gain = gain.clamp(1, MAX_GAIN) if isinstance(gain, Tensor) else min(max(1.0, gain), MAX_GAIN)
-    floor = settings.denoising * noise
-    if not lq.is_cpu or floor > _MIN_DETAIL:  # add only what exceeds the noise
-        energy = window_means(grey_levels(residual).square_()).sub_(grain).relu_()
-        residual *= enlarge((energy / (energy + floor * (floor > _MIN_DETAIL))).nan_to_num_(1), size)
+    # `noise` also holds what the network sharpens, which must not hold back a correction.
+    floor = settings.denoising * (scalar((2 * grain).clamp(max=noise)) if settings.local else noise)
+    _denoise(residual, grain, floor)
+    if settings.local:
+        excess = (gain - 1) * invents * (invents > _HARDLY)
+        _sharpen(blend, LAPLACIAN_GAIN * excess, spare)
+        gain = gain - excess
     # The gain is only for what the LQ frame does not show.
     residual = residual.addcmul_(small, 1 - gain) if isinstance(gain, Tensor) else residual.add_(small, alpha=1 - gain)
     resampling.add_upscaled(blend, gain, _sharpened(residual, scale, RESIDUAL_DETAIL))
 
     if not lq.is_cpu or fallback.any():
         sharpened = _sharpened(lq, scale, RESIDUAL_DETAIL + invents * FALLBACK_DETAIL)
-        resampling.mix_upscaled(blend, sharpened, enlarge(fallback, size)[0, 0])
+        resampling.mix_upscaled(blend, sharpened, enlarge(fallback, size)[0, 0], settings.local)
+
+
+def _blend(
+    samplers: tuple[Sampler, Sampler], flows: Float[Tensor, "2 2 h w"], share: Tensor, smooth: bool, out: Tensor
+) -> tuple[Float[Tensor, "y x 3"], Float[Tensor, "y x 3"]]:
+    """Return the blend of the warped key frames, which is `out`, and a buffer of that size that is free again."""
+    steps = _whole_steps(flows * (PHASES * samplers[0].scale), share[0])
+    blend = samplers[1].warp(steps[1], out)
+    other = samplers[0].warp(steps[0])
+    if smooth:
+        samplers[0].join_blocks(steps[0], other)
+        samplers[1].join_blocks(steps[1], blend)
+    (resampling.mix_smoothly if smooth else resampling.mix)(blend, other, share)
+    return blend, other
+
+
+def _denoise(residual: Float[Tensor, "1 3 h w"], grain: Tensor, floor: Scalar) -> None:
+    """Keep only what exceeds the noise, in place."""
+    if not residual.is_cpu or floor > _MIN_DETAIL:
+        energy = window_means(grey_levels(residual).square_()).sub_(grain).relu_()
+        residual *= enlarge((energy / (energy + floor * (floor > _MIN_DETAIL))).nan_to_num_(1), residual.shape[2:])
 
 
 def sharpness(frame: Float[Tensor, "y x 3"], rows: int = _SAMPLED_ROWS) -> Float[Tensor, ""]:
@@ -127,6 +153,16 @@ def sharpness(frame: Float[Tensor, "y x 3"], rows: int = _SAMPLED_ROWS) -> Float
     centres = green[1:-1:step]
     neighbours = (green[:-2:step] + green[2::step])[:, 1:-1] + centres[:, :-2] + centres[:, 2:]
     return neighbours.sub_(centres[:, 1:-1], alpha=4).abs_().mean()
+
+
+def _sharpen(frame: Float[Tensor, "y x 3"], amount: Scalar, buffer: Float[Tensor, "y x 3"]) -> None:
+    """Subtract a multiple of the Laplacian, in place."""
+    if frame.is_cpu and not amount:
+        return
+    centres = frame[1:-1, 1:-1]
+    laplacian = torch.add(frame[:-2, 1:-1], frame[2:, 1:-1], out=buffer[1:-1, 1:-1])
+    laplacian.add_(frame[1:-1, :-2]).add_(frame[1:-1, 2:]).sub_(centres, alpha=4)
+    centres.sub_(laplacian.mul_(amount).clamp_(-MAX_OVERSHOOT / 127.5, MAX_OVERSHOOT / 127.5))
 
 
 def _detail(grey: Float[Tensor, "n 1 h w"]) -> Float[Tensor, "n 1 h w"]:

@@ -128,7 +128,7 @@ def test_peak_bytes_bounds_what_is_allocated(device, scale, length):
         with Counter(device) as counter:
             collections.deque(stream.outputs(), maxlen=1)
         peaks.append(counter.peak)
-    assert 0.6 < max(peaks) / peak_bytes(*size, scale, length) <= 1
+    assert 0.55 < max(peaks) / peak_bytes(*size, scale, length) <= 1
 
 
 @pytest.mark.parametrize("device", [pytest.param("cuda", marks=CUDA)])

@@ -66,7 +66,9 @@ def test_a_fence_before_a_fixed_camera_and_a_single_bar_are_transferred(colour):
 
 def test_a_faithful_network_gets_the_plain_transfer():
     gt = pan()
-    (plain, _), (adapted, computed) = (run(downscaled(gt), gt, one) for one in (KeyFrameSettings(), SELF_FITTING))
+    (plain, _), (adapted, computed) = (
+        run(downscaled(gt), gt, one) for one in (KeyFrameSettings(local=True), SELF_FITTING)
+    )
     assert computed.sum() == 2
     torch.testing.assert_close(adapted, plain)
 
