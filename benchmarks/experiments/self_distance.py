@@ -1,10 +1,12 @@
 """Check the tolerance without ground truth: compare its verdicts with what variants lose against the ground truth.
 
-    python benchmarks/experiments/self_distance.py --work /tmp/self-distance --tuning CLIPS --judging CLIPS CLIPS
+    python benchmarks/experiments/self_distance.py --work runs/rule --tuning CLIPS --judging CLIPS --animation VIDEO
 
 Each network upscales degraded crops of clean clips. Its variants (int8, pruning, key frames) range from harmless to
 ruined, and five faults are planted in its output. The constants in oasis/redundancy/self_distance.py were chosen on the
 tuning clips, of which the first two only calibrate. Every output is kept in --work, so the script resumes.
+
+The off-centre network is RLFN with all outputs, and the ground truth, shifted by half a pixel.
 """
 
 import argparse
@@ -29,6 +31,7 @@ from torchvision.transforms.functional import gaussian_blur
 
 import oasis
 from oasis.data import clips as clip_files
+from oasis.keyframes.flow import warp
 from oasis.keyframes.settings import SELF_FITTING
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.reduced.steps import Step
@@ -50,6 +53,8 @@ SETUPS = (
     ("rlfn", "bicubic"),
     ("basicvsr-reds4", "standard"),
 )
+OFF_CENTRE = ("rlfn", "bicubic")
+ANIMATION_STARTS = (100, 220, 340, 460)
 CROP, KEY_FRAME_LENGTH, LENGTH = (48, 64), 9, 3
 SCORED = [1, 2]
 """The frames that LPIPS scores; the first is always a key frame."""
@@ -68,20 +73,21 @@ def cached(path: Path, compute: Callable[[], Outputs]) -> Outputs:
     return load_file(path)
 
 
-def read(path: Path, degradation: str, work: Path) -> Sample:
+def read(path: Path, degradation: str, work: Path, start: int = 0) -> Sample:
     """Return a central crop of a clip; frames of 720 lines or more are halved, which removes their compression."""
+    name = f"{path.stem}@{start}" if start else path.stem
 
     def crop() -> Outputs:
-        frames = clip_files.read_clip(path.stem, path, 3 * KEY_FRAME_LENGTH).lq[-KEY_FRAME_LENGTH:]
+        frames = clip_files.read_clip(path.stem, path, start + 3 * KEY_FRAME_LENGTH).lq[-KEY_FRAME_LENGTH:]
         if min(frames.shape[2:]) >= 720:
             frames = F.avg_pool2d(frames.float(), 2).round().byte()
         cropping = Cropping(frames=KEY_FRAME_LENGTH, crop=CROP, scale=4, max_clips=1, degradation=degradation)
-        sample = read_samples(None, {path.stem: frames}, cropping)[0]
+        sample = read_samples(None, {name: frames}, cropping)[0]
         assert sample.gt is not None
         return {"lq": sample.lq, "gt": sample.gt}
 
-    stored = cached(work / degradation / path.stem, crop)
-    return Sample(path.stem, stored["lq"], stored["gt"])
+    stored = cached(work / degradation / name, crop)
+    return Sample(name, stored["lq"], stored["gt"])
 
 
 def outputs_of(
@@ -127,6 +133,21 @@ def outputs_of(
                 f"{axis} {share:g}",
                 cached(work / f"{axis}-{100 * share:.0f}", functools.partial(reduced, axis, share)),
             )
+
+
+def shifted(frames: Frames, pixels: float) -> Frames:
+    flow = torch.tensor([pixels, 0.0]).view(1, 2, 1, 1).expand(len(frames), 2, *frames.shape[2:])
+    return warp(frames.float(), flow, "bicubic").round().clamp(0, 255).byte()
+
+
+def off_centre(clip: Sample, outputs: dict[str, Outputs]) -> tuple[Sample, dict[str, Outputs]]:
+    """Return a clip and its outputs as for a network that shifts its output. Flipping reverses the shift."""
+    assert clip.gt is not None
+    moved = {
+        name: frames | {clip.name: shifted(frames[clip.name], -0.5 if name == "flipped" else 0.5)}
+        for name, frames in outputs.items()
+    }
+    return replace(clip, gt=shifted(clip.gt, 0.5)), moved
 
 
 def planted_faults(original: Frames) -> dict[str, Frames]:
@@ -185,6 +206,21 @@ def rows_of(clip: Sample, outputs: dict[str, Outputs], lpips: self_distance.Dist
         yield row | {"gt_psnr_change": psnr, "gt_lpips_change": distance}
 
 
+def rows_of_network(
+    name: str, degradation: str, tuning: list[Sample], judging: list[Sample], work: Path
+) -> Iterator[dict[str, Any]]:
+    outputs = dict(outputs_of(name, tuning[:2], tuning[2:] + judging, work / f"{name}-{degradation}"))
+    with shelve.open(str(work / "lpips")) as store:
+        lpips = stored_lpips(store)
+        for split, clip in [("tuning", clip) for clip in tuning[2:]] + [("judging", clip) for clip in judging]:
+            networks = {name: (clip, outputs)}
+            if (name, degradation) == OFF_CENTRE:
+                networks[f"{name} off-centre"] = off_centre(clip, outputs)
+            for label, compared in networks.items():
+                labels = {"split": split, "network": f"{label}, {degradation}"}
+                yield from (labels | row for row in rows_of(*compared, lpips))
+
+
 def verdicts(rows: pd.DataFrame, clips: int) -> pd.DataFrame:
     """Return, for each variant and each set of so many clips, the shares of the tolerance that it uses by each rule."""
     found, unknown = [], {"flat": False, **dict.fromkeys(("psnr_original", "psnr_change", "lpips_change"), math.nan)}
@@ -230,6 +266,7 @@ def main() -> None:
     parser.add_argument("--work", type=Path, required=True)
     parser.add_argument("--tuning", type=Path, nargs="+", required=True)
     parser.add_argument("--judging", type=Path, nargs="+", required=True)
+    parser.add_argument("--animation", type=Path, help="a drawn video of 500 frames, of which four scenes also judge")
     parser.add_argument("--only", nargs="+", default=[name for name, _ in SETUPS], help="these networks")
     parser.add_argument("--out", type=Path, default=STORED, help="folder for the rows and the verdicts")
     arguments = parser.parse_args()
@@ -241,11 +278,9 @@ def main() -> None:
     rows = []
     for name, degradation in (setup for setup in SETUPS if setup[0] in arguments.only):
         tuning, judging = ([read(path, degradation, arguments.work) for path in split] for split in paths)
-        outputs = dict(outputs_of(name, tuning[:2], tuning[2:] + judging, arguments.work / f"{name}-{degradation}"))
-        with shelve.open(str(arguments.work / "lpips")) as store:
-            for split, clips in {"tuning": tuning[2:], "judging": judging}.items():
-                labels = {"split": split, "network": f"{name}, {degradation}"}
-                rows += [labels | row for clip in clips for row in rows_of(clip, outputs, stored_lpips(store))]
+        if arguments.animation:
+            judging += [read(arguments.animation, degradation, arguments.work, start) for start in ANIMATION_STARTS]
+        rows += rows_of_network(name, degradation, tuning, judging, arguments.work)
     pd.DataFrame(rows).to_csv(arguments.out / "self_distance.csv", index=False, float_format="%.4g")
     table = summaries(pd.read_csv(arguments.out / "self_distance.csv"))
     table.to_csv(arguments.out / "self_distance_verdicts.csv", index=False)

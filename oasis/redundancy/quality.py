@@ -112,7 +112,7 @@ def self_distances(
     some = _some_frames(_scored_frames(sample.lq), MAX_LPIPS_FRAMES)
     flipped = self_distance.flipped_output(upscale, sample.lq[some] if is_frame_wise else sample.lq)
     unit = self_distance.measure(original[some], flipped if is_frame_wise else flipped[some], distance)
-    return {"self_distance": unit, "flipped_frames": some}
+    return {"self_distance": unit}
 
 
 def to_levels(frames: Float[Tensor, "t 3 y x"]) -> Frames:
@@ -149,8 +149,8 @@ def compare(
     changes = np.subtract(*(side.get("psnr_by_frame", [math.nan] * len(frames)) for side in (variant, baseline)))
     row = dict[str, Any]()
     if "self_distance" in baseline and lpips_device and (distance := lpips_function(lpips_device)):
-        unit, some = baseline["self_distance"], baseline["flipped_frames"]
-        row |= self_distance.compare(to_levels(frames), to_levels(original), unit, some, distance)
+        some = _some_frames(_scored_frames(sample.lq), lpips_frames)
+        row |= self_distance.compare(to_levels(frames), to_levels(original), baseline["self_distance"], some, distance)
     return row | {
         "clip": sample.name,
         # Flat frames count only if they make the result worse.

@@ -34,7 +34,7 @@ from oasis.redundancy.reducing.saving import checked_clip_graph
 from oasis.redundancy.reducing.search import UNCHANGED
 from oasis.redundancy.reducing.verification import HELD_OUT
 from oasis.redundancy.reporting import axis_findings
-from oasis.redundancy.reporting.answer import answer, comparisons
+from oasis.redundancy.reporting.answer import answer, comparisons, headline
 from oasis.redundancy.reporting.reduction_findings import describe_key_frames, describe_reduction, measurements
 from oasis.runs.precision import exact_float32
 from oasis.stack.capabilities import capabilities_of
@@ -142,7 +142,9 @@ class RedundancyReport:
 
     def __str__(self) -> str:
         lines = [*(f"{name + ':':7s}{line}" for name, line in self.summary.items()), "", f"{self._heading}:"]
-        return "\n".join([*lines, *(f"  {name:10s} {line}" for name, line in self.findings.items())])
+        for name, finding in self.findings.items():
+            lines.append(f"  {name:10s} {finding if name == 'warning' else headline(finding)}")
+        return "\n".join(lines)
 
     __repr__ = __str__
 

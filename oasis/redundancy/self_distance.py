@@ -24,11 +24,11 @@ from oasis.redundancy.options import Tolerance
 Distance = Callable[[Tensor, Tensor], Tensor]
 """LPIPS between two frames `(1, 3, y, x)` in 0..1."""
 UNITS = {"lpips": (0.003, 0.06), "pixels": (0.5, 400.0), "colour": (1.0, 12.0)}
-"""What is added to each self-distance, for a symmetric network, and its largest value, for a lopsided one.
+"""What is added to each self-distance, for a symmetric network, and its largest value, for a very asymmetric one.
 
 `pixels` is the mean squared error of RGB levels, and `colour` the same between the means of blocks.
 """
-LIMITS = {"lpips": 2.0, "pixels": 2.0, "colour": 0.75, "blur": 0.05, "tile": 15.0}
+LIMITS = {"lpips": 2.0, "pixels": 2.0, "colour": 0.75, "blur": 0.05, "tile": 12.0}
 """What a variant may have at the default tolerance: three self-distances, a share of the sharpness, and decibels."""
 WORST_CLIP = 1.5
 """A single clip may have this multiple of the LPIPS that their mean may have."""
@@ -36,6 +36,10 @@ REGION = 2.0
 """The flattest and the darkest region of all footage, which are extremes, may have this multiple of every limit."""
 COLUMNS = tuple(f"self_{name}" for name in LIMITS)
 BLOCK, TILE = 16, 32
+MAX_SHIFT = 8
+"""The largest misalignment that is undone, in output pixels. Training on subsampled input gives `scale - 1`."""
+_MISALIGNED = 0.9  # a shift must leave less than this share of the squared error
+_ALIGNED_ROWS = 64
 _SHARPNESS_FLOOR = 8.0
 _BLOCKS = {"pixels": 1, "colour": BLOCK}
 _TILE_FLOORS = {"pixels": 16.0, "colour": 4.0}
@@ -48,6 +52,7 @@ def flipped_output(upscale: Callable[[Frames], Frames], lq: Frames) -> Frames:
 
 def measure(original: Frames, flipped: Frames, lpips: Distance) -> dict[str, float]:
     """Return the self-distances, from a few frames of a clip's output and the same frames of `flipped_output`."""
+    flipped = _aligned(flipped, original)
     errors = _tile_errors(flipped, original)
     unit = {"lpips": _mean_lpips(flipped, original, lpips), **{name: float(errors[name].mean()) for name in _BLOCKS}}
     capped = {name: min(value, UNITS[name][1]) for name, value in unit.items()}
@@ -59,7 +64,7 @@ def compare(
 ) -> dict[str, float]:
     """Return the `COLUMNS` of a variant's output for one clip.
 
-    LPIPS and sharpness are scored on `some`, the frames from which `measure` took `unit`; the rest on all frames.
+    LPIPS and sharpness are scored on `some` frames, and the rest on all.
     """
     errors, few = _tile_errors(variant, original), list(some)
     distances = {name: float(errors[name].mean()) for name in _BLOCKS}
@@ -86,6 +91,33 @@ def shares(means: Mapping[str, Any], max_distance: float = Tolerance.max_distanc
     limits["tile"] = max(LIMITS["tile"] + 10 * math.log10(factor), 1e-9)
     used = {name: max(0.0, means[f"self_{name}"]) / limit for name, limit in limits.items()}
     return used | {"clip": means.get("self_worst_clip", 0.0) / (WORST_CLIP * limits["lpips"])}
+
+
+def _aligned(flipped: Frames, original: Frames) -> Frames:
+    """Undo a horizontal shift. Flipping moves the output of an off-centre network by twice its offset."""
+    width = original.shape[3]
+
+    def shifted(rows: Tensor, shift: Tensor) -> Tensor:
+        spectrum = torch.fft.rfft(torch.cat([rows, rows.flip(-1)], -1).float())
+        return torch.fft.irfft(spectrum * torch.exp(1j * math.pi / width * shift * torch.arange(width + 1)))[
+            ..., :width
+        ]
+
+    step = max(1, original.shape[2] // _ALIGNED_ROWS)
+    moved, fixed = flipped[:, 1, ::step], original[:, 1, ::step]
+
+    def error(shift: Tensor) -> float:
+        return float((shifted(moved, shift) - fixed)[..., MAX_SHIFT:-MAX_SHIFT].square().mean())
+
+    shift = min(torch.arange(-MAX_SHIFT, MAX_SHIFT + 0.5, 0.5), key=error)
+    shift = min(shift + torch.arange(-8, 9) / 32, key=error)
+    if not error(shift) < _MISALIGNED * error(torch.zeros(())):
+        return flipped
+    aligned = torch.stack([shifted(frame, shift).round_().clamp_(0, 255).byte() for frame in flipped])
+    border = math.ceil(abs(shift))  # only one of the two outputs shows these columns
+    aligned[..., :border] = original[..., :border]
+    aligned[..., -border:] = original[..., -border:]
+    return aligned
 
 
 def _mean_lpips(frames: Frames, others: Frames, lpips: Distance) -> float:

@@ -1,7 +1,10 @@
 """The committed atlas is what its rows give."""
 
+import json
 import runpy
 from pathlib import Path
+
+from oasis.redundancy.reporting.answer import HEADLINE_WIDTH, headline
 
 ROOT = Path(__file__).parents[2]
 
@@ -29,3 +32,11 @@ def test_a_smaller_network_competes_at_its_fastest_lossless_time(tmp_path):
     script = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))
     seconds = script["variant_means"](tmp_path).loc["bicubic", "seconds"].unstack()
     assert seconds.to_dict() == {"original": {"rlfn": 6, "imdn": 10}, "reduced": {"rlfn": 2, "imdn": 4}}
+
+
+def test_each_finding_fits_one_line_of_the_terminal_and_keeps_its_verdict():
+    for record in json.loads((ROOT / "reports" / "redundancy" / "atlas.json").read_text("utf-8")).values():
+        for finding in record["findings"].values():
+            line = headline(finding)
+            assert len(line) <= HEADLINE_WIDTH and line[:4] == finding[:4] and line.count("(") == line.count(")")
+            assert all((words in line) == (words in finding) for words in ("exceed the tolerance", "; reach "))

@@ -79,3 +79,13 @@ def test_a_folder_of_photographs_is_divided_by_image(tmp_path):
         pixels = footage(1, (24 + number, 32), seed=number)[0].permute(1, 2, 0).numpy()
         Image.fromarray(pixels).save(tmp_path / f"{'abcdef'[number]}.png")
     assert [[*found.frames] for found in Data(tmp_path).divided(Options()).scenes] == [[*"ace"], [*"bdf"]]
+
+
+def test_scenes_come_from_the_whole_folder_and_every_clip_is_searched_for_dark_regions():
+    clips = {f"{number:02d}": footage(20, (32, 32), number) for number in range(31)}
+    clips["27"] //= 6
+    calibration, held_out = Data(clips).divided(Options(max_clips=2)).scenes
+    assert [*calibration.frames, *held_out.frames] == ["00", "20", "10", "30"]
+    assert torch.equal(held_out.smooth["darkest"][2], clips["27"])
+    with_gt = load_samples(None, clips, None, replace(CROPPING, max_clips=2))
+    assert [clip.name for part in with_gt for clip in part] == ["00", "20", "10", "30"]

@@ -1,5 +1,6 @@
 """Without ground truth, variants are judged in units of the network's distance to itself."""
 
+import itertools
 import math
 import runpy
 from pathlib import Path
@@ -13,8 +14,10 @@ import torch.nn.functional as F
 import oasis
 from oasis import video
 from oasis.data import builtin
+from oasis.keyframes.settings import KeyFrameSettings
 from oasis.redundancy import quality, self_distance
 from oasis.redundancy.executing.aggregation import mean_scores
+from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import fresh_process
 
@@ -148,3 +151,49 @@ def test_on_the_stored_rows_the_limits_reject_every_fault_and_accept_few_large_l
     assert (
         total["beyond twice"] <= 0.05 * total["accepted"] and not table.query("rule == 'self'")["faults accepted"].any()
     )
+
+
+@pytest.mark.parametrize("offset", [0.5, 1.0, -1.5, 3.5])
+def test_an_off_centre_network_gets_no_larger_unit(offset, photo, experiment):
+    original, flipped = (noisy(experiment["shifted"](photo, sign * offset), 1, sign) for sign in (1, -1))
+    centred = self_distance.measure(noisy(photo, 1, 1), noisy(photo, 1, -1), stand_in)["pixels"]
+    assert (original.float() - flipped).square().mean() > 2 * centred
+    assert self_distance.measure(original, flipped, stand_in)["pixels"] == pytest.approx(centred, rel=0.3)
+
+
+def test_with_key_frames_lpips_sees_half_of_the_frames(monkeypatch):
+    monkeypatch.setattr(quality, "lpips_function", lambda device: stand_in)
+    original = noisy(torch.full((20, 3, 64, 64), 128), 20, 0)
+    clip, variant = Sample("clip", original, None), original.clone()
+    baseline = quality.self_distances(original, clip, lambda lq: lq, "cpu", is_frame_wise=True)
+    variant[9] //= 2
+    few, half = (quality.compare(variant / 255, original / 255, clip, baseline, "cpu", count) for count in (4, None))
+    expected = stand_in(variant[9] / 255, original[9] / 255) / 10 / self_distance.UNITS["lpips"][0]
+    assert few["self_lpips"] == 0 and half["self_lpips"] == pytest.approx(float(expected))
+
+
+@pytest.mark.slow
+def test_the_worst_tile_rejects_a_torn_occlusion_and_accepts_local_decisions(shared, published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
+    model = oasis.load_model("realesr-general-x4v3", device="cpu").model
+    lq = video.read_clip(shared("data/testsets/videolq/035.mp4"), 7).frames[..., 152:328, 176:464]
+
+    def upscale(frames, settings=None):
+        return fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames
+
+    original, flipped = upscale(lq), self_distance.flipped_output(upscale, lq[:3])
+    torn, local = (upscale(lq, KeyFrameSettings(adaptive=True, local=local)) for local in (False, True))
+    assert used(torn, original, flipped)["tile"] > 1 and 0 < used(local, original, flipped)["tile"] < 0.9
+
+
+@pytest.mark.slow
+def test_the_stored_rows_of_key_frames_are_what_the_code_gives(experiment, shared, published, monkeypatch, tmp_path):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3", "alexnet")))
+    clip = experiment["read"](shared("data/testsets/vid4/city.mkv"), "standard", tmp_path)
+    outputs = dict(itertools.islice(experiment["outputs_of"]("realesr-general-x4v3", [clip], [clip], tmp_path), 7))
+    rows = pd.DataFrame(experiment["rows_of"](clip, outputs, experiment["stored_lpips"]({}))).set_index("variant")
+    stored = pd.read_csv(ROOT / "reports" / "redundancy" / "self_distance.csv", index_col="variant")
+    stored = stored.query("clip == 'city' and network == 'realesr-general-x4v3, standard'")
+    columns = list(self_distance.COLUMNS)
+    assert rows.loc["frames 16", "self_pixels"] > 0
+    pd.testing.assert_frame_equal(rows[columns], stored.loc[rows.index, columns], rtol=0.03, atol=0.01)

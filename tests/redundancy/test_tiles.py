@@ -1,12 +1,18 @@
 """The worst tile is reported with what it loses, whatever lies beside it."""
 
+import base64
+import io
+import re
+
 import pytest
 import torch
+from PIL import Image
 
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import tiles
+from oasis.report.html import render_template
 
 HARMLESS = {"psnr_original": 22, "psnr_to_original": 45, "psnr_change": -0.02, "lpips_change": 0.001}
 
@@ -35,3 +41,19 @@ def test_an_invisible_change_of_an_exact_tile_is_a_small_loss():
     clip, _ = sky_beside_foliage(0)
     loss = tiles.compare_tiles(clip.gt + 1, clip.gt, clip)["worst_tile"]
     assert loss < 1 and quality.is_within(HARMLESS | {"worst_tile": loss}, Tolerance())
+
+
+@pytest.mark.parametrize(("length", "worst", "shown"), [(6, 3, [2, 3, 4]), (6, 5, [3, 4, 5]), (2, 0, [0, 1])])
+def test_the_page_shows_the_worst_tile_in_consecutive_frames_beside_the_original(length, worst, shown):
+    original = torch.arange(length, dtype=torch.uint8).view(-1, 1, 1, 1).repeat(1, 3, 192, 192)
+    output = original.clone()
+    output[worst, :, 128:160, 32:64] = 99
+    crop = tiles.compare_tiles(output, original, Sample("clip", original[..., ::4, ::4], None))["crops"]["worst"]
+    crops = [crop | {"title": "", "clip": ""}]
+    page = render_template(
+        "redundancy_summary.html.j2", comparisons=crops, summary={}, findings={}, heading="", image=""
+    )
+    images = re.findall(r'base64,([^"]+)" alt="\D+(\d+)"', page)
+    levels = [Image.open(io.BytesIO(base64.b64decode(png))).getpixel((48, 48))[0] for png, _ in images]
+    assert levels == shown + [99 if frame == worst else frame for frame in shown]
+    assert [int(frame) for _, frame in images] == 2 * shown

@@ -97,7 +97,9 @@ def load_samples(
     elif calibration is not None and not _is_builtin(calibration):
         calibration_readers = _readers(None, calibration, detailed)
     elif calibration is None and len(readers) >= MIN_CLIPS_TO_SPLIT:
-        calibration_readers, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
+        count = len(readers) if are_builtin(lq, gt) else 2 * cropping.max_clips
+        calibration_readers = evenly_spaced(_readers(lq, gt, detailed), count)[::2]
+        readers = evenly_spaced(readers, count)[1::2]
     else:
         # The built-in clips that calibrate are never those that are scored.
         calibration_readers = _builtin("test" if gt is None and _split_of(lq) == "train" else "train", detailed)
@@ -110,6 +112,11 @@ def load_samples(
     if len(held_out) < len(candidates):
         warnings.warn(f"{len(candidates) - len(held_out)} test clips equal a calibration clip; skipped", stacklevel=2)
     return calibration_samples, held_out
+
+
+def evenly_spaced(items: Sequence[Any], count: int) -> list[Any]:
+    """Return at most `count` items, from the first to the last. Neighbouring clips of a folder are often alike."""
+    return [items[round(index)] for index in np.linspace(0, len(items) - 1, min(count, len(items)))]
 
 
 def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Sample]:

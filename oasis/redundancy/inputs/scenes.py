@@ -23,6 +23,8 @@ FRAMES = 20
 """Consecutive frames of a scene. Footage with fewer frames in all is not divided."""
 REGION = (64, 80)
 """Height and width of the flattest and the darkest region, in LQ pixels."""
+MAX_SEARCHED = 200
+"""Of the clips that give no scene, so many are still searched for those regions."""
 
 
 @dataclass
@@ -63,12 +65,14 @@ class Scenes:
 def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool) -> tuple[Scenes, Scenes] | None:
     """Return scenes to calibrate on and held-out ones; None if the footage is too short to be divided.
 
-    Of several clips, every second one calibrates. In one video, the evenly spaced scenes of both kinds alternate, and
-    all of it but the calibration scenes is searched for the held-out smooth regions. Clips are decoded once.
+    Clips are taken evenly from the whole folder, and every second one calibrates. In one video, the evenly spaced
+    scenes of both kinds alternate, and all of it but the calibration scenes is searched for the held-out smooth
+    regions. Clips are decoded once.
     Each kind gets at most `count` scenes of at least `length` frames. Blank held-out scenes raise UserError.
     """
     kinds, length = 1 + calibrates, max(FRAMES, length or 0)
-    clips = dict(itertools.islice(samples.by_name(lq).items(), kinds * count))
+    every_clip = samples.by_name(lq)
+    clips = dict(samples.evenly_spaced(list(every_clip.items()), kinds * count))
     totals = {name: _length(name, clip) for name, clip in clips.items()}
     if sum(totals.values()) < FRAMES and len(clips) < samples.MIN_CLIPS_TO_SPLIT:
         _check_short({name: samples.first_frames(name, clip, FRAMES) for name, clip in clips.items()})
@@ -87,10 +91,16 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
             owner.search(label, frames)
             if start in chosen:
                 owner.add(label, frames)
+    _search_first_scenes({name: clip for name, clip in every_clip.items() if name not in clips}, length, held_out)
     for name in [name for name, frames in calibration.frames.items() if _is_flat(frames)]:
         del calibration.frames[name]  # it leaves most channels silent
     _check_textured(held_out.frames)
     return calibration, held_out
+
+
+def _search_first_scenes(clips: Mapping[str, Any], length: int, scenes: Scenes) -> None:
+    for name, clip in samples.evenly_spaced(list(clips.items()), MAX_SEARCHED):
+        scenes.search(name, samples.first_frames(name, clip, length))
 
 
 def _length(name: str, clip: Any) -> int:

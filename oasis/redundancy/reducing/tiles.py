@@ -14,6 +14,8 @@ from oasis.video.luma import BT601_LIMITED
 
 TILE, CROP = 32, 96
 """Sides in output pixels: of the tiles that are scored, and of the crops that show them."""
+SHOWN_FRAMES = {"typical": 1, "worst": 3}
+"""Consecutive frames of each crop. An artefact that lasts one frame is seen as flicker."""
 FLOOR = 4.0
 """A squared error of two levels. It is added to both errors of a tile, so that an invisible change is a small loss."""
 
@@ -41,11 +43,15 @@ def compare_tiles(output: Frames, original: Frames, clip: Sample) -> dict[str, A
         )
         videos = {"original model": original, "reduced model": output}
         videos |= {} if clip.gt is None else {"ground truth": clip.gt}
+        count = min(SHOWN_FRAMES[name], len(output))
+        first = max(0, min(frame - count // 2, len(output) - count))
         images = {
-            label: _png(frames[frame, :, top : top + CROP, left : left + CROP]) for label, frames in videos.items()
+            label: [_png(crop) for crop in frames[first : first + count, :, top : top + CROP, left : left + CROP]]
+            for label, frames in videos.items()
         }
         crops[name] = {
             "frame": frame,
+            "first_frame": first,
             "corner": [top, left],
             "loss": float(losses[frame, row, column]),
             "images": images,

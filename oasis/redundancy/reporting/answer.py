@@ -1,8 +1,10 @@
 """The result in three short lines, and the images that show it: what a reader needs before any detail."""
 
 import math
+import re
 import shlex
 import statistics
+import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,8 @@ from oasis.redundancy.reducing.key_frames import computed_share
 from oasis.redundancy.reducing.reduction import Candidate, Reducer
 from oasis.runs.timing.comparison import ratios_of, verdict
 
+HEADLINE_WIDTH = 107
+"""With its label, a finding fills at most 120 columns of a terminal."""
 _ROUNDING_PSNR = 70.0
 """From here on, one pixel in a hundred or fewer differs by a level, as between two runtimes."""
 
@@ -124,6 +128,18 @@ def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
         speed = statistics.median(ratios_of(timing["time_ratio_every_frame"], timing["time_ratio"]))
         file += f", which computes every frame ({speed:.1f}x)"
     return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
+
+
+def headline(finding: str) -> str:
+    """Shorten a finding for the terminal. Its first clause is the result, which holds only for its reach."""
+    reach = "".join(re.findall(r"; reach \d+ % of the FLOPs", finding))
+    width = HEADLINE_WIDTH - len(reach)
+    text = re.split(r"; (?![^(]*\))", finding)[0]
+    if len(text) > width:
+        text = re.sub(r" \([^()]*\)", "", text)
+    if len(text) > width and (phrases := re.match(rf"(.{{{width // 2},{width - 4}}})[,:] ", text)):
+        text = f"{phrases[1]} ..."
+    return textwrap.shorten(text, width, placeholder=" ...") + reach
 
 
 def comparisons(model: Candidate | None) -> list[dict[str, Any]]:
