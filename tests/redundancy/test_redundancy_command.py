@@ -80,7 +80,7 @@ def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(fin
 @pytest.mark.parametrize(
     "damage",
     [
-        {"format": 5},
+        {"format": 99},
         {"key_frames": {"interval": 3}},
         {"key_frames": {"tolerance": -1}},
         {"runtime": {"mode": "tensorrt"}},
