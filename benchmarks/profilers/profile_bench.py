@@ -3,7 +3,8 @@
     python benchmarks/profilers/profile_bench.py --data FOLDER --methods bicubic,rlfn
 
 Each line of the benchmark gets the time at which it was printed, so that forecasts can be compared with the end. Memory
-is the sum of the resident sizes of all its processes. Disk space is what the working directory's disk lost meanwhile.
+is the sum of the resident sizes of all its processes, which counts shared libraries several times.
+Disk space is what the working directory's disk lost meanwhile.
 """
 
 import argparse

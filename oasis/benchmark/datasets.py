@@ -154,7 +154,8 @@ def find_datasets(
     """Find the datasets to benchmark.
 
     Args:
-        data: A folder with published datasets, with GT/LQ pairs or with plain clips; None for the built-in clips.
+        data: A folder with published datasets, with GT/LQ pairs or with plain clips; None for the built-in clips, or
+            for `names` that `oasis fetch` has downloaded.
         names: The datasets to keep; by default all.
         inputs: Comma-separated names of LQ inputs, "all", or None for one input of each dataset.
         count: How many clips of each dataset to use; by default all.
@@ -167,6 +168,10 @@ def find_datasets(
         FileNotFoundError: If `data` does not exist.
         UserError: If it holds no clips, or not the requested dataset or input.
     """
+    if data is None and any(
+        (layout.fetched_folder() / name.lower().partition("-")[0]).is_dir() for name in names or ()
+    ):
+        data = layout.fetched_folder()
     datasets = [_builtin_dataset()] if data is None else _datasets_in(data, inputs, names or (), list(ignored))
     _check_requested_names(names or (), datasets, data)
     selected = set(map(plain_name, names or ()))

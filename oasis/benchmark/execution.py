@@ -1,6 +1,7 @@
 """Execute a plan: give each job to an executor once its predecessors have ended, and put its result into its row."""
 
 import errno
+import gc
 import math
 import multiprocessing
 import os
@@ -257,6 +258,8 @@ def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:
     if frees_models:
         release_models()
     allocator.keep_freed_memory()
+    if multiprocessing.parent_process() and not gc.get_freeze_count():
+        gc.freeze()  # or each collection below would walk through all imported modules
     result = call()
     if multiprocessing.parent_process():  # an idle worker should leave its memory to the others
         limits.release_memory()

@@ -31,6 +31,8 @@ from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
 from oasis.upscale.worker import downscale
 
+BUFFERED_FRAMES = 4
+"""So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
 
@@ -166,18 +168,13 @@ def write_output(
                 yield output
                 start = time.perf_counter()
 
-    def merged(outputs: Iterable[_Upscaled]) -> Iterator[Tensor]:
-        copied = map(_Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
-        for output in heapq.merge(outputs, copied, key=attrgetter("number")):
-            if output.number not in shares:
-                shares[output.number] = output.computed
-                yield output.pixels
-
     fps = video.clip_info(clip.lq, frames=2 if frames else None).fps
     stopwatch = Stopwatch()
     # Features are spilled to the work folder, because /tmp is often small, or in RAM.
     with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
-        video.write_clip(out, merged(outputs), fps)
+        rest = _merged(outputs, earlier, shares)
+        first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
+        video.write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
     elapsed = stopwatch.elapsed()
     if frames is None:
         record_drift(loaded.model, clip, out)
@@ -187,6 +184,15 @@ def write_output(
         fmean(shares.values()) if loaded.capabilities.key_frames else None,
         StoredFrames(out, shares, sum(seconds.values())) if frames else None,
     )
+
+
+def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:
+    """Yield new and earlier frames in order, each once, and record their numbers and computed shares in `shares`."""
+    copied = map(_Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
+    for output in heapq.merge(outputs, copied, key=attrgetter("number")):
+        if output.number not in shares:
+            shares[output.number] = output.computed
+            yield output.pixels
 
 
 def _upscale_clip(

@@ -104,7 +104,7 @@ class Paper:
                 )
                 identities.append([[method.title, method.identity_on(prepared.original)] for method in methods])
         if not comparisons:
-            self.log(f"{path.name} is not drawn in this run, because outputs are missing or were deleted")
+            self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
             return []
         key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region))
 

@@ -140,5 +140,5 @@ class BenchRequest:
         if self.asks_for_estimates:
             return False
         if self.methods is None:
-            return not self.named and self.data is None
+            return not (self.named or self.sets) and self.data is None
         return "oasis" in self.methods

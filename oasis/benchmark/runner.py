@@ -17,7 +17,7 @@ from functools import cached_property
 from pathlib import Path
 
 from oasis import files, runs
-from oasis.benchmark import execution, forecast, method_profiling, required_weights
+from oasis.benchmark import execution, forecast, method_profiling, plan_summary, required_weights
 from oasis.benchmark.cluster import check_cluster
 from oasis.benchmark.datasets import find_datasets, unused_folders
 from oasis.benchmark.folder_checks import check_folders, using_folders
@@ -37,14 +37,11 @@ from oasis.benchmark.scores import metrics_for
 from oasis.benchmark.tabulation import Tabulation
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
-from oasis.report.board.datasets import input_name
 from oasis.runs import allocator, dist, limits
 from oasis.runs.executor import Executor, local_resources
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
-from oasis.score.devices import describe_device
 
-HOUR = 3600
 FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
 PUBLISHING_SECONDS = 30
@@ -197,13 +194,16 @@ class Bench:
                 published = time.monotonic()
             if not sampling.run_round(chosen, executor, self.log, deadline):
                 break
-            if self.request.budget and not self.sample_size and self._all_frames_fit(sampling):
+            if self._all_frames_fit(sampling):
                 return True
         if is_first_look or self.request.timed:
             self._publish_estimates(sampling)
         return is_first_look or (not self.sample_size and sampling.is_finished and time.monotonic() < self.deadline)
 
     def _all_frames_fit(self, sampling: Sampling) -> bool:
+        """Return whether the rest of a budget suffices for the exact scores."""
+        if self.sample_size or not self.request.budget:
+            return False
         if any(self.planner.seconds_per_frame(row.method) is None for row in sampling.rows):
             return False
         planned = self.planner.forecast(sampling.rows, sampling.resources)
@@ -300,37 +300,26 @@ class Bench:
     def _log_plan(self, resources: Resources) -> str | None:
         """Print the datasets, methods, devices, jobs and estimated cost. Return why the plan cannot fit, if so."""
         for prepared in self.prepared_datasets:
-            self.log(_describe(prepared))
+            self.log(plan_summary.describe_dataset(prepared))
         self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
         for line in (*self.remarks, *required_weights.describe_skipped_metrics(self.skipped_metrics)):
             self.log(line)
         rows = self._rows([replace(prepared, generates=False) for prepared in self.prepared_datasets])
         planned = self.planner.forecast(rows, resources)
-        self.log(_describe_resources(self.request.device, planned.resources))
-        for method in self.methods:
-            if method.protocol:
-                self.log(f"{method.title}: {method.protocol}")
-            if self.request.asks_for_estimates and method.needs_whole_clips:
-                is_custom = method.protocol and method not in self.networks
-                hint = " (pass --layout bchw if it upscales each frame alone)" if is_custom else ""
-                self.log(f"{method.title} needs whole clips, and gets them in a random order{hint}")
+        self.log(plan_summary.describe_resources(self.request.device, planned.resources))
+        for line in plan_summary.describe_protocols(self.methods, is_sampled=self.request.asks_for_estimates):
+            self.log(line)
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
-        whole = planned.estimate().seconds
         if self.sample_size:
+            whole = planned.estimate().seconds
             self.log(f"scoring all frames would take about {format_duration(whole)}; this is the plan of the sample:")
             sampling = Sampling(rows, self.sample_size, self.planner, resources)
             planned = self.planner.forecast_items(sampling.rest(sampling.cells).items(), rows, resources)
         for line in planned.describe(extra_seconds=extra, free_bytes=free):
             self.log(line)
-        if self.request.budget:
-            self.log(f"the run ends after {format_duration(self.request.budget)}, with estimates if it is not complete")
-        elif planned.estimate().seconds > HOUR:
-            self.log("that is over an hour; estimates come first, and --budget 30m would end with those")
-        to_run = {job.item.method for job in planned.jobs if job.kind == "upscale"}
-        unknown = [method for method in self.methods if self.planner.seconds_per_frame(method) is None]
-        if titles := ", ".join(method.title for method in unknown if method.name in to_run):
-            self.log(f"the estimate is a guess until these methods have run: {titles}")
+        for line in plan_summary.describe_duration(planned, self.planner, self.methods):
+            self.log(line)
         return next(planned.obstacles(sys.maxsize if self.request.budget else free), None)
 
     @cached_property
@@ -371,16 +360,3 @@ class Bench:
     def _publish(self) -> BenchResult:
         problems = list(itertools.chain(*self.tabulation.problems.values()))
         return self.results.publish(problems, all_metrics=self.request.metrics is not None)
-
-
-def _describe(prepared: PreparedDataset) -> str:
-    dataset = prepared.original
-    name = ", ".join(filter(None, (dataset.card.title, input_name(dataset.name))))
-    count = f"{len(dataset.clips)} of {dataset.card.clips.count} clips"
-    return f"{name}: {' '.join(filter(None, (count, dataset.description)))}; {prepared.frames} frames"
-
-
-def _describe_resources(device: str, resources: Resources) -> str:
-    jobs = "one job" if resources.workers == 1 else f"up to {resources.workers} jobs"
-    nodes = f" on each of {resources.machines:.3g} nodes" if resources.machines > 1 else ""
-    return f"device: {describe_device(device)}; {jobs} at a time within {resources.memory / 1e9:.0f} GB of RAM{nodes}"

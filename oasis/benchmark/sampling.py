@@ -189,5 +189,9 @@ class Sampling:
             return NOT_SAMPLED
         if self.planner.seconds_per_frame(cell.row.method) is None:
             return f"{NOT_SAMPLED}; its speed is unknown, because it has not run yet"
-        seconds = self._new_round().cost(cell, cell.steps[cell.done])
-        return f"{NOT_SAMPLED}; its next clip needs about {format_duration(math.ceil(seconds))}"
+        step = cell.steps[cell.done]
+        together = self._new_round()
+        for other in self.cells:
+            if other.row is cell.row and not other.is_finished and other.steps[other.done] == step:
+                together.add(other, step)
+        return f"{NOT_SAMPLED}; its next clip needs about {format_duration(math.ceil(together.seconds))}"

@@ -38,7 +38,9 @@ class Tabulation:
 
     def add(self, row: Row) -> bool:
         """Write a finished row, and return whether its score file changed."""
-        has_changed = self.results.put_scores(*self._explained(row, row.scored()))
+        scored, conditions = self._explained(row, row.scored())
+        self._report_gaps(row, scored)
+        has_changed = self.results.put_scores(scored, conditions)
         for name in row.scored_outputs():
             folder = self.results.frames_folder(row.prepared.dataset) / name
             previews.copy_previews(row.clips[name], row.method.name, folder)
@@ -47,6 +49,8 @@ class Tabulation:
     def add_estimates(self, row: Row, scored: Scored) -> None:
         """Write the estimates of a row."""
         scored, conditions = self._explained(row, scored)
+        if row.request.asks_for_estimates:  # otherwise the exact scores will tell
+            self._report_gaps(row, scored)
         part = ", ".join(filter(None, (conditions.part, f"estimated from a sample (seed {row.request.seed})")))
         material = f"{conditions.material} seed {row.request.seed}"
         self.results.put_scores(scored, replace(conditions, part=part, material=material), Estimate)
@@ -60,7 +64,6 @@ class Tabulation:
         errors = {clip: output.error for clip, output in row.outputs.items()}
         skipped = {sampled_name(name): reason for name, reason in self.skipped_metrics.items()}
         scored = with_reasons(scored, errors, {**skipped, **self.skipped_metrics})
-        self._report_gaps(row, scored)
         costs = self.costs.get(row.method.name, MethodCosts())
         card = row.method.card()
         self.results.put_card(card if costs.parameters is None else replace(card, parameters=costs.parameters))

@@ -147,7 +147,7 @@ def _bench(args: argparse.Namespace) -> int:
         print(args.out / name)
     for path in result.figures:
         print(path)
-    if args.data is None:
+    if args.data is None and not args.sets:
         print(
             "This run used the built-in clips. For REDS4, VideoLQ, UDM10 or your own clips, run: oasis bench --data "
             "FOLDER"

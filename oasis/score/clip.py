@@ -337,9 +337,14 @@ class _AlignedClips:
             sampled=self.job.sample.scored if self.job.sample else {},
         )
 
+    @property
+    def _has_gaps(self) -> bool:
+        """Whether frames are missing. A sample has both frames of each pair that it scores."""
+        return bool(self.paired and not self.paired.consecutive and not self.job.sample)
+
     def _check_needs(self, metric: Metric) -> None:
         """Raise `Unavailable` if a metric's requirements are not met, or UserError if the input's length is wrong."""
-        if self.paired and not (self.paired.consecutive or metric.single_frames or self.job.sample):
+        if self._has_gaps and not metric.single_frames:
             raise Unavailable("it needs consecutive frames, and some are missing")
         if metric.needs_gt and "reference" not in self.clips:
             raise Unavailable("it needs a reference, and --gt was not given")

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 import torch
 from jaxtyping import Float
@@ -41,11 +41,11 @@ class Recurrence(Protocol):
     stored_channels: int
     """The channels that it stores per frame until that frame is upscaled; 0 if it looks only one frame ahead."""
 
-    def features_ahead(self, frames: Iterable[Tensor]) -> Iterator[Tensor]:
-        """Yield what each frame needs of the later ones."""
+    def features_ahead(self, frames: Iterable[Tensor]) -> Iterator[Any]:
+        """Yield what each frame needs of the later ones, in a form that only `upscale_forward` reads."""
 
     def upscale_forward(
-        self, frames: Iterable[Tensor], ahead: Iterable[Tensor], past: tuple[Tensor, Tensor] | None = None
+        self, frames: Iterable[Tensor], ahead: Iterable[Any], past: tuple[Tensor, Tensor] | None = None
     ) -> Iterator[tuple[Tensor, Tensor]]:
         """Yield each upscaled frame with its features. `past` is the preceding frame with its features."""
 

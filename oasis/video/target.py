@@ -195,12 +195,18 @@ def viewing_elements(source: Source, suffix: str) -> bytes:
 
 
 def write_clip(
-    path: Path | str, frames: Iterable[UInt[Tensor, "3 h w"]], fps: Fraction | int, *, crf: int = _CRF
+    path: Path | str,
+    frames: Iterable[UInt[Tensor, "3 h w"]],
+    fps: Fraction | int,
+    *,
+    crf: int = _CRF,
+    fast: bool = False,
 ) -> None:
     """Write frames, RGB 0..255, one by one: `.mp4` (H.264), `.mkv` (FFV1, lossless) or a folder of PNG (no suffix).
 
     MP4 has tagged BT.709 in limited range, 4:2:0, or 4:4:4 if a side is odd. `crf` is 0 to 51, lower is better. A file
     is written atomically; in a folder the numbered frames are replaced. The lossless formats keep uint16 frames.
+    `fast` gives an 8-bit `.mkv` the lossless codec Ut Video, which is larger but several times as fast.
     """
     path = Path(path)
     codecs = {".mp4": _LOSSY["h264"], ".mkv": _LOSSLESS["ffv1"], "": _LOSSLESS["png"]}
@@ -216,6 +222,9 @@ def write_clip(
     codec, formats = codecs[path.suffix]
     lossy = path.suffix == ".mp4"
     bits = 8 if lossy else 8 * first.element_size()
+    if fast and (path.suffix, bits) == (".mkv", 8):
+        codec = "utvideo"
+        formats = {8: "gbrp"}
     target = Target(
         suffix=path.suffix,
         codec=codec,
@@ -345,6 +354,7 @@ def _ffmpeg_encoder_options(target: Target) -> list[str]:
         # One thread, because with more the output depends on the number of cores.
         "libx265": ["-x265-params", f"{quality}:bframes=0:open-gop=0:frame-threads=1:pools=none:log-level=none"],
         "prores_ks": ["-profile:v", "4444" if "444" in target.pixels else "hq", "-vendor", "apl0"],
+        "utvideo": ["-pred", "median"],
         "ffv1": ["-level", "3", "-slicecrc", "1", *slices],
     }
     bits = target.bits if target.lossless else 16

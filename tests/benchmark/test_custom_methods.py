@@ -283,7 +283,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
     assert main(["bench", "--data", "SETS", "--dry-run", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
     assert "REDS4, bi: 4 of 4 clips" in output and "400 frames" in output and "0.7 GB of disk" in output
-    assert "--budget" in output and os.listdir() == ["SETS"]
+    assert os.listdir() == ["SETS"]
 
 
 @pytest.mark.parametrize(

@@ -232,9 +232,11 @@ def test_a_budget_is_shared_and_kept_and_a_repeated_command_goes_on(clock):
 
 
 @pytest.mark.slow
-def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch):
+def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
     write_clips("a")
     monkeypatch.setattr("oasis.benchmark.planner.typical_seconds", lambda *_: 1e6)
+    assert main(["bench", "--data", "clips", "--methods", "bicubic", "--dry-run"]) == 0
+    assert "--budget" in capsys.readouterr().out
     result = run("bicubic", budget="1m")
     assert result.complete
     assert result.values["value"].isna().all()

@@ -27,8 +27,10 @@ class EstimatedDataset(ScoredDataset):
         cells = super()._metric_cells(name)
         means = {(key[1], KINDS["measured"]): mean for key, mean in self._sampled.items() if key[0] == name}
         cells |= {entry: _with_error(cells[entry], mean, metric) for entry, mean in means.items()}
-        if len(means) > 1:
-            cells |= marked({entry: cells[entry] for entry in means}, metric, _sign_of_lead(means, metric))
+        ranked = {entry: cells[entry] for entry, mean in means.items() if _stands_for_all_clips(mean)}
+        if len(ranked) > 1:
+            best = means.pop(min(ranked, key=lambda entry: metric.badness(ranked[entry].value)))
+            cells |= marked(ranked, metric, _sign_of_lead(best, list(means.values()), metric))
         return cells
 
     def _remarks(self, shown: list[Column]) -> Iterator[str]:
@@ -44,10 +46,9 @@ class EstimatedDataset(ScoredDataset):
         samples = {name: [mean for key, mean in self._sampled.items() if key[1] == name] for name in methods}
         sizes = self._grouped({key: describe_sizes(samples[key[1]]) for key in self._sampled})
         if sizes:
-            yield "Sample: " + ", ".join(f"{size} ({who})" if len(sizes) > 1 else size for size, who in sizes.items())
-        unbounded = {key: mean.bound.reason for key, mean in self._sampled.items() if mean.bound.error is None}
-        for reason, who in self._grouped(unbounded).items():
-            yield f"≈ marks a value without ±: {reason} ({who})"
+            yield "Sample: " + "; ".join(f"{size} for {who}" if len(sizes) > 1 else size for size, who in sizes.items())
+        if reasons := dict.fromkeys(mean.bound.reason for mean in self._sampled.values() if mean.bound.error is None):
+            yield f"≈ marks a value without ±: {'; '.join(reasons)}"
         yield from self._waiting_caveats()
         yield from super()._caveats()
         if self.seconds_with_io:
@@ -62,14 +63,14 @@ class EstimatedDataset(ScoredDataset):
             if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (mean is None or mean.bound.error is None):
                 needs[self.rows.cards[method].title, need].append(names[metric])
         for (title, need), metrics in needs.items():
-            yield f"{title} lacks time for {', '.join(metrics)}: {need}"
+            yield f"{title} is unfinished in {', '.join(metrics)}: {need}"
 
     def _grouped(self, texts: Mapping[tuple[str, str], str]) -> dict[str, str]:
         """Return the titles of the methods to which each text applies."""
         titles = defaultdict[str, set[str]](set)
         for (_, method), text in texts.items():
             titles[text].add(self.rows.cards[method].title)
-        return {text: "; ".join(sorted(names)) for text, names in titles.items()}
+        return {text: " and ".join(sorted(names)) for text, names in titles.items()}
 
 
 def _with_error(cell: Cell, mean: SampledMean, metric: Metric) -> Cell:
@@ -81,8 +82,11 @@ def _with_error(cell: Cell, mean: SampledMean, metric: Metric) -> Cell:
     return cell._replace(text=f"{cell.text} ± {rounded_up}", exact=details, error=error)
 
 
-def _sign_of_lead(means: Mapping[Entry, SampledMean], metric: Metric) -> str:
-    best, *others = sorted(means.values(), key=lambda mean: metric.badness(mean.value))
+def _stands_for_all_clips(mean: SampledMean) -> bool:
+    return len(mean.clips) == mean.total_clips or mean.bound.error is not None
+
+
+def _sign_of_lead(best: SampledMean, others: list[SampledMean], metric: Metric) -> str:
     if not all(best.is_surely_better(other, metric) for other in others):
         return UNDECIDED
     for other in others:

@@ -56,7 +56,10 @@ def omitted_columns(measured: Sequence[BoardTable]) -> list[str]:
 def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
     """Yield what holds for the columns of all tables, so that it is stated once: costs, and agreement with viewers."""
     columns = [column for table in measured for column in table.columns]
-    yield from dict.fromkeys(f"{column.name}: {column.note}" for column in columns if column.key in ("time", "flops"))
+    if times := dict.fromkeys(column.note for column in columns if column.key == "time"):
+        in_memory_first = sorted(times, key=lambda note: "file I/O" in note)
+        yield "Time: " + "; where a table says that it is from file to file, ".join(in_memory_first)
+    yield from dict.fromkeys(f"{column.name}: {column.note}" for column in columns if column.key == "flops")
     metrics = {column.name: column.measure for column in columns if column.main and column.measure}
     if any(metric.name.startswith("clipiqa@pyiqa") for metric in metrics.values()):
         yield "CLIP-IQA (RGB) lacks the yuv444p round trip of DOVE and VSREval, so it is not comparable with CLIP-IQA"

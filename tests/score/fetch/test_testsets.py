@@ -126,7 +126,7 @@ def test_the_benchmark_finds_reds4_with_its_official_input(reds4: Path, server: 
     assert main(["fetch", "reds4"]) == 0 and main(["datasets", "check", "reds4"]) == 0
     fetched = layout.fetched_ground_truth_folder("reds4-bi")
     assert sorted(path.name for path in fetched.iterdir()) == ["GT", "sharp_bicubic"]
-    for data in (fetched, layout.fetched_folder()):
+    for data in (fetched, layout.fetched_folder(), None):
         (dataset,) = find_datasets(data, names=["reds4-bi"])
         assert dataset.gt_paths == {clip: fetched / "GT" / clip for clip in ("000", "011", "015", "020")}
         assert dataset.inputs == {clip: fetched / "sharp_bicubic" / clip for clip in dataset.gt_paths}
