@@ -1,7 +1,7 @@
 """Bound the distance between the score of a sample and the score of the whole test set.
 
-The bound is a t interval for two-stage sampling without replacement, widened for skewed scores. Its constants were
-chosen on clips outside the test sets; reports/sampling.md measures its coverage.
+The bound is a t interval for two-stage sampling without replacement, widened for skewed scores. For its
+calibration and coverage, see reports/sampling.md.
 """
 
 import itertools
@@ -20,8 +20,11 @@ MARGIN = 1.12
 """Allows for tails that are heavier than a normal distribution's."""
 EXTRA_DEGREES = 4
 """Added to Satterthwaite's degrees of freedom, which are too low when each variance rests on a few frames."""
-HEAVY_TAILED = ("sharpness", "ewarp", "ewarp_excess", "tof", "tlp", "flicker")
-"""Families of metrics whose scores have rare, high peaks."""
+UNBOUNDED = ("ewarp", "ewarp_excess", "tof", "tlp", "flicker")
+"""Families of metrics that get no bound: one pair of frames can hold half of a clip's temporal error."""
+HEAVY_TAILED = ("sharpness",)
+"""Families of metrics with high peaks, whose bound needs all clips and `MIN_HEAVY_TAILED_FRAMES` frames."""
+MIN_HEAVY_TAILED_FRAMES = 32
 UNSEEN_VARIATION = 0.2
 """Relative standard deviation that `MIN_FRAMES` frames are assumed to miss in those metrics. More frames miss less."""
 
@@ -61,7 +64,7 @@ def sampling_error(clips: Sequence[ClipSample], total_clips: int, metric: str = 
         clips: Scores, or paired differences of two methods, at the frames and clips that `oasis.score.sampling`
             chose. A clip without values counts as not scored.
         total_clips: Number of clips in the test set.
-        metric: Name of the metric, with or without its protocol. Those in `HEAVY_TAILED` get a wider bound.
+        metric: Name of the metric, with or without its protocol. See `UNBOUNDED` and `HEAVY_TAILED`.
 
     Raises:
         ValueError: If the sample is larger than what it was drawn from.
@@ -72,23 +75,28 @@ def sampling_error(clips: Sequence[ClipSample], total_clips: int, metric: str = 
     incomplete = [clip for clip in scored if len(clip.values) < clip.frames]
     if len(scored) == total_clips and not incomplete:
         return Bound(0.0)
-    if reason := _reason_for_no_bound(scored, incomplete, total_clips):
+    family = metric.partition("@")[0]
+    if reason := _reason_for_no_bound(scored, incomplete, total_clips, family):
         return Bound(None, reason)
-    unseen = UNSEEN_VARIATION if metric.partition("@")[0] in HEAVY_TAILED else 0.0
+    unseen = UNSEEN_VARIATION if family in HEAVY_TAILED else 0.0
     # The variance between the sample means already holds the rest of the variance within clips.
     within = _error_of_frames(incomplete, unseen) / math.sqrt(len(scored) * total_clips)
     error = math.hypot(within, _error_of_clips(scored, total_clips))
     return Bound(error) if error else Bound(None, "the sampled scores do not vary, but others may")
 
 
-def _reason_for_no_bound(scored: list[ClipSample], incomplete: list[ClipSample], total_clips: int) -> str:
+def _reason_for_no_bound(scored: list[ClipSample], incomplete: list[ClipSample], total_clips: int, family: str) -> str:
+    if family in UNBOUNDED:
+        return "one unscored pair of frames can dominate a temporal error"
+    min_clips = total_clips if family in HEAVY_TAILED else min(MIN_CLIPS, total_clips)
+    min_frames = MIN_HEAVY_TAILED_FRAMES if family in HEAVY_TAILED else MIN_FRAMES
     sizes = [len(clip.values) for clip in incomplete]
-    if len(scored) < min(MIN_CLIPS, total_clips):
-        return f"an error bound needs {min(MIN_CLIPS, total_clips)} of the clips"
+    if len(scored) < min_clips:
+        return f"an error bound needs {min_clips} of the clips"
     if sizes.count(1) > len(sizes) / 4:
         return "an error bound needs 2 frames per clip"
-    if 0 < sum(sizes) < MIN_FRAMES:
-        return f"an error bound needs {MIN_FRAMES} sampled frames"
+    if 0 < sum(sizes) < min_frames:
+        return f"an error bound needs {min_frames} sampled frames"
     if not all(math.isfinite(value) for clip in scored for value in clip.values.values()):
         return "a sampled score is not finite"
     return ""

@@ -107,7 +107,14 @@ def test_a_sample_cannot_exceed_its_test_set():
         sampling_error([TWO_FRAMES] * 4, 3)
 
 
-def test_only_heavy_tailed_metrics_get_a_wider_bound():
-    names = ("", "niqe@pyiqa", "sharpness@laplacian", "ewarp")
-    plain, niqe, sharpness, warping = (sampling_error([TWO_FRAMES] * 4, 4, name).error for name in names)
-    assert plain == niqe < sharpness == warping
+def test_sharpness_gets_a_wider_bound_and_needs_a_larger_sample():
+    names = ("", "niqe@pyiqa", "sharpness@laplacian")
+    plain, niqe, sharpness = (sampling_error([TWO_FRAMES] * 16, 16, name).error for name in names)
+    assert plain == niqe < sharpness
+    assert sampling_error([TWO_FRAMES] * 15, 15, "sharpness").error is None
+    assert sampling_error([TWO_FRAMES] * 16, 17, "sharpness").error is None
+
+
+def test_a_warping_error_has_no_bound_until_it_is_complete():
+    assert sampling_error([TWO_FRAMES] * 50, 50, "ewarp@dis-full-occ-x1000").error is None
+    assert sampling_error([ClipSample({0: 1.0}, 1)], 1, "ewarp").error == 0
