@@ -114,8 +114,8 @@ def _limit_rows(scores: pd.DataFrame) -> Iterator[Row]:
         ([[with_period(clip, 8, 10) for clip in clips]], "psnr", "strong period"),
         (list(by_method(scores, "ewarp").values()), "unnamed", "warping error with the ordinary bound"),
     )
-    for case, design in itertools.product(cases, (*SMALLEST, (4, 16, 4))):
-        yield _coverage_row(*case, design)
+    for (groups, metric, kind), design in itertools.product(cases, (*SMALLEST, (4, 16, 4))):
+        yield _coverage_row(groups, metric, kind, design)
 
 
 def _coverage_row(groups: list[list[np.ndarray]], metric: str, kind: str, design: tuple[int, int, int]) -> Row:

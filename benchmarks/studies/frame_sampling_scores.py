@@ -37,8 +37,8 @@ MAX_FRAMES = 100
 FULL_REFERENCE = ("psnr@y", "lpips@alex")
 SLOW = ("lpips@alex", "clipiqa@dove")
 FAST = ("niqe@basicsr", "sharpness@laplacian")
-METRICS = ("psnr@y", *SLOW, *FAST, "ewarp@dis-output-full-occ-x1000")
-NETWORKS = ("bicubic", "rlfn", "rlfn+keys")
+METRICS: tuple[str, ...] = ("psnr@y", *SLOW, *FAST, "ewarp@dis-output-full-occ-x1000")
+NETWORKS: tuple[str, ...] = ("bicubic", "rlfn", "rlfn+keys")
 # Set, files, and whether they are ground truth.
 SOURCES = (
     ("calibration", "lq_real/*.mp4", False),
