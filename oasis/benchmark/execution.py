@@ -1,5 +1,6 @@
 """Execute a plan: give each job to an executor once its predecessors have ended, and put its result into its row."""
 
+import atexit
 import errno
 import gc
 import math
@@ -260,6 +261,7 @@ def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:
     allocator.keep_freed_memory()
     if multiprocessing.parent_process() and not gc.get_freeze_count():
         gc.freeze()  # or each collection below would walk through all imported modules
+        atexit.register(gc.unfreeze)  # or extensions report their objects as leaks
     result = call()
     if multiprocessing.parent_process():  # an idle worker should leave its memory to the others
         limits.release_memory()
