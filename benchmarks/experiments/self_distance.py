@@ -275,7 +275,7 @@ def main() -> None:
         for sources in (arguments.tuning, arguments.judging)
     ]
     arguments.work.mkdir(parents=True, exist_ok=True)
-    rows = []
+    rows: list[dict[str, Any]] = []
     for name, degradation in (setup for setup in SETUPS if setup[0] in arguments.only):
         tuning, judging = ([read(path, degradation, arguments.work) for path in split] for split in paths)
         if arguments.animation:

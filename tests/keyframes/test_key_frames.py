@@ -312,7 +312,7 @@ def test_the_transfer_runs_on_cuda():
     lq[..., :3, :] = -1  # a black bar
     models = [oasis.load_model("bicubic", device=device, key_frames=True).model for device in ("cpu", "cuda")]
     expected, output = (forward_clip(model, lq.to(model.device)) for model in models)
-    assert output.is_cuda and sum(shares(models[1], lq)) < 6 and psnr(output.cpu(), expected) > 55
+    assert output.is_cuda and min(shares(models[1], lq)) < 0.5 and psnr(output.cpu(), expected) > 55
 
 
 @pytest.mark.slow

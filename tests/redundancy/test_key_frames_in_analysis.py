@@ -78,7 +78,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
         assert float(report.summary["Use"].rpartition("(")[2][:-2]) == pytest.approx(
             ratio / reduced["measured"]["time_ratio"], abs=0.1
         )
-    assert (tmp_path / "out/index.html").read_text().count("data:image/png") == 6
+    assert (tmp_path / "out/index.html").read_text().count("data:image/png") == 3 + 3 * 3
 
     gt = video.read_clip(workspace / "gt/chelsea-zoom.mkv").frames
     lq = F.interpolate(gt.float(), scale_factor=0.25, mode="bicubic", antialias=True).round().clamp(0, 255).byte()

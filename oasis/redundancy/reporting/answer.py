@@ -135,8 +135,9 @@ def headline(finding: str) -> str:
     reach = "".join(re.findall(r"; reach \d+ % of the FLOPs", finding))
     width = HEADLINE_WIDTH - len(reach)
     text = re.split(r"; (?![^(]*\))", finding)[0]
-    if len(text) > width:
-        text = re.sub(r" \([^()]*\)", "", text)
+    for detail in (r"; [^()]*(?=\))", r" \([^()]*\)"):  # the second clause in parentheses, and then all of them
+        if len(text) > width:
+            text = re.sub(detail, "", text)
     if len(text) > width and (phrases := re.match(rf"(.{{{width // 2},{width - 4}}})[,:] ", text)):
         text = f"{phrases[1]} ..."
     return textwrap.shorten(text, width, placeholder=" ...") + reach
