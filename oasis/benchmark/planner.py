@@ -34,6 +34,9 @@ class Planner:
 
     def forecast(self, rows: Sequence[Row], resources: Resources) -> Forecast:
         """Load what is cached into the rows, and return the plan for the rest, with its forecast."""
+        for row in rows:
+            row.load_outputs()
+        self.observe(rows)
         return self.forecast_items(list(survey(rows, self.inference)), rows, resources)
 
     def forecast_items(self, items: Sequence[plan.Item], rows: Sequence[Row], resources: Resources) -> Forecast:

@@ -169,10 +169,8 @@ def table_rows(methods: Sequence[Method], prepared: PreparedDataset, request: Be
 
 
 def survey(rows: Sequence[Row], inference_of: Callable[[Row, Clip], Inference]) -> Iterator[Item]:
-    """Load what is cached into the rows, and yield an item for each of their clips. Nothing is written."""
+    """Load the cached scores after `Row.load_outputs`, and yield an item for each clip. Nothing is written."""
     pairs = [(row, name) for row in rows for name in row.clips]
-    for row in rows:
-        row.load_outputs()
     missing = {(row, name): row.load_scores(name) for row, name in pairs}
     for row, name in pairs:
         output = row.outputs.get(name)

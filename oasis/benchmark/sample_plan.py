@@ -66,8 +66,8 @@ def cells_of(row: Row, size: int | None, skipped_metrics: Collection[str]) -> It
     order = clip_order(row.clips, row.request.seed)
     is_fixed = row.request.sample is not None and row.request.budget is None
     largest = size or min(MAX_SIZE, max(clip.size.frames for clip in row.clips.values()))
-    doubled = [] if is_fixed else [FIRST_SIZE << times for times in range(largest.bit_length())]
-    sizes = sorted({min(step_size, largest) for step_size in (FIRST_SIZE, *doubled, largest)})
+    between = [] if is_fixed else [start * 2**times for start in (4, 6) for times in range(largest.bit_length())]
+    sizes = sorted({min(step_size, largest) for step_size in (FIRST_SIZE, *between, largest)})
     whole_clips = max(MIN_WHOLE_CLIPS, math.ceil(len(order) ** 2 * largest / row.prepared.frames))
     for metric in dict.fromkeys(map(sampled_metrics.sampled_name, row.scores.plan.measures)):
         clips = [clip for clip in order if metric in row.frame_scores.metrics(clip) and metric not in skipped]

@@ -48,7 +48,7 @@ def add(commands: Commands) -> None:
                            shows the time on the dataset itself, including file I/O
         [estimates with error bars]
         --sample N         score only N random frames of each clip, the same for all methods
-        --budget TIME      enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); repeat the
+        --budget DURATION  enlarge the sample until this time is spent, such as 30m, 2h or 600 (seconds); repeat the
                            command to go on
         --seed INT=0       seed of the sample
         [subsets]

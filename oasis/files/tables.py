@@ -82,9 +82,6 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     hints = get_type_hints(row_type)
     numbers = {name: not {int, float}.isdisjoint(get_args(hint) or (hint,)) for name, hint in hints.items()}
     table = records.read_csv_texts(path, numbers)
-    if row_type is Score and table.header == [field.name for field in fields(Estimate)]:
-        advice = "run `oasis bench` without --sample and --budget, and pass a file of results/measured"
-        raise UserError(f"{path} has estimates from a sample, which cannot stand for scores; {advice}")
     if table.header != list(numbers):
         raise UserError(f"{path} has the columns {', '.join(table.header)}; expected {', '.join(numbers)}")
     if not hasattr(row_type, "KIND"):
@@ -97,6 +94,9 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     except (ValueError, TypeError) as error:
         reason = "its fingerprint, the JSON in the last column, is corrupted"
         raise UserError(f"{path}: {reason}; use the original file") from error
+    if row_type is Score and fingerprint.get("kind") == Estimate.KIND:
+        advice = "run `oasis bench` without --sample and --budget, and pass a file of results/measured"
+        raise UserError(f"{path} has estimates from a sample, which cannot stand for scores; {advice}")
     if (fingerprint.get("format"), fingerprint.get("kind")) != (FORMAT, row_type.KIND):
         raise UserError(f"{path} is not a table of {row_type.KIND or 'scores'} in format {FORMAT}")
     return fingerprint, table

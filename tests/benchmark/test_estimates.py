@@ -237,6 +237,7 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
     monkeypatch.setattr("oasis.benchmark.planner.typical_seconds", lambda *_: 1e6)
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--dry-run"]) == 0
     assert "--budget" in capsys.readouterr().out
+    assert main(["bench", "--data", "clips", "--methods", "bicubic", "--budget", "1m", "--seed", "0"]) == 0
     result = run("bicubic", budget="1m")
     assert result.complete
     assert result.values["value"].isna().all()

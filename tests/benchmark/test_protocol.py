@@ -226,7 +226,7 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
         ("Single", "8x24x24", 1),
         ("Window", None, 1),
         ("Window", "8x24x24", 1),
-        ("Whole", "9x32x40", 9),
+        ("Whole", "9x32x40", 3),
         ("Single with key frames", None, 9),
         ("span-48", None, 1),
         ("tiny", None, 9),

@@ -38,6 +38,7 @@ PARTS = {
 DECODER, OTHER = "decoder", "other"
 ROUTINGS_TITLE = "KL-based against random head routing"
 _ARMS = {"chosen by KL": "KL routing", "chosen by chance": "random routing"}  # stored names, and their labels
+_VARIANT = f"({REDUCED}|-dense|(-trained)?-routed)$"
 _DIRECTIONS = {"higher": "higher", "lower": "lower", "zero": "closer to 0", "one": "closer to 1"}
 LABEL_RISES = tuple(sign * points for points in range(6, 90, 9) for sign in (1, -1))
 """Vertical offsets of a label from its point, in points, in the order in which they are tried."""
@@ -137,7 +138,7 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
     With `size` the figure is for a paper, whose caption replaces the title.
     """
     title, _, ylabel = table["panel"].iloc[0].rpartition("\n")
-    table = table.assign(original=table["method"].str.removesuffix(REDUCED).str.removesuffix("-routed"))
+    table = table.assign(original=table["method"].str.replace(_VARIANT, "", regex=True))
     originals = sorted(table["original"].unique())
     colours = dict(zip(originals, charts.palette(len(originals)), strict=True))
     figure = Figure(figsize=size, layout="constrained") if size else _figure(min(max(2.6, 0.36 * len(table)), 6), title)
