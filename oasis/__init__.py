@@ -3,7 +3,7 @@
     analyze          find where a network is redundant, and get a faster one (`oasis redundancy`)
     head_importance  rank the attention heads of any model by gradients, without labels
     profile_model    parameters, FLOPs, latency and memory of a network (`oasis flops`)
-    bench            compare your method with baselines on test sets (`oasis bench`)
+    bench            compare your method with baselines on test sets (`oasis bench`); a `ScriptSpec` names a script
     evaluate         score outputs against their ground truth: paths, arrays or tensors (`oasis score`)
     verify           test whether a faster variant is still as good (`oasis verify`)
     heads            record and change the attention heads of any PyTorch model

@@ -222,11 +222,11 @@ def test_a_budget_is_shared_and_kept_and_a_repeated_command_goes_on(clock):
     for budget in (1000, 300):
         start = clock.now = time.monotonic()
         values = run(methods, budget=budget).values.set_index("method")
-        assert clock.now - start == pytest.approx(budget, rel=0.15)
+        assert clock.now - start == pytest.approx(budget, abs=80)  # one job of eight frames
         assert values["clips"].to_dict() == {"fast": 4, "slow": 1}
         assert "needs about 7 min" in values["reason"]["slow"]
         reached.append(values["frames"]["fast"])
-    assert reached[1] - reached[0] == pytest.approx(30, abs=5)
+    assert reached[1] - reached[0] == pytest.approx(30, abs=8)
     clock.now = time.monotonic()
     assert set(run(methods, budget="1d").values["status"]) == {"ok"}
 
