@@ -129,7 +129,7 @@ class Round:
         """Return a step's time per unit of variance that it removes, which for n scores of cost c is c * n**2."""
         step = cell.steps[index]
         numbers = cell.numbers(step)
-        scores = step.size * min(index + 1, len(cell.row.clips)) / len(cell.row.clips)
+        scores = step.size * min(index + 1, len(cell.row.clips))
         return self._seconds(cell.row, step.clip, {cell.metric: numbers}, ()) / step.size * scores**2
 
     def _seconds(self, row: Row, name: str, sample: Mapping[str, Sequence[int]], stored: Collection[int]) -> float:

@@ -194,4 +194,4 @@ class Sampling:
         for other in self.cells:
             if other.row is cell.row and not other.is_finished and other.steps[other.done] == step:
                 together.add(other, step)
-        return f"{NOT_SAMPLED}; its next clip needs about {format_duration(math.ceil(together.seconds))}"
+        return f"{NOT_SAMPLED}; one clip needs about {format_duration(math.ceil(together.seconds))}"

@@ -242,3 +242,15 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
     assert result.complete
     assert result.values["value"].isna().all()
     assert "needs about" in " ".join(str(result).split())
+
+
+@pytest.mark.slow
+def test_a_dataset_of_many_clips_does_not_starve_one_of_few(clock):
+    write_clips([f"{number:03d}" for number in range(8)])
+    shutil.copytree("clips/lq", "sets/VideoLQ")
+    Path("sets/REDS4/GT").mkdir(parents=True)
+    shutil.copy("clips/gt/000.mkv", "sets/REDS4/GT")
+    model = counting([], on_frames=clock.taking(10))
+    clock.now = time.monotonic()
+    values = run({"mine": model}, data="sets", metrics="sharpness", budget=175).values
+    assert list(values["frames"]) == pytest.approx([8, 8], abs=2)

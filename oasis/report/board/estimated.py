@@ -55,15 +55,13 @@ class EstimatedDataset(ScoredDataset):
             yield "Time is estimated from the frames that were computed"
 
     def _waiting_caveats(self) -> Iterator[str]:
-        """Yield the time that each method needs for the cells that have no estimate, or too few clips for a bound."""
-        needs = defaultdict[tuple[str, str], list[str]](list)
-        names = {column.key: column.name for column in self.metric_columns}
+        """Yield the time that each method needs for its empty cells. table.csv also has that of the others."""
+        needs = {}
         for (method, _, metric), reason in self._reasons.items():
-            mean = self._sampled.get((metric, method))
-            if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (mean is None or mean.bound.error is None):
-                needs[self.rows.cards[method].title, need].append(names[metric])
-        for (title, need), metrics in needs.items():
-            yield f"{title} is unfinished in {', '.join(metrics)}: {need}"
+            if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (metric, method) not in self._sampled:
+                needs[self.rows.cards[method].title] = need
+        if needs:
+            yield "Empty cells have had no time yet: " + "; ".join(f"{title} ({need})" for title, need in needs.items())
 
     def _grouped(self, texts: Mapping[tuple[str, str], str]) -> dict[str, str]:
         """Return the titles of the methods to which each text applies."""
