@@ -195,6 +195,7 @@ class Bench:
             if not sampling.run_round(chosen, executor, self.log, deadline):
                 break
             if self._all_frames_fit(sampling):
+                self._publish_estimates(sampling)
                 return True
         if is_first_look or self.request.timed:
             self._publish_estimates(sampling)
