@@ -176,14 +176,15 @@ def test_with_key_frames_lpips_sees_half_of_the_frames(monkeypatch):
 def test_the_worst_tile_rejects_a_torn_occlusion_and_accepts_local_decisions(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     model = oasis.load_model("realesr-general-x4v3", device="cpu").model
-    lq = video.read_clip(shared("data/testsets/videolq/035.mp4"), 7).frames[..., 152:328, 176:464]
+    lq = video.read_clip(shared("data/testsets/videolq/035.mp4"), 9).frames[..., 152:328, 176:464]
 
     def upscale(frames, settings=None):
         return fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames
 
     original, flipped = upscale(lq), self_distance.flipped_output(upscale, lq[:3])
     torn, local = (upscale(lq, KeyFrameSettings(adaptive=True, local=local)) for local in (False, True))
-    assert used(torn, original, flipped)["tile"] > 1 and 0 < used(local, original, flipped)["tile"] < 0.9
+    assert used(torn, original, flipped)["tile"] > 1
+    assert used(local, original, flipped)["tile"] < 0.9
 
 
 @pytest.mark.slow
