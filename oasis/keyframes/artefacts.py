@@ -30,6 +30,10 @@ INEXACT = 3.0
 """A network that invents texture is not exact on outlines either, so its limit is higher by this multiple."""
 MAX_COLOUR_MISMATCH = 0.2
 """The limit for the energy that is missed of the colour's detail, as a share of the cell's detail."""
+MAX_ALIASING = 70.0
+"""A network that invents texture turns aliasing into lines, which differ from frame to frame. This limits the missed
+energy of the finest band, times the energy that the network changes, over the amplitude of the cell's detail."""
+_MIN_DETAIL = 2.0  # squared levels
 _INVISIBLE = 4.0  # squared levels
 _MAX_SHARPENING = 4.0
 
@@ -54,6 +58,7 @@ class ArtefactDetector:
         bars[..., *matcher.area.slices()] = 0
         self.inside = _minimum_nearby(1 - bars, 2)
         self.detail = cell_means(detail) + floor
+        self.aliasing_gain = noise / (cell_means(detail) + _MIN_DETAIL).sqrt()
         self.colour = torch.cat([blur(colour_planes(frame[None])[:, 1:]) for frame in frames])
         energy = _halved(detail)
         drawn = cell_means(outlines(energy + _halved(bars), LOCALLY_FLAT), 2) / (cell_means(energy, 2) + 0.1)
@@ -65,13 +70,16 @@ class ArtefactDetector:
         """Return the largest share of a limit that each cell of a frame uses."""
         # Where one thing moves in front of another or changes its shape, the flow tears or stretches.
         strain = cell_means(_blended(_gradient_energy(match.flows).clamp_(max=1), match.share) * self.inside)
-        error = blur(match.error).square_().mul_(self.inside)  # the finest band holds aliasing
+        smooth = blur(match.error)
+        aliasing = cell_means((match.error - smooth).square_().mul_(self.inside)) * self.aliasing_gain[index]
+        error = smooth.square_().mul_(self.inside)
         at_edges = cell_means(error * _gradient_energy(blur(self.grey[index, None])))
         tearing = (at_edges * (strain + MIN_STRAIN) * self.visibility[index]).sqrt_()
         peak = F.max_pool2d(match.error.square().mul_(self.inside), CELL, ceil_mode=True) - _INVISIBLE
         redrawn = self.drawn[index] * peak * (strain + MIN_DRAWN_STRAIN).sqrt() / self.detail[index]
         colour = self._colour_mismatch(index, keys, match)
-        return (tearing / MAX_TEARING).maximum(redrawn / MAX_REDRAWN).maximum(colour / MAX_COLOUR_MISMATCH)
+        shares = [tearing / MAX_TEARING, redrawn / MAX_REDRAWN, colour / MAX_COLOUR_MISMATCH, aliasing / MAX_ALIASING]
+        return torch.stack(shares).amax(0)
 
     def _colour_mismatch(self, index: int, keys: tuple[int, int], match: Match) -> Float[Tensor, "1 1 rows columns"]:
         """The flow follows luma, so it misses what differs in colour alone. Half the size is enough to see that."""

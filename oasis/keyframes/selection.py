@@ -195,7 +195,7 @@ class _Group:
         smooth = blur(errors)
         missed = errors.sub_(smooth)
         shared = cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
-        # The finest band holds aliasing, which does no harm, and the transfer corrects the coarse ones.
+        # The finest band holds aliasing, which the detector judges, and the transfer corrects the coarse ones.
         mismatch = self.weight * cell_means((smooth - blur(smooth)).square_())
         missed = cell_means(missed.square_())
         if self.fences:

@@ -1,5 +1,6 @@
 """A cell is judged by its own content, regions cover the failing cells, and no block border shows."""
 
+import math
 from dataclasses import replace
 
 import numpy as np
@@ -7,10 +8,13 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from oasis.keyframes import covering, resampling
+import oasis
+from oasis import video
+from oasis.keyframes import artefacts, covering, resampling
 from oasis.keyframes.flow import blur
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
+from oasis.redundancy.reducing import fresh_process
 
 FORMAT_4 = KeyFrameSettings(adaptive=True)
 
@@ -60,6 +64,27 @@ def test_an_occlusion_gets_a_network_that_sharpens_and_the_rest_is_transferred()
     after, computed = run(occluded(), SELF_FITTING, blur)
     worst = [F.avg_pool2d(errors[..., 96:224, 96:256].square(), 32).max() for errors in (before, after)]
     assert worst[1] < worst[0] / 3 and 0 < min(computed) < 0.5
+
+
+@pytest.mark.slow
+def test_aliasing_gets_a_network_that_invents_texture(shared, published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
+    model = oasis.load_model("realesr-general-x4v3", device="cpu").model
+    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:]
+
+    def luma(frames, settings=None):
+        outputs = fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames
+        return outputs.float().movedim(1, -1) @ torch.tensor([65.481, 128.553, 24.966]) / 255
+
+    original = luma(lq)
+
+    def tile_errors(frames):
+        return F.avg_pool2d((frames - original).square(), 32).clamp(min=9)
+
+    limit = 10 * tile_errors(luma(lq.flip(-1)).flip(-1))
+    assert (tile_errors(luma(lq, SELF_FITTING)) <= limit).all()
+    monkeypatch.setattr(artefacts, "MAX_ALIASING", math.inf)
+    assert (tile_errors(luma(lq, SELF_FITTING)) > limit).any()
 
 
 @pytest.mark.parametrize(("adaptive", "expected"), [(False, [3.035, 5.358, 3.457]), (True, [2.605, 5.088, 3.279])])
