@@ -15,7 +15,8 @@ from oasis.keyframes.resampling import PHASES, Sampler
 from oasis.keyframes.settings import KeyFrameSettings
 
 RESIDUAL_DETAIL = 0.7
-"""Downscaling and upscaling both soften an LQ frame, so this share of its detail is added once more."""
+"""Downscaling and upscaling both soften an LQ frame, so this share of its detail is added once more. With `local`,
+a network that invents texture gets less of it, because it rings at hard edges."""
 MAX_GAIN = 1.25
 """The most by which the detail of a blend is amplified."""
 LAPLACIAN_GAIN, MAX_OVERSHOOT = 0.33, 6.0
@@ -119,7 +120,8 @@ def transfer(
         gain = gain - excess
     # The gain is only for what the LQ frame does not show.
     residual = residual.addcmul_(small, 1 - gain) if isinstance(gain, Tensor) else residual.add_(small, alpha=1 - gain)
-    resampling.add_upscaled(blend, gain, _sharpened(residual, scale, RESIDUAL_DETAIL))
+    added_detail = RESIDUAL_DETAIL * (1 - invents) if settings.local else RESIDUAL_DETAIL
+    resampling.add_upscaled(blend, gain, _sharpened(residual, scale, added_detail))
 
     if not lq.is_cpu or fallback.any():
         sharpened = _sharpened(lq, scale, RESIDUAL_DETAIL + invents * FALLBACK_DETAIL)
