@@ -32,7 +32,7 @@ MAX_COLOUR_MISMATCH = 0.2
 """The limit for the energy that is missed of the colour's detail, as a share of the cell's detail."""
 MAX_ALIASING = 70.0
 """A network that invents texture turns aliasing into lines, which differ from frame to frame. This limits the missed
-energy of the finest band, times the energy that the network changes, over the amplitude of the cell's detail."""
+energy of the finest band, times the energy that the network adds, over the amplitude of the cell's detail."""
 _MIN_DETAIL = 2.0  # squared levels
 _INVISIBLE = 4.0  # squared levels
 _MAX_SHARPENING = 4.0
@@ -47,10 +47,17 @@ class ArtefactDetector:
         detail: The energy of the finest band of their luma.
         noise: The energy of the detail that the network changed in the first frame.
         floor: The energy that hides a mismatch anywhere.
+        added_detail: The energy of the detail that the network added to the first frame.
     """
 
     def __init__(
-        self, frames: Float[Tensor, "t 3 h w"], matcher: Matcher, detail: Tensor, noise: Scalar, floor: Scalar
+        self,
+        frames: Float[Tensor, "t 3 h w"],
+        matcher: Matcher,
+        detail: Tensor,
+        noise: Scalar,
+        floor: Scalar,
+        added_detail: Scalar,
     ) -> None:
         self.grey = matcher.grey
         # A black bar is no flat colour of a drawing, and its edge is no occlusion.
@@ -58,7 +65,7 @@ class ArtefactDetector:
         bars[..., *matcher.area.slices()] = 0
         self.inside = _minimum_nearby(1 - bars, 2)
         self.detail = cell_means(detail) + floor
-        self.aliasing_gain = noise / (cell_means(detail) + _MIN_DETAIL).sqrt()
+        self.aliasing_gain = added_detail / (cell_means(detail) + _MIN_DETAIL).sqrt()
         self.colour = torch.cat([blur(colour_planes(frame[None])[:, 1:]) for frame in frames])
         energy = _halved(detail)
         drawn = cell_means(outlines(energy + _halved(bars), LOCALLY_FLAT), 2) / (cell_means(energy, 2) + 0.1)

@@ -65,6 +65,7 @@ def select(
     numbers: Sequence[int],
     settings: KeyFrameSettings,
     noise_of: Callable[[int], Scalar] = lambda _: 0.0,
+    added_detail_of: Callable[[int], Scalar] = lambda _: 0.0,
 ) -> Iterator[Step]:
     """Yield a step for each of some frames of one scene, in order.
 
@@ -73,6 +74,7 @@ def select(
         numbers: The frames to decide on. The first and the last are key frames.
         settings: The settings.
         noise_of: Returns what the network removed from the key frame that was yielded last.
+        added_detail_of: Returns the energy of the detail that it added to that frame.
     """
     yield numbers[0]
     count = math.ceil((len(numbers) - 1) / MAX_INTERVAL)
@@ -82,9 +84,10 @@ def select(
         grey = grey_levels(pick(frames, (numbers[index] for index in ends)).float()).cpu()
 
     def decide(first: int, last: int, noise: Scalar) -> list[Step]:
+        added_detail = added_detail_of(numbers[first]) if settings.local else 0.0
         with plain_float32(frames.device):
             area = active_area(grey[ends.index(first) : ends.index(last) + 1])
-            group = _Group(frames, numbers[first : last + 1], area, settings, noise, is_hopeless)
+            group = _Group(frames, numbers[first : last + 1], area, settings, noise, added_detail, is_hopeless)
             return group.cheapest_steps(0, last - first)[1] if settings.local else group.steps(0, last - first)
 
     is_hopeless = False
@@ -113,6 +116,7 @@ class _Group:
         area: Box,
         settings: KeyFrameSettings,
         noise: Scalar,
+        added_detail: Scalar,
         is_hard: bool,
     ) -> None:
         self.numbers, self.settings, self.noise, self.is_hard = numbers, settings, settings.denoising * noise, is_hard
@@ -125,7 +129,9 @@ class _Group:
         self.detail = cell_means(detail) + self.floor
         self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area.slices()]) / max(settings.tolerance, 1e-9)
         self.fences = Fences(frames, self.detail[len(frames) // 2]) if settings.adaptive else None
-        self.detector = ArtefactDetector(frames, self.matcher, detail, noise, self.floor) if settings.local else None
+        self.detector = (
+            ArtefactDetector(frames, self.matcher, detail, noise, self.floor, added_detail) if settings.local else None
+        )
         self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
 
     def cheapest_steps(self, first: int, last: int) -> tuple[float, list[Step]]:

@@ -60,8 +60,10 @@ class KeyFrameStream:
         pairs = self.frames[1:], self.frames[:-1]
         repeats = map(torch.equal, *pairs) if self.frames.is_cpu else torch.eq(*pairs).flatten(1).all(1).tolist()
         distinct = [0] + [t for t, is_repeat in enumerate(repeats, 1) if not is_repeat]
-        noise_of = self._noise if with_noise else (lambda _: 0.0)
-        yield from select(self.frames, distinct, self.settings, noise_of)
+        if with_noise:
+            yield from select(self.frames, distinct, self.settings, self._noise, self._added_detail)
+        else:
+            yield from select(self.frames, distinct, self.settings)
 
     def outputs(self, steps: Iterable[Step] | None = None) -> Iterator[Output]:
         """Yield all output frames. A frame that equals the previous one gets the same tensor."""
@@ -80,6 +82,11 @@ class KeyFrameStream:
         key = self._key(number)
         with plain_float32(self.frames.device):
             return key.noise
+
+    def _added_detail(self, number: int) -> Scalar:
+        key = self._key(number)
+        with plain_float32(self.frames.device):
+            return key.added_detail
 
     def _key(self, number: int) -> KeyFrame:
         """Return a key frame, and keep it and the one that was used before it."""

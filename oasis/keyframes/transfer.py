@@ -61,6 +61,13 @@ class KeyFrame:
         return scalar(_detail(grey_levels(self.removed)).square_().mean())
 
     @cached_property
+    def added_detail(self) -> Scalar:
+        """`noise` if the output has more detail than the frame, and 0 if the network only smooths it."""
+        grey = grey_levels(torch.cat([self.lq, self.lq - self.removed]))
+        before, after = _detail(grey).square_().mean((1, 2, 3))
+        return scalar(self.noise * (after > before))
+
+    @cached_property
     def sharpness_per_detail(self) -> Float[Tensor, ""]:
         """The sharpness of the output, relative to that of the LQ frame."""
         return sharpness(self.output) / (_detail(grey_levels(self.lq)).abs_().mean() + _MIN_DETAIL)
