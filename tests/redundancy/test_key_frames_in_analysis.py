@@ -146,6 +146,17 @@ def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(h
     assert report.findings["reduced"].startswith("none")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("budget", [1e-3, 1e12])
+def test_a_larger_budget_is_advised_if_key_frames_save_nothing_on_crops(budget, workspace, tmp_path):
+    for seed in range(2):
+        noise = torch.randint(256, (4, 3, 80, 80), generator=torch.Generator().manual_seed(seed), dtype=torch.uint8)
+        video.write_clip(tmp_path / f"{seed}.mkv", F.interpolate(noise, scale_factor=4), 25)
+    report = oasis.analyze(f"{workspace}/net.py:Net", gt=tmp_path, runtime="torch", budget=budget, **SMALL)
+    assert "nothing" in report.findings["frames"]
+    assert ("--budget" in report.findings["frames"]) == (budget < 1)
+
+
 @pytest.mark.parametrize(
     ("change", "is_within"),
     [({}, True), ({"sharpness": 0.94}, False), ({"worst_tile": 13}, False), ({"lpips_change": float("nan")}, False)],

@@ -54,10 +54,12 @@ def describe_key_frames(outcome: KeyFrameOutcome, rows: pd.DataFrame, chunks: st
     """Return the line of the frames axis: key frames on the original and their controls, then the line on `chunks`."""
     parts, rows = [], rows[rows["variant"] == key_frames.NAME]
     for row in rows[rows["selection"] == IMPORTANCE].head(1).to_dict("records"):
-        if row["level"] > key_frames.MAX_COMPUTED:
+        if row["level"] <= key_frames.MAX_COMPUTED:
+            parts.append(describe_row(row) + ("" if row["within_tolerance"] else " exceed the tolerance"))
+        elif all(clip["whole"] for clip in outcome.variants[0][1]["clips"]):
             parts.append("key frames save nothing, because hardly any frame follows from its neighbours")
         else:
-            parts.append(describe_row(row) + ("" if row["within_tolerance"] else " exceed the tolerance"))
+            parts.append("key frames save nothing on these crops, but may on larger ones (raise --budget)")
     controls = rows[rows["selection"] != IMPORTANCE].to_dict("records")
     parts += [f"{key_frames.CONTROLS[row['selection']]} instead gives {describe_quality(row)}" for row in controls]
     is_analysed = not chunks.startswith("not analysed")
