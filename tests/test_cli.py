@@ -18,6 +18,7 @@ from mini_models import WAN, checkpoint, moving
 
 from oasis import cli, files, video
 from oasis.cli import main
+from oasis.cli.failures import exit_status
 from oasis.cli.options import Parser
 from oasis.cli.score import DEFAULT_MARGINS
 from oasis.model.attention import BACKENDS
@@ -512,6 +513,20 @@ for words in {wrong}: print(main(words.split()), 'torch' in sys.modules, words)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=tmp_path)
     assert done.stdout.splitlines() == [f"2 False {line}" for line in wrong]
     assert len(done.stderr.splitlines()) == len(wrong)
+
+
+def test_a_log_file_has_each_line_while_the_command_runs(tmp_path, monkeypatch):
+    log = tmp_path / "log"
+    seen = []
+
+    def command():
+        sys.stdout.write("plan\n")
+        seen.append(log.read_text())
+
+    with log.open("w") as stream, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", stream)
+        assert exit_status(command) == 0
+    assert seen == ["plan\n"]
 
 
 def test_an_output_that_nobody_named_lies_beside_its_input(world, tmp_path):

@@ -33,6 +33,7 @@ def exit_status(run: Callable[[], int | None]) -> int:
     """
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # file names need not be UTF-8
+        sys.stdout.reconfigure(line_buffering=True)  # a log file shows the plan before a long run, not after it
     with warnings.catch_warnings():
         warnings.showwarning = functools.partial(_print_warning, set())
         try:
