@@ -175,6 +175,10 @@ def draw_speed(clips: pd.DataFrame) -> Figure:
     }
     page = Figure(figsize=(charts.WIDTH, 0.55 * len(totals) + 0.9), layout="constrained")
     axes = page.subplots()
+    has_key_frames = totals["computed"] < totals["frames"]
+    clips = clips[clips["network"].map(has_key_frames)]
+    totals["every_frame_seconds"] = totals["every_frame_seconds"].where(has_key_frames, totals["key_frames_seconds"])
+    totals["key_frames_seconds"] = totals["key_frames_seconds"].where(has_key_frames)
     for name, (label, offset, colour, text_colour) in steps.items():
         speeds = totals["original_seconds"] / totals[f"{name}_seconds"]
         bars = axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)

@@ -102,11 +102,6 @@ PARTS = {
             "the warping error scores three of the nine pairs",
         ),
     ),
-    "reds4-bi": replace(
-        _REDS4,
-        outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
-        caveats=(*_REDS4.caveats, "BasicVSR++ is a lossy output from there, which saw the whole clip"),
-    ),
     "reds4-real": replace(_REDS4, dataset="reds4-real", inputs="real"),
     "reds4-015": Part(
         dataset="reds4-bi+015",
@@ -159,9 +154,15 @@ PARTS = {
         ),
     ),
 }
+_REDS4_BI = replace(
+    _REDS4,
+    outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
+    caveats=(*_REDS4.caveats, "BasicVSR++ is a lossy output from there, which saw the whole clip"),
+)
 SMALLER_PARTS = {
+    "reds4-bi": _REDS4_BI,
     "reds4-011": replace(
-        PARTS["reds4-bi"],
+        _REDS4_BI,
         dataset="reds4-bi+011",
         networks=("bicubic", "rlfn", "realesr-general-x4v3", "basicvsr-reds4", "tiny-routed"),
         limit=8,

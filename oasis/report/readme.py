@@ -16,8 +16,10 @@ from oasis.report.board.scored_dataset import REDUCED
 from oasis.report.escaping import escape_markdown
 
 BLOCK = re.compile(r"(<!-- generated: ([^\n]+) -->\n).*?(<!-- end -->)", re.DOTALL)
-"""A generated table: "speed", or columns of the leaderboard such as "videolq:niqe reds4-bi:time"."""
+"""A generated table: columns of the leaderboard such as "videolq:niqe reds4-bi:time". After the word "speed", it shows
+how the reduced copies change them."""
 REAL_FOOTAGE = "videolq"
+SPEED_COLUMNS = [f"{REAL_FOOTAGE}:{key}" for key in ("time", "niqe", "clipiqa")]
 
 
 def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
@@ -33,7 +35,11 @@ def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
     text = path.read_text(encoding="utf-8") if path.is_file() and (stored / "key_frames.csv").is_file() else ""
 
     def regenerate(block: re.Match[str]) -> str:
-        table = _speed_table(rows, stored) if block[2] == "speed" else _short_leaderboard(rows, block[2].split())
+        names = block[2].split()
+        if names[:1] == ["speed"]:
+            table = _speed_table(rows, stored, names[1:] or SPEED_COLUMNS)
+        else:
+            table = _short_leaderboard(rows, names)
         return f"{block[1]}\n{table}\n\n{block[3]}"
 
     current = BLOCK.sub(regenerate, text)
@@ -70,21 +76,32 @@ def _unranked(cell: Cell) -> str:
     return escape_markdown(cell.text) + (BUSY if cell.sign == BUSY else "")
 
 
-def _speed_table(rows: Rows, stored: Path) -> str:
-    """Return the networks whose reduced copies are both in the atlas, on Vid4, and in the leaderboard's VideoLQ."""
-    seconds, niqe, clipiqa = (_column(rows, f"{REAL_FOOTAGE}:{key}")[1] for key in ("time", "niqe", "clipiqa"))
+def _speed_table(rows: Rows, stored: Path, names: list[str]) -> str:
+    """Return the networks whose reduced copies are both in the atlas, on Vid4, and in some leaderboard columns."""
+    headings = ["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓"]
+    columns = {}
+    for name in names:
+        heading, columns[name] = _column(rows, name)
+        dataset, _, key = name.partition(":")
+        headings.append(escape_markdown(datasets.title(dataset) if key == "time" else heading))
     lines = []
-    for name, clips in key_frame_rows(stored)[0].groupby("network", sort=False):
-        network, copy = str(name), f"{name}{REDUCED}"
-        if {network, copy} <= seconds.keys() & niqe.keys() & clipiqa.keys():
-            psnr, lpips = ((clips[f"key_frames_{key}"] - clips[f"original_{key}"]).mean() for key in ("psnr", "lpips"))
-            on_vid4 = clips["original_seconds"].sum() / clips["key_frames_seconds"].sum()
-            on_footage = seconds[network].value / seconds[copy].value
-            changes = (f"{cells[copy].value - cells[network].value:+z.3f}" for cells in (niqe, clipiqa))
-            vid4 = f"**{on_vid4:.1f}x**", f"{psnr:+.2f} dB", f"{lpips:+.3f}"
-            lines.append([_title(rows, network), *vid4, f"**{on_footage:.1f}x**", *changes])
-    headings = ["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓", "Real footage (VideoLQ)", "NIQE ↓", "CLIP-IQA ↑"]
+    for network, clips in key_frame_rows(stored)[0].groupby("network", sort=False):
+        original, copy = str(network), f"{network}{REDUCED}"
+        if all(original in cells and copy in cells for cells in columns.values()):
+            seconds = clips["original_seconds"].sum(), clips["key_frames_seconds"].sum()
+            line = [_title(rows, original), _change("time", *seconds)]
+            for key in ("psnr", "lpips"):
+                line.append(_change(key, clips[f"original_{key}"].mean(), clips[f"key_frames_{key}"].mean()))
+            for name, cells in columns.items():
+                line.append(_change(name.partition(":")[2], cells[original].value, cells[copy].value))
+            lines.append(line)
     return markdown_table(headings, lines, "lr")
+
+
+def _change(key: str, before: float, after: float) -> str:
+    if key == "time":
+        return f"**{before / after:.1f}x**"
+    return f"{after - before:+z.2f} dB" if key == "psnr" else f"{after - before:+z.3f}"
 
 
 def _title(rows: Rows, method: str) -> str:

@@ -25,8 +25,10 @@ def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(publishe
     for path in ("data/011.mkv", "data/testsets/vid4/city.mkv"):
         video.write_clip(path, moving(1, 192, 256).expand(6, -1, -1, -1), 25)
     small = {"files": {"REDS4/GT/011.mkv": "011.mkv"}, "networks": ["rlfn"], "metrics": "psnr", "outputs": {}}
-    parts = {name: replace(board_of_parts.PARTS[name], **small) for name in ("reds4-bi", "reds4-real")}
+    known = board_of_parts.PARTS | board_of_parts.SMALLER_PARTS
+    parts = {name: replace(known[name], **small) for name in ("reds4-bi", "reds4-real")}
     monkeypatch.setattr(board_of_parts, "PARTS", parts)
+    monkeypatch.setattr(board_of_parts, "SMALLER_PARTS", {})
     analysed = []
 
     def analyse(commands):

@@ -70,6 +70,12 @@ def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path)
     assert table_rows(text) == ["| Two | 5.00 | 21.00 | 9.00 s |", "| One | 6.00 | 30.50 | 3.00 s |"]
 
 
+def test_the_speed_table_shows_the_change_of_the_named_columns(reports: Path) -> None:
+    (reports.parent / "README.md").write_text(README.replace("speed", "speed own-set:psnr videolq:time"))
+    (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
+    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | -0.50 dB | **1.5x** |"]
+
+
 @pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
 def test_a_column_without_rows_is_refused(column: str, reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (reports.parent / "README.md").write_text(README.replace("speed", column))
@@ -88,5 +94,5 @@ def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> 
     page = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))["page_text"](stored)
     committed = (ROOT / "reports" / "redundancy.md").read_text(encoding="utf-8")
     (line,) = (line for line in page.splitlines() if "| 035 | 20, 48x64 |" in line)
-    assert line.endswith("| 1.50x | 1.25x | 1.10x | 50 % | +2.0 % | 0.060 | 90 % |")
+    assert line.endswith("| 1.50x | 1.25x | 50 % | +2.0 % | 0.060 |")
     assert page.partition("**Vid4 is not")[0] == committed.partition("**Vid4 is not")[0]
