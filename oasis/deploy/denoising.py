@@ -108,6 +108,19 @@ def _down(image: Tensor, factor: int) -> Tensor:
 
 
 def _up(coarse: Tensor, like: Tensor) -> Tensor:
-    """Enlarge each channel as an image of its own: OpenVINO would pad three channels to eight, at thrice the time."""
-    planes = F.interpolate(coarse.reshape(-1, 1, *coarse.shape[2:]), like.shape[2:], mode="bilinear")
-    return planes.reshape(like.shape[0], -1, *like.shape[2:])
+    """Enlarge as `F.interpolate` does bilinearly. In OpenVINO, that would take twice as long as all other steps."""
+    return _interpolate(_interpolate(coarse, 3, like.shape[3]), 2, like.shape[2])
+
+
+def _interpolate(image: Tensor, dim: int, length: int) -> Tensor:
+    """Mix the nearest even and odd line for each new one. Positions are integers, which half precision leaves exact."""
+    count = image.shape[dim]
+    lines = torch.arange(count, device=image.device)
+    centres = 2 * torch.arange(length, device=image.device) + 1
+    after = (centres * count + length) // (2 * length)
+    even = (after - after % 2).minimum(lines[-1:])
+    odd = (after + after % 2 - 1).maximum(lines[:1]).minimum(lines[-1:])
+    is_odd = image.new_tensor([0, 1]).index_select(0, lines % 2)
+    weights = F.interpolate(is_odd.view(1, 1, 1, -1), (1, length), mode="bilinear").transpose(3, dim)
+    first = image.index_select(dim, even)
+    return first + (image.index_select(dim, odd) - first) * weights

@@ -5,8 +5,10 @@ from dataclasses import replace
 import onnx_rules
 import pytest
 import torch
+import torch.nn.functional as F
 from torch import nn
 
+from oasis.deploy import denoising
 from oasis.deploy.denoising import NoiseFilter
 from oasis.deploy.export import export_graph
 from oasis.deploy.runtime import Session
@@ -70,3 +72,11 @@ def test_both_runtimes_compute_it_at_any_size(fitted, size, onnxruntime):
     for output in (Session(graph)(image)[0], other):
         torch.testing.assert_close(output, fitted.apply(image), atol=1e-5, rtol=0)
     assert "Cast" not in onnx_rules.operators(graph)
+
+
+@pytest.mark.parametrize("coarse", [(1, 2), (3, 4), (12, 7)])
+@pytest.mark.parametrize("size", [(12, 8), (23, 25), (48, 28)])
+def test_enlarging_is_bilinear_interpolation(coarse, size):
+    image = torch.rand(2, 3, *coarse, generator=torch.Generator().manual_seed(0))
+    expected = F.interpolate(image, size, mode="bilinear")
+    torch.testing.assert_close(denoising._up(image, expected), expected)
