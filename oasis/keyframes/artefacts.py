@@ -8,14 +8,16 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis.keyframes.device import Scalar
-from oasis.keyframes.flow import blur, enlarge, halve, warp
+from oasis.keyframes.cells import cell_means, halved
+from oasis.keyframes.device import Scalar, pick
+from oasis.keyframes.flow import blur, enlarge
 from oasis.keyframes.matching import Match, Matcher, colour_planes
 from oasis.keyframes.transfer import INVENTED
 from oasis.video.regions import CELL
 
 MAX_TEARING = 6.0
-"""The limit for a cell's mismatch at edges, times the strain of the flow, times how much the network sharpens."""
+"""Without `local_gain`, the limit for a cell's mismatch at edges, times the strain of the flow, times how much the
+network sharpens."""
 TEXTURE = 10.0
 """Texture of so many squared levels all around a cell masks as much again of that mismatch's energy."""
 MIN_STRAIN, MIN_DRAWN_STRAIN = 0.02, 0.005
@@ -31,8 +33,8 @@ INEXACT = 3.0
 MAX_COLOUR_MISMATCH = 0.2
 """The limit for the energy that is missed of the colour's detail, as a share of the cell's detail."""
 MAX_ALIASING = 70.0
-"""A network that invents texture turns aliasing into lines, which differ from frame to frame. This limits the missed
-energy of the finest band, times the energy that the network adds, over the amplitude of the cell's detail."""
+"""A network that invents texture turns aliasing into lines, which differ from frame to frame. Without `local_gain`,
+this limits the missed energy of the finest band, times the energy that the network adds, over the cell's amplitude."""
 _MIN_DETAIL = 2.0  # squared levels
 _INVISIBLE = 4.0  # squared levels
 _MAX_SHARPENING = 4.0
@@ -47,7 +49,8 @@ class ArtefactDetector:
         detail: The energy of the finest band of their luma.
         noise: The energy of the detail that the network changed in the first frame.
         floor: The energy that hides a mismatch anywhere.
-        added_detail: The energy of the detail that the network added to the first frame.
+        added_detail: The energy of the detail that the network added to the first frame. With None, tearing and
+            aliasing are left to `Amplification`.
     """
 
     def __init__(
@@ -57,7 +60,7 @@ class ArtefactDetector:
         detail: Tensor,
         noise: Scalar,
         floor: Scalar,
-        added_detail: Scalar,
+        added_detail: Scalar | None,
     ) -> None:
         self.grey = matcher.grey
         # A black bar is no flat colour of a drawing, and its edge is no occlusion.
@@ -65,42 +68,39 @@ class ArtefactDetector:
         bars[..., *matcher.area.slices()] = 0
         self.inside = _minimum_nearby(1 - bars, 2)
         self.detail = cell_means(detail) + floor
-        self.aliasing_gain = added_detail / (cell_means(detail) + _MIN_DETAIL).sqrt()
         self.colour = torch.cat([blur(colour_planes(frame[None])[:, 1:]) for frame in frames])
-        energy = _halved(detail)
-        drawn = cell_means(outlines(energy + _halved(bars), LOCALLY_FLAT), 2) / (cell_means(energy, 2) + 0.1)
+        energy = halved(detail)
+        drawn = cell_means(outlines(energy + halved(bars), LOCALLY_FLAT), 2) / (cell_means(energy, 2) + 0.1)
         self.drawn = drawn_degree(drawn) / (1 + INEXACT * noise / (noise + INVENTED))
-        sharpening = (noise / (detail[0].mean() + 1)).clamp(max=_MAX_SHARPENING)
-        self.visibility = sharpening / (1 + cell_means(_minimum_nearby(blur(energy), 3), 2) / TEXTURE)
+        self.aliasing_gain: Tensor | None = None
+        if added_detail is not None:
+            self.aliasing_gain = added_detail / (cell_means(detail) + _MIN_DETAIL).sqrt()
+            sharpening = (noise / (detail[0].mean() + 1)).clamp(max=_MAX_SHARPENING)
+            self.visibility = sharpening / (1 + cell_means(_minimum_nearby(blur(energy), 3), 2) / TEXTURE)
 
     def risk(self, index: int, keys: tuple[int, int], match: Match) -> Float[Tensor, "1 1 rows columns"]:
         """Return the largest share of a limit that each cell of a frame uses."""
         # Where one thing moves in front of another or changes its shape, the flow tears or stretches.
-        strain = cell_means(_blended(_gradient_energy(match.flows).clamp_(max=1), match.share) * self.inside)
-        smooth = blur(match.error)
-        aliasing = cell_means((match.error - smooth).square_().mul_(self.inside)) * self.aliasing_gain[index]
-        error = smooth.square_().mul_(self.inside)
-        at_edges = cell_means(error * _gradient_energy(blur(self.grey[index, None])))
-        tearing = (at_edges * (strain + MIN_STRAIN) * self.visibility[index]).sqrt_()
+        first, second = _gradient_energy(match.flows).clamp_(max=1).split(1)
+        strain = cell_means(second.lerp(first, match.share) * self.inside)
         peak = F.max_pool2d(match.error.square().mul_(self.inside), CELL, ceil_mode=True) - _INVISIBLE
         redrawn = self.drawn[index] * peak * (strain + MIN_DRAWN_STRAIN).sqrt() / self.detail[index]
-        colour = self._colour_mismatch(index, keys, match)
-        shares = [tearing / MAX_TEARING, redrawn / MAX_REDRAWN, colour / MAX_COLOUR_MISMATCH, aliasing / MAX_ALIASING]
+        shares = [redrawn / MAX_REDRAWN, self._colour_mismatch(index, keys, match) / MAX_COLOUR_MISMATCH]
+        if self.aliasing_gain is not None:
+            smooth = blur(match.error)
+            aliasing = cell_means((match.error - smooth).square_().mul_(self.inside)) * self.aliasing_gain[index]
+            at_edges = cell_means(smooth.square_().mul_(self.inside) * _gradient_energy(blur(self.grey[index, None])))
+            tearing = (at_edges * (strain + MIN_STRAIN) * self.visibility[index]).sqrt_()
+            shares += [tearing / MAX_TEARING, aliasing / MAX_ALIASING]
         return torch.stack(shares).amax(0)
 
     def _colour_mismatch(self, index: int, keys: tuple[int, int], match: Match) -> Float[Tensor, "1 1 rows columns"]:
         """The flow follows luma, so it misses what differs in colour alone. Half the size is enough to see that."""
-        flows = _halved(match.flows) / 2
-        wanted = enlarge(self.colour[index, None], flows.shape[2:])
-        blend = _blended(warp(torch.stack([self.colour[key] for key in keys]), flows), _halved(match.share))
+        blend = match.follow_at_half_size(pick(self.colour, keys))
+        wanted = enlarge(self.colour[index, None], blend.shape[2:])
         planes = torch.cat([wanted, wanted - blend])
         detail, missed = cell_means((planes - blur(planes)).square_().sum(1, keepdim=True), 2).split(1)
         return missed / (detail + self.detail[index])
-
-
-def cell_means(values: Float[Tensor, "n 1 h w"], step: int = 1) -> Float[Tensor, "n 1 rows columns"]:
-    """Return the mean of each cell, from one value for every `step` pixels in both directions."""
-    return F.avg_pool2d(values, CELL // step, ceil_mode=True)
 
 
 def outlines(energy: Float[Tensor, "n 1 h w"], flat: float = FLAT) -> Float[Tensor, "n 1 h w"]:
@@ -126,13 +126,3 @@ def _gradient_energy(planes: Float[Tensor, "n c h w"]) -> Float[Tensor, "n 1 h w
     energy = F.pad(planes.diff(dim=2).square_(), (0, 0, 0, 1))
     energy[..., :-1] += planes.diff(dim=3).square_()
     return energy.sum(1, keepdim=True)
-
-
-def _halved(planes: Tensor) -> Tensor:
-    """Unlike `halve`, keep an odd last row or column, which can be a cell of its own."""
-    rows, columns = (side % 2 for side in planes.shape[2:])
-    return halve(F.pad(planes, (0, columns, 0, rows), mode="replicate") if rows or columns else planes)
-
-
-def _blended(pair: Tensor, share: Tensor) -> Tensor:
-    return pair[1:].lerp(pair[:1], share)

@@ -10,10 +10,11 @@ OVERHEAD, SLOWDOWN = 6, 1.1
 _HEIGHTS = np.array([1, 2, 3, 4, 5, 6, 8, 10, 12, 15, 18, 22, 27, 34, 44, 60])
 
 
-def cover(cells: Bool[np.ndarray, "rows columns"], height: int, width: int, context: int) -> list[Box]:
+def cover(cells: Bool[np.ndarray, "rows columns"], height: int, width: int, context: int, call: float = 0) -> list[Box]:
     """Return boxes around all true cells, in pixels. The network sees `context` more pixels on each side.
 
     Dynamic programming cuts the frame into horizontal bands. A band is cut wherever a gap costs more than a new box.
+    Each box costs as much as `call` more cells.
     """
     if not cells.any():
         return []
@@ -26,7 +27,7 @@ def cover(cells: Bool[np.ndarray, "rows columns"], height: int, width: int, cont
     gaps = columns - np.pad(last_used[..., :-1], ((0, 0), (0, 0), (1, 0)), constant_values=-np.inf)
     column_cost = SLOWDOWN * (bottoms - tops + 2 * context / CELL)[..., None]
     extending = gaps * column_cost
-    starting = OVERHEAD + (1 + 2 * context / CELL) * column_cost
+    starting = OVERHEAD + call + (1 + 2 * context / CELL) * column_cost
     band_costs = (np.minimum(extending, starting) * is_used).sum(2)
 
     totals = np.zeros(len(above))
@@ -45,7 +46,7 @@ def cover(cells: Bool[np.ndarray, "rows columns"], height: int, width: int, cont
     return boxes
 
 
-def cost(crops: list[Box], height: int, width: int) -> float:
+def cost(crops: list[Box], height: int, width: int, call: float = 0) -> float:
     """Return the estimated time of the network on some crops, as a share of that of the whole frame."""
     pixels = sum(crop.area for crop in crops)
-    return (OVERHEAD * CELL**2 * len(crops) + SLOWDOWN * pixels) / (height * width)
+    return ((OVERHEAD + call) * CELL**2 * len(crops) + SLOWDOWN * pixels) / (height * width)

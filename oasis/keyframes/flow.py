@@ -17,6 +17,8 @@ ITERATIONS = (1, 1, 2)
 """At full size, at half size, and at all coarser levels."""
 PRIOR = 1.0
 """Where the squared gradient is below this many squared levels, the flow is that of the surroundings."""
+_SMALL = 100
+"""Up to this side, two matrix products resample faster than many small operations."""
 
 
 class Level(NamedTuple):
@@ -46,8 +48,33 @@ def window_means(images: Float[Tensor, "n c h w"]) -> Float[Tensor, "n c rows co
     return blur(halve(images))
 
 
+def _wide_means(images: Float[Tensor, "n c h w"]) -> Float[Tensor, "n c rows columns"]:
+    """Return `blur(window_means(images))`."""
+    if max(images.shape[2:]) > _SMALL:
+        return blur(window_means(images))
+    rows, columns = (_averaging(side, images.device) for side in images.shape[2:])
+    return rows.T @ (images @ columns)
+
+
+@functools.lru_cache(maxsize=64)
+@torch.inference_mode(False)
+def _averaging(length: int, device: torch.device) -> Float[Tensor, "length half"]:
+    impulses = torch.eye(length, dtype=torch.float32, device=device)[:, None, None].expand(-1, 1, 2, -1)
+    return blur(window_means(impulses))[:, 0, 0]
+
+
+@functools.lru_cache(maxsize=64)
+@torch.inference_mode(False)
+def _enlarging(length: int, new_length: int, device: torch.device) -> Float[Tensor, "length new_length"]:
+    impulses = torch.eye(length, dtype=torch.float32, device=device)[None, None]
+    return F.interpolate(impulses, (length, new_length), mode="bilinear")[0, 0]
+
+
 def enlarge(images: Float[Tensor, "n c rows columns"], size: Sequence[int]) -> Float[Tensor, "n c h w"]:
     """Interpolate linearly to a height and width."""
+    if max(size) <= _SMALL:
+        rows, columns = (_enlarging(old, new, images.device) for old, new in zip(images.shape[2:], size, strict=True))
+        return rows.T @ (images @ columns)
     return F.interpolate(images, tuple(size), mode="bilinear")
 
 
@@ -60,7 +87,7 @@ def pyramid(grey: Float[Tensor, "n 1 h w"]) -> list[Level]:
         differences = padded[..., 1:-1, 2:] - padded[..., 1:-1, :-2], padded[..., 2:, 1:-1] - padded[..., :-2, 1:-1]
         gradient = torch.cat(differences, 1).mul_(0.5)
         products = torch.cat([gradient.square(), gradient[:, :1] * gradient[:, 1:]], 1)
-        xx, yy, xy = blur(window_means(products)).unbind(1)
+        xx, yy, xy = _wide_means(products).unbind(1)
         xx, yy = xx + PRIOR, yy + PRIOR
         inverse = torch.stack([yy, -xy, -xy, xx], 1) / (xx * yy - xy * xy)[:, None]
         levels.append(Level(grey, gradient, inverse.unflatten(1, (2, 2))))
@@ -80,7 +107,7 @@ def estimate_flow(levels: Sequence[Level], frames: Sequence[int], keys: Sequence
             flow = enlarge(coarse, image.shape[2:])
             target = image - warp(key, flow, outside=image)
             target.addcmul_(gradient[:, :1], flow[:, :1]).addcmul_(gradient[:, 1:], flow[:, 1:])
-            sums = blur(window_means(gradient * target)).add_(blur(coarse), alpha=PRIOR)
+            sums = _wide_means(gradient * target).add_(blur(coarse), alpha=PRIOR)
             coarse = torch.addcmul(inverse[:, 0] * sums[:, :1], inverse[:, 1], sums[:, 1:])
     return enlarge(coarse, levels[0].image.shape[2:])
 

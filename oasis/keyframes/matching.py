@@ -1,6 +1,8 @@
 """Match LQ frames to the key frames on both sides of them. The network's outputs are not needed for that."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
@@ -10,6 +12,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes import flow as optical_flow
+from oasis.keyframes.cells import halved
 from oasis.keyframes.device import Scalar, pick
 from oasis.keyframes.flow import enlarge, window_means
 from oasis.video.regions import Box
@@ -25,18 +28,31 @@ _LUMA = (0.299, 0.587, 0.114)
 _CHROMA_WEIGHT = 0.6
 
 
-class Match(NamedTuple):
+@dataclass(frozen=True)
+class Match:
     """How one frame follows from two key frames.
 
     Attributes:
         flows: Where each pixel lies in each key frame.
         share: The weight of the first key frame.
         error: What their blend misses, in grey levels.
+        key_errors: What each of them misses alone.
     """
 
     flows: Float[Tensor, "2 2 h w"]
     share: Float[Tensor, "1 1 h w"]
     error: Float[Tensor, "1 1 h w"]
+    key_errors: tuple[Float[Tensor, "1 h w"], Float[Tensor, "1 h w"]]
+
+    def follow_at_half_size(self, planes: Float[Tensor, "2 c y x"]) -> Float[Tensor, "1 c rows columns"]:
+        """Warp and blend planes of the two key frames, of any size, into half of the frame's size."""
+        flows, share = self._at_half_size
+        warped = optical_flow.warp(planes, flows)
+        return warped[1:].lerp(warped[:1], share)
+
+    @cached_property
+    def _at_half_size(self) -> tuple[Float[Tensor, "2 2 rows columns"], Float[Tensor, "1 1 rows columns"]]:
+        return halved(self.flows) / 2, halved(self.share)
 
 
 class _Warped(NamedTuple):
@@ -98,7 +114,8 @@ class Matcher:
             first, second = (self._warped[number, key] for key in keys)
             share = (second.energy + (FLOOR + noise)) / (first.energy + second.energy + 2 * (FLOOR + noise))
             share = enlarge(share[None], self.grey.shape[2:])
-            matches.append(Match(torch.stack([first.flow, second.flow]), share, second.error.lerp(first.error, share)))
+            flows = torch.stack([first.flow, second.flow])
+            matches.append(Match(flows, share, second.error.lerp(first.error, share), (first.error, second.error)))
         return matches
 
     def _extended(self, flow: Float[Tensor, "n 2 rows columns"]) -> Float[Tensor, "n 2 h w"]:

@@ -147,6 +147,9 @@ class Sampler:
         self._taps[1:3].fill_(0.5 - _OUTER_TAP)
         self._warped = self._planes.new_empty(scale * size[0], scale * size[1], 3)
         self._rows = width * torch.arange(scale, dtype=torch.int32, device=device)[:, None]
+        ramps = _linear_taps(scale, device)[::2, None].expand(2, scale, scale)
+        self._fades = torch.cat([ramps, ramps.mT]).repeat_interleave(3, dim=2).flatten(1)
+        self._kept = 1 - self._fades.sum(0)
 
     def load(self, frame: Float[Tensor, "y x 3"]) -> None:
         """Take another frame; the memory is reused."""
@@ -167,7 +170,7 @@ class Sampler:
         Without `out`, the next call overwrites the result.
         """
         out = self._warped if out is None else out
-        self._copy(self._corners(steps)[:, None] + self._rows, out.view(-1, 3 * self.scale))
+        self._copy(self._corners(self._origins + steps.int())[:, None] + self._rows, out.view(-1, 3 * self.scale))
         return out
 
     def join_blocks(self, steps: Float[Tensor, "2 h w"], warped: Float[Tensor, "y x 3"]) -> None:
@@ -177,26 +180,25 @@ class Sampler:
         """
         scale, width = self.scale, steps.shape[2]
         padded = F.pad(steps, (1, 1, 1, 1), mode="replicate")
-        beside = torch.stack([padded[:, 1:-1, :-2], padded[:, 1:-1, 2:], padded[:, :-2, 1:-1], padded[:, 2:, 1:-1]])
-        is_torn = ((beside - steps).abs_().amax((0, 1)) >= PHASES).flatten()
+        jumps = padded[:, 1:-1].diff(dim=2).abs_(), padded[..., 1:-1].diff(dim=1).abs_()
+        across, down = (torch.maximum(*jump) for jump in jumps)
+        largest = torch.maximum(across[:, :-1], across[:, 1:]).clamp_(min=torch.maximum(down[:-1], down[1:]))
+        is_torn = (largest >= PHASES).flatten()
         # Finding the torn blocks would stall other devices, so they blend the intact ones with themselves.
         chosen = is_torn.nonzero()[:, 0] if steps.is_cpu else torch.arange(len(is_torn), device=steps.device)
+        beside = torch.stack([padded[:, 1:-1, :-2], padded[:, 1:-1, 2:], padded[:, :-2, 1:-1], padded[:, 2:, 1:-1]])
         beside = beside if steps.is_cpu else beside.where(is_torn.view(-1, width), steps)
-        ramps = _linear_taps(scale, steps.device)[::2, None].expand(2, scale, scale)
-        weights = torch.cat([ramps, ramps.mT]).repeat_interleave(3, dim=2).flatten(1)
         for pixels in chosen.split(len(is_torn) // 3 + 1):  # bounds the memory
             runs = _block_rows(pixels[:, None], width, scale)
             blocks = warped.view(-1, 3 * scale).index_select(0, runs).view(-1, 3 * scale**2)
-            blocks *= 1 - weights.sum(0)
-            for corners, weight in zip(self._corners(beside, pixels), weights, strict=True):
+            blocks *= self._kept
+            origins, offsets = (values.flatten(-2)[..., pixels, None] for values in (self._origins, beside))
+            for corners, weight in zip(self._corners(origins + offsets.int()), self._fades, strict=True):
                 blocks.addcmul_(self._copy(corners + self._rows.T).view_as(blocks), weight)
             warped.view(-1, 3 * scale).index_copy_(0, runs, blocks.view(-1, 3 * scale))
 
-    def _corners(self, steps: Float[Tensor, "... 2 h w"], pixels: Int[Tensor, "n"] | None = None) -> Tensor:
-        """Return where the source of each block starts in the planes, or a column of that for some LQ pixels."""
-        positions = self._origins + steps.int()
-        if pixels is not None:
-            positions = positions.flatten(-2)[..., pixels, None]
+    def _corners(self, positions: Int[Tensor, "... 2 h w"]) -> Int[Tensor, "... h w"]:
+        """Return where the blocks at some positions (x, y), counted in phases, start in the planes."""
         x, y = torch.minimum(positions, self._last).clamp_(min=PHASES).unbind(-3)
         height, width = self._planes.shape[2:4]
         return ((PHASES * (y & 1) + (x & 1)) * height + (y >> 1)) * width + (x >> 1)

@@ -16,12 +16,15 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.keyframes import covering
-from oasis.keyframes.artefacts import ArtefactDetector, cell_means, drawn_degree, outlines
-from oasis.keyframes.device import Scalar, pick, plain_float32
+from oasis.keyframes.amplification import Amplification
+from oasis.keyframes.artefacts import ArtefactDetector, drawn_degree, outlines
+from oasis.keyframes.cells import cell_means
+from oasis.keyframes.device import pick, plain_float32
 from oasis.keyframes.fences import Fences
 from oasis.keyframes.flow import blur, halve
 from oasis.keyframes.matching import Match, Matcher, active_area, grey_levels
 from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.transfer import KeyFrame
 from oasis.video.regions import CELL, Box, boxes_to_compute
 
 MAX_INTERVAL = 8
@@ -40,6 +43,10 @@ CONTEXT, MIN_CONTEXT = 8, 32
 """LQ pixels that the network sees around a region, and at least in all."""
 MAX_FRAME_COST = 0.7
 """With `local`, regions that cost more than this share make a key frame: the transfer takes time too."""
+MATCHING_SHARE = 0.4
+"""Matching a frame takes this share of the settings' `overhead`, and transferring it takes the rest."""
+CALL_CELLS = 30
+"""Calling the network on a region and blending it in takes as long as the overhead of so many cells."""
 REGION_OVERHEAD, REGION_SLOWDOWN = 3000, 1.3
 """Without `local`, a region counts as so many LQ pixels of a whole frame, and this many for each of its own."""
 MAX_REGION_COST = 0.6
@@ -64,8 +71,7 @@ def select(
     frames: Float[Tensor, "t 3 h w"],
     numbers: Sequence[int],
     settings: KeyFrameSettings,
-    noise_of: Callable[[int], Scalar] = lambda _: 0.0,
-    added_detail_of: Callable[[int], Scalar] = lambda _: 0.0,
+    key_frame: Callable[[int], KeyFrame] | None = None,
 ) -> Iterator[Step]:
     """Yield a step for each of some frames of one scene, in order.
 
@@ -73,8 +79,8 @@ def select(
         frames: RGB in [-1, 1].
         numbers: The frames to decide on. The first and the last are key frames.
         settings: The settings.
-        noise_of: Returns what the network removed from the key frame that was yielded last.
-        added_detail_of: Returns the energy of the detail that it added to that frame.
+        key_frame: Runs the network on a frame. It is asked for the key frame that was yielded last, and for the next
+            one that is certain. Without it, the steps follow from the LQ frames alone.
     """
     yield numbers[0]
     count = math.ceil((len(numbers) - 1) / MAX_INTERVAL)
@@ -83,22 +89,21 @@ def select(
     with plain_float32(frames.device):  # one read shows the black bars of all groups
         grey = grey_levels(pick(frames, (numbers[index] for index in ends)).float()).cpu()
 
-    def decide(first: int, last: int, noise: Scalar) -> list[Step]:
-        added_detail = added_detail_of(numbers[first]) if settings.local else 0.0
+    def decide(first: int, last: int) -> tuple[list[Step], bool]:
+        known = [first, last] if settings.local_gain and last in bounds else [first]
+        keys = [key_frame(numbers[index]) for index in known] if key_frame else []
         with plain_float32(frames.device):
             area = active_area(grey[ends.index(first) : ends.index(last) + 1])
-            group = _Group(frames, numbers[first : last + 1], area, settings, noise, added_detail, is_hopeless)
-            return group.cheapest_steps(0, last - first)[1] if settings.local else group.steps(0, last - first)
+            return _Group(frames, numbers[first : last + 1], area, settings, keys, is_hopeless).decide()
 
     is_hopeless = False
     for first, last in itertools.pairwise(bounds):
         steps: list[Step] = list(numbers[first + 1 : last + 1])
-        if len(steps) > 1 and min(frames.shape[2:]) >= MIN_SIDE:
-            noise = noise_of(numbers[first])
-            # Where nothing could be skipped, one frame is tried before all are.
-            if not is_hopeless or isinstance(decide(first, first + 2, noise)[0], Transferred):
-                steps = decide(first, last, noise)
-        is_hopeless = all(isinstance(step, int) for step in steps)
+        saves_time = False
+        # Where no time could be saved, one frame is tried before all are.
+        if len(steps) > 1 and min(frames.shape[2:]) >= MIN_SIDE and (not is_hopeless or decide(first, first + 2)[1]):
+            steps, saves_time = decide(first, last)
+        is_hopeless = not saves_time
         yield from steps
 
 
@@ -106,7 +111,8 @@ class _Group:
     """Frames between two key frames, which get further key frames by bisection.
 
     A CPU measures a frame when a decision needs it. Other devices are read at most twice: for the whole group, and
-    then for all of its parts; or once for both, with `is_hard`.
+    then for all of its parts; or once for both, with `is_hard`. `keys` has the first frame, or both ends, as far as
+    the network has run on them.
     """
 
     def __init__(
@@ -115,10 +121,10 @@ class _Group:
         numbers: Sequence[int],
         area: Box,
         settings: KeyFrameSettings,
-        noise: Scalar,
-        added_detail: Scalar,
+        keys: Sequence[KeyFrame],
         is_hard: bool,
     ) -> None:
+        noise = keys[0].noise if keys else 0.0
         self.numbers, self.settings, self.noise, self.is_hard = numbers, settings, settings.denoising * noise, is_hard
         frames = pick(frames, numbers).float()
         self.matcher, self.size = Matcher(frames, area), (frames.shape[2], frames.shape[3])
@@ -129,10 +135,27 @@ class _Group:
         self.detail = cell_means(detail) + self.floor
         self.weight = _drawn_weight(detail[len(detail) // 2, None, :, *area.slices()]) / max(settings.tolerance, 1e-9)
         self.fences = Fences(frames, self.detail[len(frames) // 2]) if settings.adaptive else None
-        self.detector = (
-            ArtefactDetector(frames, self.matcher, detail, noise, self.floor, added_detail) if settings.local else None
-        )
+        self.detector: ArtefactDetector | None = None
+        self.amplification: Amplification | None = None
+        if settings.local:
+            added_detail = keys[0].added_detail if keys and not settings.local_gain else None
+            self.detector = ArtefactDetector(frames, self.matcher, detail, noise, self.floor, added_detail)
+        if settings.local_gain and keys:
+            self.amplification = Amplification(detail, keys)
         self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
+        self.matching_cost = MATCHING_SHARE * settings.overhead
+        self.transfer_cost = settings.overhead - self.matching_cost
+        self.tried = 0
+
+    def decide(self) -> tuple[list[Step], bool]:
+        """Return the steps after the first frame, and whether they save more time than it took to find them."""
+        count = len(self.numbers) - 1
+        if not self.settings.local:
+            steps = self.steps(0, count)
+            return steps, any(isinstance(step, Transferred) for step in steps)
+        cost, steps = self.cheapest_steps(0, count)
+        # One frame stands for a group in which bisection tries about two frames for each that it transfers.
+        return steps, cost + self.matching_cost * max(self.tried, 2) < count
 
     def cheapest_steps(self, first: int, last: int) -> tuple[float, list[Step]]:
         """Return the steps after one key frame, up to and including another, and before them their cost in frames.
@@ -151,26 +174,30 @@ class _Group:
             before, after = self.cheapest_steps(first, middle), self.cheapest_steps(middle, last)
             return before[0] + after[0], before[1] + after[1]
 
-        total, steps = 1.0, {}
+        total = 1 + self.transfer_cost * len(inner)
+        least_if_bisected = 2 + self.settings.overhead * (len(inner) - 1)
+        steps = {}
         # The middle frame is the hardest, and often shows that the others need not be matched.
         for one in sorted(inner, key=lambda one: abs(one[0] - middle)):
             cost, regions = self._local_regions(one)
             steps[one] = Transferred(self.numbers[one[0]], keys, self.measured[one][0], regions)
             total += cost
             expected = total + cost / 2 * (len(inner) - len(steps))
-            if cost > MAX_FRAME_COST or (expected > 2 and expected > bisected()[0]):
+            if cost > MAX_FRAME_COST or (expected > least_if_bisected and expected > bisected()[0]):
                 return bisected()
         return total, [*(steps[one] for one in inner), keys[1]]
 
     def _local_regions(self, one: tuple[int, int, int]) -> tuple[float, list[Box]]:
         """Return what the regions of a frame cost, and the regions. Detail elsewhere does not excuse a smooth cell."""
         self._measure([one])
+        self.tried += 1
         measured = self.measured[one][1]
         cells = _failing_cells(measured, np.minimum(measured[0], measured[0].mean()), self.settings.tolerance)
         if cells.mean() > MAX_FRAME_COST / 2 * self.settings.regions:
             return math.inf, []
-        regions = covering.cover(cells, *self.size, CONTEXT)
-        return covering.cost([with_context(box, *self.size, CELL) for box in regions], *self.size), regions
+        call = CALL_CELLS * self.settings.overhead
+        regions = covering.cover(cells, *self.size, CONTEXT, call)
+        return covering.cost([with_context(box, *self.size, CELL) for box in regions], *self.size, call), regions
 
     def _read_ahead(self, inner: Sequence[tuple[int, int, int]]) -> None:
         if not self.finest.is_cpu:
@@ -201,14 +228,18 @@ class _Group:
         smooth = blur(errors)
         missed = errors.sub_(smooth)
         shared = cell_means((pick(self.finest, indices) - missed).square_()) + self.floor
-        # The finest band holds aliasing, which the detector judges, and the transfer corrects the coarse ones.
-        mismatch = self.weight * cell_means((smooth - blur(smooth)).square_())
+        # The finest band holds aliasing, which is judged apart, and the transfer corrects the coarse ones.
+        unweighted = cell_means((smooth - blur(smooth)).square_())
+        mismatch = self.weight * unweighted
         missed = cell_means(missed.square_())
         if self.fences:
             mismatch.masked_fill_(self.fences.failing(indices, missed, self.settings.tolerance), math.inf)
-        if self.detector:
-            risks = [self.detector.risk(one[0], one[1:], match) for one, match in zip(wanted, matches, strict=True)]
-            mismatch.masked_fill_(torch.cat(risks) > self.settings.tolerance, math.inf)
+        for row, ((index, first, last), match) in enumerate(zip(wanted, matches, strict=True)):
+            risks = [self.detector.risk(index, (first, last), match)] if self.detector else []
+            if self.amplification:
+                risks.append(self.amplification.risk(index, (first, last), match, unweighted[row, None]))
+            for risk in risks:
+                mismatch[row].masked_fill_(risk[0] > self.settings.tolerance, math.inf)
         cells = torch.cat([pick(self.detail, indices), shared, missed, mismatch], 1)
         self.measured |= zip(wanted, zip(matches, cells.numpy(force=True), strict=True), strict=True)
 

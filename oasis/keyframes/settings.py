@@ -17,6 +17,10 @@ class KeyFrameSettings:
             without it keep their output.
         local: Whether each cell is also judged by its own content, and the transfer hides the borders of its blocks.
             Folders without it keep their output.
+        local_gain: Whether a cell's limit follows the detail that the network adds in that cell, and not in the whole
+            frame. It needs `local`. Folders without it keep their output.
+        overhead: The time to match and transfer a frame, as a share of the network's time for a frame. With `local`, a
+            frame is transferred only if that saves time.
     """
 
     tolerance: float = 1.0
@@ -25,6 +29,8 @@ class KeyFrameSettings:
     regions: bool = True
     adaptive: bool = False
     local: bool = False
+    local_gain: bool = False
+    overhead: float = 0.0
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
@@ -32,5 +38,5 @@ class KeyFrameSettings:
                 raise TypeError(f"the {name} of key frames is {value!r}, not a finite number of at least 0")
 
 
-SELF_FITTING = KeyFrameSettings(adaptive=True, local=True)
-"""Settings for any network and video, which need no calibration."""
+SELF_FITTING = KeyFrameSettings(adaptive=True, local=True, local_gain=True, overhead=0.1)
+"""Settings for any network and video, which need no calibration. An analysis measures the `overhead`."""

@@ -7,7 +7,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis.keyframes.device import Scalar, plain_float32
+from oasis.keyframes.device import plain_float32
 from oasis.keyframes.resampling import Sampler
 from oasis.keyframes.selection import CONTEXT, MAX_INTERVAL, Step, Transferred, select, with_context
 from oasis.keyframes.settings import KeyFrameSettings
@@ -35,7 +35,7 @@ def peak_bytes(height: int, width: int, scale: int, frames: int) -> int:
 
 
 class KeyFrameStream:
-    """Holds two key frames at a time, so that memory does not grow with the length of a clip.
+    """Holds at most three key frames at a time, so that memory does not grow with the length of a clip.
 
     Args:
         frames: The LQ frames of one scene, RGB in [-1, 1], on the device of the network.
@@ -60,10 +60,7 @@ class KeyFrameStream:
         pairs = self.frames[1:], self.frames[:-1]
         repeats = map(torch.equal, *pairs) if self.frames.is_cpu else torch.eq(*pairs).flatten(1).all(1).tolist()
         distinct = [0] + [t for t, is_repeat in enumerate(repeats, 1) if not is_repeat]
-        if with_noise:
-            yield from select(self.frames, distinct, self.settings, self._noise, self._added_detail)
-        else:
-            yield from select(self.frames, distinct, self.settings)
+        yield from select(self.frames, distinct, self.settings, self.key_frame if with_noise else None)
 
     def outputs(self, steps: Iterable[Step] | None = None) -> Iterator[Output]:
         """Yield all output frames. A frame that equals the previous one gets the same tensor."""
@@ -72,28 +69,18 @@ class KeyFrameStream:
             number = step if isinstance(step, int) else step.number
             if frame is not None:
                 yield from [Output(frame, 0.0)] * (number - count)
-            output = Output(self._key(step).output, 1.0) if isinstance(step, int) else self.transferred(step)
+            output = Output(self.key_frame(step).output, 1.0) if isinstance(step, int) else self.transferred(step)
             count, frame = number + 1, output.frame
             yield output
         if frame is not None:
             yield from [Output(frame, 0.0)] * (len(self.frames) - count)
 
-    def _noise(self, number: int) -> Scalar:
-        key = self._key(number)
-        with plain_float32(self.frames.device):
-            return key.noise
-
-    def _added_detail(self, number: int) -> Scalar:
-        key = self._key(number)
-        with plain_float32(self.frames.device):
-            return key.added_detail
-
-    def _key(self, number: int) -> KeyFrame:
-        """Return a key frame, and keep it and the one that was used before it."""
-        if number in self._keys:
-            self._keys[number] = self._keys.pop(number)
-        else:
-            self._keys = dict(list(self._keys.items())[-1:])
+    def key_frame(self, number: int) -> KeyFrame:
+        """Return a key frame. It is kept with the latest one before it, and with the next one after it."""
+        if number not in self._keys:
+            earlier = sorted(key for key in self._keys if key < number)
+            later = sorted(key for key in self._keys if key > number)
+            self._keys = {key: self._keys[key] for key in earlier[-1:] + later[:1]}
             output = self.network(number, None)
             with plain_float32(self.frames.device):
                 frame = self._new_frame().copy_(output.permute(1, 2, 0))
@@ -117,7 +104,7 @@ class KeyFrameStream:
     def transferred(self, step: Transferred) -> Output:
         """Return a frame that is no key frame."""
         before, after = step.keys
-        keys = self._key(before), self._key(after)
+        keys = self.key_frame(before), self.key_frame(after)
         with plain_float32(self.frames.device):
             samplers = self._sampler(before, step.keys), self._sampler(after, step.keys)
             frame, pixels = self._new_frame(), 0

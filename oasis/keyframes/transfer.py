@@ -4,10 +4,12 @@ from dataclasses import dataclass
 from functools import cached_property
 
 import torch
+import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor
 
 from oasis.keyframes import resampling
+from oasis.keyframes.cells import halved
 from oasis.keyframes.device import Scalar, scalar
 from oasis.keyframes.flow import blur, enlarge, warp, window_means
 from oasis.keyframes.matching import Match, grey_levels
@@ -66,6 +68,20 @@ class KeyFrame:
         grey = grey_levels(torch.cat([self.lq, self.lq - self.removed]))
         before, after = _detail(grey).square_().mean((1, 2, 3))
         return scalar(self.noise * (after > before))
+
+    @cached_property
+    def invented_detail(self) -> Float[Tensor, ""]:
+        """The part of `noise` that blurring the frame does not explain."""
+        grey = grey_levels(self.lq)
+        removed, blurred_away = _detail(torch.cat([grey_levels(self.removed), grey - blur(grey)]))
+        explained = (removed * blurred_away).mean().relu().square() / (blurred_away.square().mean() + _MIN_DETAIL)
+        return removed.square().mean() - explained
+
+    @cached_property
+    def output_detail(self) -> Float[Tensor, "1 rows columns"]:
+        """The energy of the output's fine detail, in squared levels, at half of the LQ frame's size."""
+        energy = _detail(127.5 * self.output[None, None, ..., 1]).square_()
+        return halved(F.avg_pool2d(energy, len(self.output) // self.lq.shape[2]))[0]
 
     @cached_property
     def sharpness_per_detail(self) -> Float[Tensor, ""]:

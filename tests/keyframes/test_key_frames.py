@@ -222,7 +222,7 @@ def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
     plain = oasis.load_model(model, value_range="0..1", **convention)
     fast = oasis.load_model(plain, key_frames=True)
     assert "not verified" in fast.assumed[-1] and fast.weights_sha256 != plain.weights_sha256
-    lq = downscaled(pan(speed=2)).transpose(0, 1)[None]
+    lq = downscaled(pan(speed=2, side=96)).transpose(0, 1)[None]
     expected, output = (forward_clip(loaded.model, lq).clamp(-1, 1) for loaded in (plain, fast))
     keys = torch.tensor(shares(fast.model, lq)) == 1
     assert keys.sum() <= 5 and torch.equal(output[:, :, keys], expected[:, :, keys]) and psnr(output, expected) > 34

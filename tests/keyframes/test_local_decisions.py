@@ -10,13 +10,14 @@ import torch.nn.functional as F
 
 import oasis
 from oasis import video
-from oasis.keyframes import artefacts, covering, resampling
+from oasis.keyframes import amplification, covering, resampling
 from oasis.keyframes.flow import blur
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.redundancy.reducing import fresh_process
 
 FORMAT_4 = KeyFrameSettings(adaptive=True)
+FORMAT_5 = KeyFrameSettings(adaptive=True, local=True)
 
 
 def random(*shape):
@@ -83,13 +84,20 @@ def test_aliasing_gets_a_network_that_invents_texture(shared, published, monkeyp
 
     limit = 10 * tile_errors(luma(lq.flip(-1)).flip(-1))
     assert (tile_errors(luma(lq, SELF_FITTING)) <= limit).all()
-    monkeypatch.setattr(artefacts, "MAX_ALIASING", math.inf)
+    monkeypatch.setattr(amplification, "LIMIT", math.inf)
     assert (tile_errors(luma(lq, SELF_FITTING)) > limit).any()
 
 
-@pytest.mark.parametrize(("adaptive", "expected"), [(False, [3.035, 5.358, 3.457]), (True, [2.605, 5.088, 3.279])])
-def test_the_settings_of_stored_folders_keep_their_output(adaptive, expected):
-    errors, _ = run(occluded(), KeyFrameSettings(adaptive=adaptive), blur)
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        (KeyFrameSettings(), [3.035, 5.358, 3.457]),
+        (FORMAT_4, [2.605, 5.088, 3.279]),
+        (FORMAT_5, [0.06135, 0.09515, 0.09743]),
+    ],
+)
+def test_the_settings_of_stored_folders_keep_their_output(settings, expected):
+    errors, _ = run(occluded(), settings, blur)
     assert errors[1:-1].square().mean((1, 2, 3)).tolist() == pytest.approx(expected, rel=2e-3)
 
 

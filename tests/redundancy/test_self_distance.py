@@ -14,7 +14,7 @@ import torch.nn.functional as F
 import oasis
 from oasis import video
 from oasis.data import builtin
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.redundancy import quality, self_distance
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.inputs.samples import Sample
@@ -182,7 +182,7 @@ def test_the_worst_tile_rejects_a_torn_occlusion_and_accepts_local_decisions(sha
         return fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames
 
     original, flipped = upscale(lq), self_distance.flipped_output(upscale, lq[:3])
-    torn, local = (upscale(lq, KeyFrameSettings(adaptive=True, local=local)) for local in (False, True))
+    torn, local = (upscale(lq, settings) for settings in (KeyFrameSettings(adaptive=True), SELF_FITTING))
     assert used(torn, original, flipped)["tile"] > 1
     assert used(local, original, flipped)["tile"] < 0.9
 

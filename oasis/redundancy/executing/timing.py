@@ -15,10 +15,12 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis import video
 from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError
+from oasis.keyframes.overhead import transfer_call
 from oasis.keyframes.selection import MAX_INTERVAL
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.networks.state import seeded
@@ -46,6 +48,8 @@ CUDA_SIZE, CUDA_SECONDS = (360, 640), 0.05
 BASELINE = "the original in"
 EVERY_FRAME_LENGTH = 2
 """Beside key frames, a model whose frames all take the same time is timed on so many of each clip."""
+OVERHEAD_ROUNDS = 3
+"""The fastest of so many rounds gives the overhead of key frames; the first one may compile the model."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
@@ -217,6 +221,23 @@ class Timer:
             "size": size,
             "whole": is_whole,
         }
+
+    def key_frame_overhead(self, variant: Runnable, clips: Sequence[Frames]) -> float | None:
+        """Return the time to match and transfer a frame, as a share of a model's time for a frame.
+
+        Both are timed on the start of the first clip that moves. Returns None if there is no such clip.
+        """
+        for clip in clips:
+            (lq,) = _within([clip[: MAX_INTERVAL + 1]], (MAX_INTERVAL + 1) * math.prod(self.size[1:]))
+            frames = video.to_network(lq).to(self.network.options.device)
+            transfer = transfer_call(frames, capabilities_of(variant.model).scale)
+            if transferred := transfer():
+                upscale = functools.partial(_upscale, variant.model, lq[:1])
+                with variant.deployment.installed(variant.model):
+                    rounds = [(self._time([transfer]), self._time([upscale])) for _ in range(OVERHEAD_ROUNDS)]
+                transfer_seconds, frame_seconds = map(min, zip(*rounds, strict=True))
+                return round(transfer_seconds / transferred / frame_seconds, 2)
+        return None
 
     def _beside_references(self, variant: Runnable | None) -> tuple[dict[str, Runnable], tuple[str, str, str]]:
         """Return what is timed by name, and the names of the given network, the lossless baseline and the variant."""

@@ -165,8 +165,9 @@ class KeyFrameSearch:
         self, best: Candidate | None, levels: Sequence[float], tolerance: Tolerance
     ) -> tuple[Candidate | None, list[tuple[Candidate, str]]]:
         base, rejected = best or self.reducer.saved(UNCHANGED.variant, 0), list[tuple[Candidate, str]]()
+        overhead = self._overhead(base)
         for level in levels:
-            candidate = self._verified(base, replace(SELF_FITTING, tolerance=level))
+            candidate = self._verified(base, replace(SELF_FITTING, tolerance=level, overhead=overhead))
             used = verification.largest_share_used(candidate.verification, tolerance)
             if used <= ACCEPTED and computed_share(candidate.result["clips"]) <= MAX_COMPUTED:
                 timing = self._timing(base.variant, base.finetune, candidate.variant.steps[-1], final=True)
@@ -177,6 +178,23 @@ class KeyFrameSearch:
             if not ACCEPTED < used < math.inf:  # more key frames would neither mend it nor be faster
                 break
         return None, rejected
+
+    def _overhead(self, base: Candidate) -> float:
+        """Measure what a transferred frame costs beside this model, so that only those that save time are chosen."""
+        reducer = self.reducer
+
+        def measure() -> dict[str, Any]:
+            runnable = self._runnable(base.variant, base.finetune)
+            overhead = reducer.timer.key_frame_overhead(runnable, [clip.lq for clip in self._clips])
+            return {"overhead": SELF_FITTING.overhead if overhead is None else overhead}
+
+        key = {"model": key_of(base.variant, base.finetune), "clips": reducer.verifier.key}
+        return float(reducer.cache.record("key-frame-overhead", measure, **key, **reducer.timer.key)["overhead"])
+
+    def _runnable(self, variant: Variant, finetune: int) -> Runnable:
+        if variant.steps:
+            return self.reducer.runnable(variant, finetune)
+        return Runnable(self.reducer.network.model, self.reducer.timer.lossless)
 
     def _verified(self, base: Candidate, settings: KeyFrameSettings) -> Candidate:
         reducer, device = self.reducer, self.reducer.network.options.device
@@ -207,8 +225,7 @@ class KeyFrameSearch:
         reducer, settings = self.reducer, KeyFrameSettings(**step.settings)
 
         def compute() -> Timing:
-            lossless = Runnable(reducer.network.model, reducer.timer.lossless)
-            runnable = reducer.runnable(variant, finetune) if variant.steps else lossless
+            runnable = self._runnable(variant, finetune)
             return reducer.timer.compare_on_clips(runnable, [clip.lq for clip in self._clips], settings, final=final)
 
         key = {"model": key_of(variant, finetune), "clips": reducer.verifier.key, "final": final, **step.settings}
