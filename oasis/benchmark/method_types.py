@@ -22,6 +22,8 @@ from oasis.benchmark.protocol import DEFAULTS, Overrides, Protocol, protocol_of
 from oasis.benchmark.request import Log
 from oasis.benchmark.stopwatch import Elapsed
 from oasis.data.cards.methods import MethodCard
+from oasis.deploy.dispatch import GraphCall
+from oasis.deploy.quantization import Int8Forward
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading.custom import FunctionModule
@@ -246,6 +248,8 @@ class ModelSummary:
     has_key_frames: bool
     gives_single_frames: bool
     is_user_code: bool
+    has_graphs: bool = False
+    int8_layers: int = 0
     card: MethodCard | None = None
 
     @classmethod
@@ -253,6 +257,7 @@ class ModelSummary:
         """Summarise a model."""
         is_function = isinstance(getattr(loaded.model, "network", None), FunctionModule)
         counts_parameters = not is_function and not any(map(is_external, loaded.model.modules()))
+        replaced = [type(value) for module in loaded.model.modules() for value in vars(module).values()]
         return cls(
             spec=loaded.spec,
             name=loaded.model.name,
@@ -264,6 +269,8 @@ class ModelSummary:
             has_key_frames=bool(loaded.capabilities.key_frames),
             gives_single_frames=loaded.capabilities.gives_single_frames,
             is_user_code=loaded.capabilities.is_user_code,
+            has_graphs=GraphCall in replaced,
+            int8_layers=replaced.count(Int8Forward),
         )
 
 
@@ -327,10 +334,14 @@ class ModelMethod(Method):
         return estimates
 
     def caveats(self, dataset: Dataset) -> list[str]:
-        """Return the loader's warnings, and a caveat if the output is downscaled."""
+        """Return the loader's warnings, what the protocol omits of a reduced model, and any downscaling."""
         doubts = [line.removeprefix("warning: ") for line in self.summary.assumed if line.startswith("warning: ")]
         if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
             doubts.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
+        if self.summary.has_graphs:
+            layers = self.summary.int8_layers
+            precision = f", with {layers} of its layers in int8 and the rest in {self.protocol.dtype}" if layers else ""
+            doubts.append(f"{self.title} runs in OpenVINO{precision}")
         return [doubt.partition("; ")[0] for doubt in doubts]
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:

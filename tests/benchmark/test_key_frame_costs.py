@@ -1,4 +1,4 @@
-"""A model with key frames shows what it spent on the dataset of each table."""
+"""A reduced model shows how it ran, and what it spent on the dataset of each table."""
 
 import pytest
 import torch
@@ -8,6 +8,11 @@ from torch import nn
 import oasis
 from oasis import video
 from oasis.benchmark import timing
+from oasis.deploy.calibration import Pass, collect_statistics
+from oasis.deploy.deployment import OPENVINO, Deployment
+from oasis.deploy.quantization import Int8Forward, quantize
+from oasis.networks.reduced.graphs import frame_graph
+from oasis.redundancy.executing.exporting import export_frame
 from oasis.report.board.measured import scored_datasets
 
 
@@ -37,3 +42,22 @@ def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
         cells = {line.method: dict(zip(keys, line.cells, strict=True)) for line in scored.table.lines}
         assert cells["keys"]["flops"].value / cells["all"]["flops"].value == pytest.approx(share, abs=1e-3)
         assert all(cells[name]["time"].value == stated.seconds for (name, _), stated in scored.conditions.items())
+
+
+@pytest.mark.usefixtures("undrawn")
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_the_caption_names_the_runtime_and_the_int8_layers_of_a_reduced_model(tmp_path):
+    (tmp_path / "gt").mkdir()
+    frames = torch.randint(256, (2, 3, 64, 64), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
+    video.write_clip(tmp_path / "gt/noise.mkv", frames, 25)
+    models = {name: oasis.load_model(Net(), value_range="0..1") for name in ("eager", "fast")}
+    model = models["fast"].model
+    layer = model.network.conv
+    statistics = collect_statistics({"": layer}, [Pass(lambda: layer(frames / 255), 1)])[""]
+    layer.forward = Int8Forward(layer, quantize(layer, statistics))
+    Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
+    result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1", timing=False)
+    (scored,) = scored_datasets(result.rows).values()
+    captions = {name: " ".join(stated.caveats) for (name, _), stated in scored.conditions.items()}
+    assert "OpenVINO" in captions["fast"] and "1 of its layers in int8" in captions["fast"]
+    assert "OpenVINO" not in captions["eager"]
