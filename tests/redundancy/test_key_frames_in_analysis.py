@@ -29,7 +29,7 @@ class Net(nn.Module):
     def __init__(self):
         super().__init__()
         torch.manual_seed(0)
-        self.body = nn.Sequential(nn.Conv2d(3, 32, 3, padding=1), nn.ReLU(), nn.Conv2d(32, 3, 3, padding=1))
+        self.body = nn.Sequential(nn.Conv2d(3, 96, 3, padding=1), nn.ReLU(), nn.Conv2d(96, 3, 3, padding=1))
 
     def forward(self, image):
         return nn.functional.interpolate(image + 1e-3 * self.body(image), scale_factor=4, mode="bicubic")
@@ -70,6 +70,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
     rows = report.variants.query("variant == 'key frames'").set_index("selection")
     assert rows.loc["importance", "psnr_change"] > rows.loc["repeat", "psnr_change"] + 1 and "bicubic" in rows.index
     reduced = json.loads((tmp_path / "out/reduced/reduced.json").read_text())
+    assert reduced["format"] == 6 and 0 < reduced["key_frames"]["overhead"] < 0.5
     share, (ratio, _, _) = reduced["measured"]["key_frames"].values()
     assert share == pytest.approx(report.loss_by_frame.query("group == 'held-out'")["computed"].mean())
     assert share <= ratio < 0.7 and report.variants.iloc[-1]["within_tolerance"]
