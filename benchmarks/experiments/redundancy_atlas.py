@@ -181,8 +181,9 @@ def draw_speed(clips: pd.DataFrame) -> Figure:
     totals["key_frames_seconds"] = totals["key_frames_seconds"].where(has_key_frames)
     for name, (label, offset, colour, text_colour) in steps.items():
         speeds = totals["original_seconds"] / totals[f"{name}_seconds"]
-        bars = axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)
-        axes.bar_label(bars, fmt="%.1fx", padding=-26, color=text_colour, fontsize=9)
+        axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)
+        for network, speed in speeds.dropna().items():  # at the start of a bar, where no clip's dot lies
+            axes.text(0.05, positions[network] + offset, f"{speed:.1f}x", color=text_colour, fontsize=9, va="center")
     speeds, rows = clips["original_seconds"] / clips["key_frames_seconds"], clips["network"].map(positions) + 0.2
     axes.scatter(speeds, rows, 18, "white", edgecolors="black", linewidths=0.8, label="single clips", zorder=3)
     axes.set_yticks(positions, [NETWORKS[name].title for name in totals.index])
@@ -272,6 +273,7 @@ def page_text(stored: Path) -> str:
         "degraded",
     )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
+    tables["artefacts"] = pd.read_csv(stored / "artefacts.csv", dtype={"clip": str})
     vid4, videolq = key_frame_rows(stored)
     speeds = tables["nncf"].pivot(index="network", columns="method", values="speed")
     return environment.from_string(template).render(
