@@ -56,7 +56,9 @@ def test_the_caption_names_the_runtime_and_the_int8_layers_of_a_reduced_model(tm
     statistics = collect_statistics({"": layer}, [Pass(lambda: layer(frames / 255), 1)])[""]
     layer.forward = Int8Forward(layer, quantize(layer, statistics))
     Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
-    result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1", timing=False)
+    result = oasis.bench(
+        models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1", timing=False
+    )
     (scored,) = scored_datasets(result.rows).values()
     captions = {name: " ".join(stated.caveats) for (name, _), stated in scored.conditions.items()}
     assert "OpenVINO" in captions["fast"] and "1 of its layers in int8" in captions["fast"]
