@@ -20,7 +20,7 @@ class KeyFrameSettings:
         local_gain: Whether a cell's limit follows the detail that the network adds in that cell, and not in the whole
             frame. It needs `local`. Folders without it keep their output.
         overhead: The time to match and transfer a frame, as a share of the network's time for a frame. With `local`, a
-            frame is transferred only if that saves time.
+            frame is transferred only if that is estimated to save time.
     """
 
     tolerance: float = 1.0
