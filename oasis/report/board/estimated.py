@@ -27,11 +27,16 @@ class EstimatedDataset(ScoredDataset):
         cells = super()._metric_cells(name)
         means = {(key[1], KINDS["measured"]): mean for key, mean in self._sampled.items() if key[0] == name}
         cells |= {entry: _with_error(cells[entry], mean, metric) for entry, mean in means.items()}
-        ranked = {entry: cells[entry] for entry, mean in means.items() if _stands_for_all_clips(mean)}
+        ranked = {entry: cells[entry] for entry, mean in means.items() if mean.is_representative}
         if len(ranked) > 1:
             best = means.pop(min(ranked, key=lambda entry: metric.badness(ranked[entry].value)))
             cells |= marked(ranked, metric, _sign_of_lead(best, list(means.values()), metric))
         return cells
+
+    def _missing_clips(self, method: str, metric: str) -> float:
+        if (mean := self._sampled.get((metric, method))) is None:
+            return math.inf
+        return 0 if mean.is_representative else mean.total_clips - len(mean.clips)
 
     def _remarks(self, shown: list[Column]) -> Iterator[str]:
         return (remark for remark in super()._remarks(shown) if NOT_SAMPLED not in remark)
@@ -49,6 +54,8 @@ class EstimatedDataset(ScoredDataset):
             yield "Sample: " + "; ".join(f"{size} for {who}" if len(sizes) > 1 else size for size, who in sizes.items())
         if reasons := dict.fromkeys(mean.bound.reason for mean in self._sampled.values() if mean.bound.error is None):
             yield f"≈ marks a value without ±: {'; '.join(reasons)}"
+        if not all(mean.is_representative for mean in self._sampled.values()):
+            yield "A value with a number of clips is comparable only with values of the same number"
         yield from self._waiting_caveats()
         yield from super()._caveats()
         if self.seconds_with_io:
@@ -74,14 +81,10 @@ class EstimatedDataset(ScoredDataset):
 def _with_error(cell: Cell, mean: SampledMean, metric: Metric) -> Cell:
     details = f"{cell.exact}, {describe_sizes([mean])}"
     if (error := mean.bound.error) is None:
-        return cell._replace(text=f"≈ {cell.text}", exact=details)
+        return cell._replace(text=mean.marked(cell.text), exact=details)
     decimals = columns.reported_decimals(metric)
     rounded_up = fixed_decimals(math.ceil(error * 10**decimals) / 10**decimals, decimals)
     return cell._replace(text=f"{cell.text} ± {rounded_up}", exact=details, error=error)
-
-
-def _stands_for_all_clips(mean: SampledMean) -> bool:
-    return len(mean.clips) == mean.total_clips or mean.bound.error is not None
 
 
 def _sign_of_lead(best: SampledMean, others: list[SampledMean], metric: Metric) -> str:

@@ -43,6 +43,18 @@ class SampledMean:
         """The 95 % bound on its error."""
         return sampling_error(list(self.clips.values()), self.total_clips, self.metric)
 
+    @property
+    def is_representative(self) -> bool:
+        """Whether it has all clips, or enough of them for a bound that allows for the others."""
+        return len(self.clips) == self.total_clips or self.bound.error is not None
+
+    def marked(self, text: str) -> str:
+        """Return a value or a label, marked if the sample has no bound, and with its clips if they are too few."""
+        if not self.is_representative:
+            count = len(self.clips)
+            return f"≈ {text} ({count} clip{'s' * (count != 1)})"
+        return f"≈ {text}" if self.bound.error is None else text
+
     def shared_with(self, other: "SampledMean") -> Self:
         """Return the part of the sample that another one has too."""
         clips = {}

@@ -119,8 +119,9 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     counts = Counter(short.values())
     titles = {name: title if counts[title] == 1 else rows.cards[name].title for name, title in short.items()}
     both = pd.concat(parts, ignore_index=True)
-    is_unbounded = both["dataset"].str.endswith(ESTIMATES) & both["sampling_error"].isna()
-    return both.assign(title=is_unbounded.map({True: "≈ ", False: ""}) + both["method"].map(titles))
+    keys = zip(both["dataset"], both["measure"], both["method"], strict=True)
+    templates = [rows.estimates[key].marked("{}") if key in rows.estimates else "{}" for key in keys]
+    return both.assign(title=both["method"].map(titles), label_template=templates)
 
 
 def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
@@ -153,7 +154,7 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
     sns.scatterplot(table, x="p50", y="mean", hue="original", palette=colours, legend=False, s=45, ax=axes)
     for row in table.sort_values("mean").to_dict("records"):
         axes.annotate(
-            charts.shorten(row["title"], 26 if size else 40),
+            row.get("label_template", "{}").format(charts.shorten(row["title"], 26 if size else 40)),
             (row["p50"], row["mean"]),
             (6, 0),
             textcoords="offset points",

@@ -1,0 +1,40 @@
+"""A mean of a few clips never passes for a mean of the dataset."""
+
+from dataclasses import asdict
+
+import board_rows
+
+from oasis.files import tables
+from oasis.report.board import figures, rows
+from oasis.report.board.estimates import NOT_SAMPLED
+from oasis.report.board.measured import measured_tables
+
+
+def write_estimates(root, method, psnr, clips):
+    estimates = []
+    for number, clip in enumerate(board_rows.CLIPS):
+        fields = {"value": psnr, "frames": 2} if number < clips else {"status": "unavailable", "reason": NOT_SAMPLED}
+        sample = f"3={psnr - 0.5} 20={psnr + 0.5}" if number < clips else ""
+        score = board_rows.score(method=method, clip=clip, **fields)
+        estimates.append(tables.Estimate(**asdict(score), population=32, sample=sample))
+    board_rows.card(root, method, title=f"{method}, a network with a title that fills a whole label")
+    path = root / "results" / "estimates" / f"{method}.csv"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    fingerprint = {"method": method, "dataset": "own-set", "bench": {"seconds": psnr}}
+    tables.write_rows(path, tables.Estimate, estimates, fingerprint)
+
+
+def test_rows_of_too_few_clips_say_so_and_follow_the_others(tmp_path):
+    samples = {"six": (31.0, 6), "all": (30.0, 8), "two": (35.0, 2), "one": (40.0, 1), "none": (50.0, 0)}
+    for method, (psnr, clips) in samples.items():
+        write_estimates(tmp_path, method, psnr, clips)
+    loaded = rows.load(tmp_path / "results", tmp_path / "methods")
+    (table,) = measured_tables(loaded)
+    cells = {line.method: line.cells[0] for line in table.lines}
+    assert list(cells) == list(samples)
+    assert [method for method, cell in cells.items() if cell.best] == ["six"]
+    assert [cell.text for cell in cells.values() if "clip" in cell.text] == ["≈ 35.00 (2 clips)", "≈ 40.00 (1 clip)"]
+    (axes,) = figures.draw_quality(figures.quality_and_time(loaded)).axes
+    labels = {label.xy[1]: label.get_text() for label in axes.texts}
+    assert labels[40].endswith("(1 clip)")
+    assert "clip" not in labels[31]
