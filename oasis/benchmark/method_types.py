@@ -31,6 +31,7 @@ from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.stack.chunking import chunks
+from oasis.stack.selection import frames_up_to_last_group
 from oasis.upscale.memory import requirements
 
 T = TypeVar("T")
@@ -318,13 +319,15 @@ class ModelMethod(Method):
         return not self.call(f"{self.title} cannot be loaded", inference.can_skip_frames, self.protocol)
 
     def frames_computed(self, frames: Collection[int], length: int) -> int:
-        """Count the frames themselves, or those of their chunks in a clip without cuts."""
+        """Count the frames themselves, or what they need of their chunks in a clip without cuts."""
         if len(frames) == length or self.needs_whole_clips:
             return super().frames_computed(frames, length)
         tiling = self.protocol.tiling
         if tiling is None or (self.summary.gives_single_frames and not self.summary.has_key_frames):
             return len(frames)
         planned = chunks(((number in frames, False) for number in range(length)), tiling)
+        if self.summary.gives_single_frames:
+            return sum(frames_up_to_last_group(chunk.final_frames) for chunk in planned)
         return sum(chunk.final_count for chunk in planned if any(chunk.frames))
 
     def requirements(self, sizes: set[ClipSize]) -> dict[ClipSize, tuple[int, int]]:

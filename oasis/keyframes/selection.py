@@ -67,6 +67,12 @@ Step = int | Transferred
 """The number of a key frame, or a transferred frame."""
 
 
+def group_bounds(length: int) -> list[int]:
+    """Return which of so many distinct frames are always key frames. Those between two are decided together."""
+    groups = math.ceil((length - 1) / MAX_INTERVAL)
+    return np.linspace(0, length - 1, groups + 1).round().astype(int).tolist()
+
+
 def select(
     frames: Float[Tensor, "t 3 h w"],
     numbers: Sequence[int],
@@ -83,8 +89,7 @@ def select(
             one that is certain. Without it, the steps follow from the LQ frames alone.
     """
     yield numbers[0]
-    count = math.ceil((len(numbers) - 1) / MAX_INTERVAL)
-    bounds = np.linspace(0, len(numbers) - 1, count + 1).round().astype(int).tolist()
+    bounds = group_bounds(len(numbers))
     ends = sorted({*bounds, *(min(first + 2, bounds[-1]) for first in bounds)})
     with plain_float32(frames.device):  # one read shows the black bars of all groups
         grey = grey_levels(pick(frames, (numbers[index] for index in ends)).float()).cpu()

@@ -19,7 +19,7 @@ from oasis.stack.interface import Frame, Output, Stream, as_stepper, as_stream, 
 from oasis.stack.key_frames import on_key_frames
 from oasis.stack.network import network, recurrent
 from oasis.stack.restarts import with_restarts
-from oasis.stack.selection import only_chunks, only_frames
+from oasis.stack.selection import only_chunks, only_frames, up_to_last_group
 from oasis.stack.tiles import in_tiles
 from oasis.stack.unchanged import skipping_unchanged
 
@@ -147,7 +147,7 @@ def _for_chunks(
     if not capabilities_of(model).gives_single_frames:
         return only_chunks(in_chunks(inner), wanted, blends=True)
     if key_frames:
-        return only_chunks(without_overlap(inner, chunk_by_chunk=True), wanted, blends=False)
+        return only_chunks(without_overlap(up_to_last_group(inner, wanted), chunk_by_chunk=True), wanted, blends=False)
     return without_overlap(lambda frames: inner(only_frames(frames, wanted)), chunk_by_chunk=False)
 
 

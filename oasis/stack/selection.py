@@ -3,9 +3,10 @@
 import itertools
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from oasis.keyframes.selection import group_bounds
 from oasis.stack.chunking import Chunk
 from oasis.stack.chunks import ChunkStream
-from oasis.stack.interface import Frame, Output
+from oasis.stack.interface import Frame, Output, Stream
 
 
 def only_frames(frames: Iterable[Frame], wanted: Collection[int] | None) -> Iterable[Frame]:
@@ -13,6 +14,30 @@ def only_frames(frames: Iterable[Frame], wanted: Collection[int] | None) -> Iter
     if wanted is None:
         return frames
     return itertools.islice((frame for frame in frames if frame.number in wanted), len(wanted))
+
+
+def frames_up_to_last_group(is_wanted: Sequence[bool]) -> int:
+    """Return how many frames a chunk with key frames has up to the end of its last group with a wanted frame.
+
+    Earlier groups cannot be skipped, because each decides how the next one is searched. The last group is finished,
+    so that the time per frame does not include work for frames that were never made.
+    """
+    if not any(is_wanted):
+        return 0
+    return next(bound + 1 for bound in group_bounds(len(is_wanted)) if not any(is_wanted[bound + 1 :]))
+
+
+def up_to_last_group(inner: Stream, wanted: Collection[int] | None) -> Stream:
+    """Give a stream with key frames a whole chunk, and stop it after `frames_up_to_last_group`."""
+    if wanted is None:
+        return inner
+
+    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+        chunk = list(frames)
+        count = frames_up_to_last_group([frame.number in wanted for frame in chunk])
+        return itertools.islice(inner(chunk), count)
+
+    return stream
 
 
 def only_chunks(inner: ChunkStream, wanted: Collection[int] | None, *, blends: bool) -> ChunkStream:

@@ -250,3 +250,29 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
         assert len(stored) == needed_for_last or len(wanted) > 1
         assert torch.equal(video.read_clip(output.path).frames, expected[stored])
     assert torch.equal(video.read_clip(method.output(CLIP, print).path).frames, expected)
+
+
+@pytest.mark.parametrize("repeats", [1, 2])
+def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, repeats):
+    noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))
+    scene = (50 + 150 * torch.nn.functional.interpolate(noise, scale_factor=16, mode="bicubic")[0]).byte()
+    clip = replace(CLIP, lq=Path("pan.mkv"), size=ClipSize(47, 48, 64))
+    video.write_clip(clip.lq, torch.stack([scene.narrow(2, number // repeats, 64) for number in range(47)]), 25)
+    calls = []
+    network = nets["Single"]()
+    network.conv.register_forward_hook(lambda *_: calls.append(1))
+    method = method_of(oasis.load_model(network, key_frames=True))
+    whole = method.output(replace(clip, work=Path("full")), print)
+    expected = video.read_clip(whole.path).frames
+    assert whole.computed < 0.9 / repeats
+    assert not method.needs_whole_clips
+    counts = []
+    for wanted, needed in (([3], range(9)), ([8, 9], range(17)), ([20, 33], [*range(25), 33])):
+        calls.clear()
+        output = method.sampled_output(clip, wanted, print)
+        counts.append(len(calls))
+        assert output.frames == list(needed)
+        assert method.frames_computed(wanted, 47) == len(needed)
+        assert torch.equal(video.read_clip(output.path).frames, expected[output.frames])
+    assert 0 < counts[0] < counts[2]
+    assert torch.equal(video.read_clip(method.output(clip, print).path).frames, expected)
