@@ -30,6 +30,7 @@ from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
+from oasis.runs.timing.machine import processor_name
 from oasis.stack.chunking import chunks
 from oasis.stack.selection import frames_up_to_last_group
 from oasis.upscale.memory import requirements
@@ -50,6 +51,7 @@ class Output(NamedTuple):
         sha256: The hash of the file, if the benchmark made it.
         is_deleted: Whether the file was deleted after it was scored.
         stored: The frames in the file, if it does not have all.
+        hardware: The processor on which it was timed, if known.
     """
 
     path: Path | None
@@ -61,6 +63,7 @@ class Output(NamedTuple):
     sha256: str = ""
     is_deleted: bool = False
     stored: StoredFrames | None = None
+    hardware: str = ""
 
     @property
     def frames(self) -> Sequence[int] | None:
@@ -89,6 +92,11 @@ class Method(ABC):
     def protocol(self) -> Protocol | None:
         """How its model runs, or None if the benchmark does not call a model."""
         return None
+
+    @property
+    def hardware(self) -> str:
+        """The processor on which this process would run it. It is unknown for a command, which chooses its own."""
+        return ""
 
     @property
     def identity(self) -> str:
@@ -139,6 +147,7 @@ class Method(ABC):
             "path": str(path.relative_to(folder)),
             "made": hash_if_readable(path),
             "lap": elapsed,
+            "hardware": self.hardware,
             "computed": computed,
         }
         if stored:
@@ -180,6 +189,7 @@ class Method(ABC):
             sha256=record["made"],
             is_deleted=bool(record.get("deleted")),
             stored=StoredFrames(path, dict(record["shares"]), record["seconds"]) if "shares" in record else None,
+            hardware=record.get("hardware", ""),
         )
 
     def input_files(self) -> list[Path]:
@@ -346,6 +356,11 @@ class ModelMethod(Method):
             precision = f", with {layers} of its layers in int8 and the rest in {self.protocol.dtype}" if layers else ""
             doubts.append(f"{self.title} runs in OpenVINO{precision}")
         return [doubt.partition("; ")[0] for doubt in doubts]
+
+    @property
+    def hardware(self) -> str:
+        """The processor behind its device."""
+        return processor_name(self.device)
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:
         return super()._cache_key(clip) | {"protocol": asdict(self.protocol), "device": self.device.partition(":")[0]}

@@ -86,6 +86,7 @@ class Tabulation:
             protocol=str(row.method.protocol or ""),
             seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
             busy=elapsed is not None and elapsed.busy,
+            hardware=" and ".join(sorted({output.hardware for output in row.made_outputs().values()} - {""})),
             computed=_computed_share(row),
             flops=costs.flops_by_dataset.get(dataset.name),
             material=prepared.content,

@@ -21,6 +21,7 @@ from oasis.data.cards import methods as cards
 from oasis.files import tables
 from oasis.report.board import columns, figures
 from oasis.runs import Store
+from oasis.runs.timing.machine import processor_name
 
 pytestmark = pytest.mark.slow
 
@@ -133,6 +134,15 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
         run.repeat()
     assert (outputs / "little-dense" / "city.mkv").exists()
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == modified
+
+
+def test_rows_keep_the_processor_that_timed_them_when_another_machine_resumes(
+    run: BenchRun, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oasis.benchmark.method_types.processor_name", lambda device: "another")
+    run.repeat()
+    _, fingerprint = tables.read_rows(run.out / "results/measured/bicubic-vid4-bi.csv", tables.Score)
+    assert fingerprint["bench"]["hardware"] == processor_name("cpu")
 
 
 def test_routings_are_evaluated_again_if_their_rows_are_damaged_or_the_budgets_change(

@@ -19,6 +19,7 @@ class Conditions:
         protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         busy: Whether other programs were running during the timing.
+        hardware: The processors on which it was timed, if known.
         computed: The share of the pixels that key frames left to the network; None without key frames.
         flops: FLOPs per 320x180 frame of these clips, if they depend on the content.
         material: A hash of the clips, with which `oasis bench` recognises its cached rows.
@@ -30,6 +31,7 @@ class Conditions:
     protocol: str = ""
     seconds: float | None = None
     busy: bool = False
+    hardware: str = ""
     computed: float | None = None
     flops: float | None = None
     material: str = ""
@@ -46,6 +48,7 @@ class Conditions:
                 protocol=str(stated.get("protocol", "")),
                 seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
                 busy=bool(stated.get("busy")),
+                hardware=str(stated.get("hardware", "")),
                 computed=None if stated.get("computed") is None else float(stated["computed"]),
                 flops=None if stated.get("flops") is None else float(stated["flops"]),
                 material=str(stated.get("material", "")),

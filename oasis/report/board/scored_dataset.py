@@ -140,10 +140,23 @@ class ScoredDataset:
         timed = costs.seconds_per_frame(self.rows)
         runs = timed[timed.index.isin([method for method, _ in self.conditions])].groupby("baseline").groups
         if self.seconds_with_io:
-            yield "Time is per frame of these clips, from file to file"
+            yield from self._hardware_remarks()
         elif len(runs) > 1:
             titles = "; ".join(self.rows.cards[method].title for method in min(runs.values(), key=len))
             yield f"Timed in another run than the other methods: {titles}"
+
+    def _hardware_remarks(self) -> Iterator[str]:
+        """Yield what the times with file I/O mean, and where they were measured."""
+        meaning = "Time is per frame of these clips, from file to file"
+        titles: dict[str, list[str]] = {}
+        for entry in self.seconds_with_io:
+            titles.setdefault(self.conditions[entry].hardware, []).append(self.rows.cards[entry[0]].title)
+        if len(titles) == 1:
+            yield ", on ".join(filter(None, (meaning, *titles)))
+            return
+        yield f"{meaning}, and is comparable only on the same hardware"
+        for hardware in sorted(titles, reverse=True):
+            yield f"Timed on {hardware or 'unrecorded hardware'}: {'; '.join(titles[hardware])}"
 
     def _line(self, entry: Entry, cells: tuple[Cell, ...]) -> Line:
         method, kind = entry
