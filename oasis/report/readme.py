@@ -37,7 +37,7 @@ def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
     def regenerate(block: re.Match[str]) -> str:
         names = block[2].split()
         if names[:1] == ["speed"]:
-            table = _speed_table(rows, stored, names[1:] or SPEED_COLUMNS)
+            table = _speed_table(rows, names[1:] or SPEED_COLUMNS)
         else:
             table = _short_leaderboard(rows, names)
         return f"{block[1]}\n{table}\n\n{block[3]}"
@@ -76,25 +76,23 @@ def _unranked(cell: Cell) -> str:
     return escape_markdown(cell.text) + (BUSY if cell.sign == BUSY else "")
 
 
-def _speed_table(rows: Rows, stored: Path, names: list[str]) -> str:
-    """Return the networks whose reduced copies are both in the atlas, on Vid4, and in some leaderboard columns."""
-    headings = ["Network", "Vid4", "PSNR-Y ↑", "LPIPS ↓"]
+def _speed_table(rows: Rows, names: list[str]) -> str:
+    """Return what the reduced copies change in some columns, for the networks that have all of them."""
+    headings = ["Network"]
     columns = {}
     for name in names:
         heading, columns[name] = _column(rows, name)
         dataset, _, key = name.partition(":")
         headings.append(escape_markdown(datasets.title(dataset) if key == "time" else heading))
     lines = []
-    for network, clips in key_frame_rows(stored)[0].groupby("network", sort=False):
-        original, copy = str(network), f"{network}{REDUCED}"
+    for original in columns[names[0]]:
+        copy = f"{original}{REDUCED}"
         if all(original in cells and copy in cells for cells in columns.values()):
-            seconds = clips["original_seconds"].sum(), clips["key_frames_seconds"].sum()
-            line = [_title(rows, original), _change("time", *seconds)]
-            for key in ("psnr", "lpips"):
-                line.append(_change(key, clips[f"original_{key}"].mean(), clips[f"key_frames_{key}"].mean()))
-            for name, cells in columns.items():
-                line.append(_change(name.partition(":")[2], cells[original].value, cells[copy].value))
-            lines.append(line)
+            changes = [
+                _change(name.partition(":")[2], cells[original].value, cells[copy].value)
+                for name, cells in columns.items()
+            ]
+            lines.append([_title(rows, original), *changes])
     return markdown_table(headings, lines, "lr")
 
 

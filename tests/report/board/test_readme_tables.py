@@ -15,16 +15,6 @@ from oasis.report.readme import outdated_readme
 ROOT = Path(__file__).parents[3]
 README = "Before.\n\n<!-- generated: speed -->\nold\n<!-- end -->\n\nAfter.\n"
 COLUMNS = "videolq:niqe own-set:psnr videolq:time"
-KEY_FRAMES = """\
-network,step,clip,frames,computed,original_seconds,key_frames_seconds,original_psnr,key_frames_psnr,original_lpips,key_frames_lpips
-one,1,city,10,0.2,6,1,30,30.5,0.2,0.21
-one,1,walk,30,0.6,6,3,20,19.9,0.3,0.31
-one,4,walk,5,1,1,9,20,20,0.3,0.3
-one,1,011,5,1,1,9,20,20,0.3,0.3
-one,1,035,20,0.5,3,1,,,,
-one,1,044,20,1,3,3,,,,
-other,1,city,10,0.5,4,2,30,30,0.2,0.2
-"""
 
 
 def table_rows(text: str) -> list[str]:
@@ -44,7 +34,7 @@ def reports(tmp_path: Path) -> Path:
     for method, niqe, seconds in (("one", 6.0, 3.0), ("one-reduced", 6.25, 2.0), ("two", 5.0, 9.0)):
         score_on_videolq(folder, method, niqe, seconds)
     (folder / "redundancy").mkdir()
-    (folder / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES)
+    (folder / "redundancy" / "key_frames.csv").touch()
     (tmp_path / "README.md").write_text(README)
     return folder
 
@@ -55,9 +45,10 @@ def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.C
     assert main(command) == 0
     text = readme.read_text(encoding="utf-8")
     assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
-    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | **1.5x** | +0.250 | -0.100 |"]
+    assert table_rows(text) == ["| One | **1.5x** | +0.250 | -0.100 |"]
     assert main([*command, "--stale"]) == 0
-    (reports / "redundancy" / "key_frames.csv").write_text(KEY_FRAMES.replace("city,10,0.2,6", "city,10,0.2,9"))
+    text = text.replace("1.5x", "9.0x")
+    readme.write_text(text, encoding="utf-8")
     capsys.readouterr()
     assert main([*command, "--stale"]) == 1
     assert [line.partition(":")[0] for line in capsys.readouterr().out.splitlines()] == [str(readme)]
@@ -73,7 +64,7 @@ def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path)
 def test_the_speed_table_shows_the_change_of_the_named_columns(reports: Path) -> None:
     (reports.parent / "README.md").write_text(README.replace("speed", "speed own-set:psnr videolq:time"))
     (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
-    assert table_rows(text) == ["| One | **3.0x** | +0.20 dB | +0.010 | -0.50 dB | **1.5x** |"]
+    assert table_rows(text) == ["| One | -0.50 dB | **1.5x** |"]
 
 
 @pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
