@@ -64,7 +64,7 @@ def cells_of(row: Row, size: int | None, skipped_metrics: Collection[str]) -> It
     """Yield the cells of a row for a sample of at most `size` frames per clip, or of any size."""
     skipped = set(map(sampled_metrics.sampled_name, skipped_metrics))
     order = clip_order(row.clips, row.request.seed)
-    is_fixed = row.request.sample is not None and row.request.budget is None
+    is_fixed = _has_fixed_size(row)
     largest = size or min(MAX_SIZE, max(clip.size.frames for clip in row.clips.values()))
     between = [] if is_fixed else [start * 2**times for start in (4, 6) for times in range(largest.bit_length())]
     sizes = sorted({min(step_size, largest) for step_size in (FIRST_SIZE, *between, largest)})
@@ -74,6 +74,22 @@ def cells_of(row: Row, size: int | None, skipped_metrics: Collection[str]) -> It
         if is_fixed and (row.method.needs_whole_clips or unit_of(metric) == "clip"):
             clips = clips[:whole_clips]
         yield Cell(row, metric, [Step(clip, step_size) for step_size in sizes for clip in clips])
+
+
+def _has_fixed_size(row: Row) -> bool:
+    return row.request.sample is not None and row.request.budget is None
+
+
+def _scored_together(cell: Cell, step: Step, cells: Sequence[Cell]) -> Iterator[Cell]:
+    """Yield a cell and the others that take a step with it.
+
+    Without a budget, all metrics of a row take the step sooner or later. Together, they need only one run of the
+    method, which would otherwise compute the start of a chunk again.
+    """
+    yield cell
+    if _has_fixed_size(cell.row):
+        others = (other for other in cells if other.row is cell.row and other is not cell)
+        yield from (other for other in others if unit_of(other.metric) != "clip" and step in other.steps)
 
 
 @dataclass
@@ -103,7 +119,8 @@ class Round:
             cost = self.cost(cell, step)
             if cost and not admits(cell, step, cost):
                 continue
-            self.add(cell, step)
+            for companion in _scored_together(cell, step, cells):
+                self.add(companion, step)
             if index + 1 < len(cell.steps):
                 heapq.heappush(queue, (self._price(cell, index + 1), number, index + 1))
 
