@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from statistics import fmean
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -15,7 +16,7 @@ import torch
 
 import oasis
 from oasis import video
-from oasis.benchmark import execution, runner, sampling, stopwatch
+from oasis.benchmark import execution, inference, runner, sampling, stopwatch
 from oasis.benchmark.request import parse_budget
 from oasis.cli import main
 from oasis.errors import UserError
@@ -116,6 +117,15 @@ def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
         assert sampled[clip, "psnr@rgb"] == pytest.approx(expected, abs=0.01)
         means.append(fmean(psnr))
     assert exact["value"][0] == pytest.approx(fmean(means), abs=0.01)
+
+
+def test_a_fixed_sample_runs_a_method_once_per_clip_however_short_its_rounds_are(monkeypatch):
+    write_clips("ab")
+    monkeypatch.setattr(sampling, "MAX_ROUND_SECONDS", 1e-6)
+    with mock.patch.object(inference, "write_output", wraps=inference.write_output) as write_output:
+        run({"mine": counting([])}, sample=2, metrics=f"psnr@rgb,{WARPING}")
+    assert write_output.call_count == 2
+    assert [len(values) for values in samples("mine").values()] == [2] * 4
 
 
 @pytest.mark.slow
