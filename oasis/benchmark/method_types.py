@@ -23,7 +23,6 @@ from oasis.benchmark.request import Log
 from oasis.benchmark.stopwatch import Elapsed
 from oasis.data.cards.methods import MethodCard
 from oasis.deploy.dispatch import GraphCall
-from oasis.deploy.quantization import Int8Forward
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading.custom import FunctionModule
@@ -260,7 +259,7 @@ class ModelSummary:
     gives_single_frames: bool
     is_user_code: bool
     has_graphs: bool = False
-    int8_layers: int = 0
+    has_int8_layers: bool = False
     card: MethodCard | None = None
 
     @classmethod
@@ -268,7 +267,8 @@ class ModelSummary:
         """Summarise a model."""
         is_function = isinstance(getattr(loaded.model, "network", None), FunctionModule)
         counts_parameters = not is_function and not any(map(is_external, loaded.model.modules()))
-        replaced = [type(value) for module in loaded.model.modules() for value in vars(module).values()]
+        attributes = (value for module in loaded.model.modules() for value in vars(module).values())
+        sessions = [value.session for value in attributes if isinstance(value, GraphCall)]
         return cls(
             spec=loaded.spec,
             name=loaded.model.name,
@@ -280,8 +280,8 @@ class ModelSummary:
             has_key_frames=bool(loaded.capabilities.key_frames),
             gives_single_frames=loaded.capabilities.gives_single_frames,
             is_user_code=loaded.capabilities.is_user_code,
-            has_graphs=GraphCall in replaced,
-            int8_layers=replaced.count(Int8Forward),
+            has_graphs=bool(sessions),
+            has_int8_layers=any(session.has_int8_layers for session in sessions),
         )
 
 
@@ -352,8 +352,7 @@ class ModelMethod(Method):
         if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
             doubts.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
         if self.summary.has_graphs:
-            layers = self.summary.int8_layers
-            precision = f", with {layers} of its layers in int8 and the rest in {self.protocol.dtype}" if layers else ""
+            precision = f", in a mix of int8 and {self.protocol.dtype}" if self.summary.has_int8_layers else ""
             doubts.append(f"{self.title} runs in OpenVINO{precision}")
         return [doubt.partition("; ")[0] for doubt in doubts]
 

@@ -134,6 +134,17 @@ class Session:
         except RuntimeError as error:
             raise GraphError(f"OpenVINO cannot run the graph: {_last_line(error)}") from error
 
+    @property
+    def has_int8_layers(self) -> bool:
+        """Whether the graph quantises the input of any layer."""
+        import onnx  # the light package lacks it
+
+        if isinstance(self.model, bytes):
+            graph = onnx.load_from_string(self.model).graph
+        else:
+            graph = onnx.load(self.model, load_external_data=False).graph
+        return any(node.op_type == "QuantizeLinear" for node in graph.node)
+
     def kernels(self, shapes: Sequence[Sequence[int]]) -> list[dict[str, str]]:
         """Return the kernels that run for some input shapes: `layerType`, `runtimePrecision`, `originalLayersNames`."""
         with self._lock:

@@ -50,16 +50,20 @@ def test_the_caption_names_the_runtime_and_the_int8_layers_of_a_reduced_model(tm
     (tmp_path / "gt").mkdir()
     frames = torch.randint(256, (2, 3, 64, 64), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
     video.write_clip(tmp_path / "gt/noise.mkv", frames, 25)
-    models = {name: oasis.load_model(Net(), value_range="0..1") for name in ("eager", "fast")}
+    models = {name: oasis.load_model(Net(), value_range="0..1") for name in ("eager", "lossless", "fast")}
+    lossless = models["lossless"].model
+    Deployment(OPENVINO, [frame_graph(lossless, export_frame(lossless))]).install(lossless)
     model = models["fast"].model
     layer = model.network.conv
     statistics = collect_statistics({"": layer}, [Pass(lambda: layer(frames / 255), 1)])[""]
     layer.forward = Int8Forward(layer, quantize(layer, statistics))
     Deployment(OPENVINO, [frame_graph(model, export_frame(model))]).install(model)
+    del layer.forward  # as in a stored model, only the graph is quantised
     result = oasis.bench(
         models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1", timing=False
     )
     (scored,) = scored_datasets(result.rows).values()
     captions = {name: " ".join(stated.caveats) for (name, _), stated in scored.conditions.items()}
-    assert "OpenVINO" in captions["fast"] and "1 of its layers in int8" in captions["fast"]
+    assert "OpenVINO" in captions["fast"] and "int8" in captions["fast"]
+    assert "OpenVINO" in captions["lossless"] and "int8" not in captions["lossless"]
     assert "OpenVINO" not in captions["eager"]
