@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import torch
 from tqdm import tqdm
 
 from oasis import runs, video
@@ -27,6 +28,7 @@ from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
 from oasis.networks.spec import Convention
 from oasis.report.html import file_name
+from oasis.runs.timing.machine import processor_name
 from oasis.score.align.policy import MATRICES
 from oasis.video import ffmpeg
 
@@ -60,6 +62,11 @@ class CommandMethod(Method):
         if self.script.has_recipe:
             options["output"] = [self.script.recipe.output_multiple, self.script.recipe.untagged_bt601]
         return runs.hash_of_values(**self.script.dependencies(), **options)
+
+    @property
+    def hardware(self) -> str:
+        """The fastest processor that the command can choose."""
+        return processor_name("cuda" if torch.cuda.is_available() else "cpu")
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:
         is_decoded = self._padded(clip.size) != clip.size

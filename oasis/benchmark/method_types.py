@@ -94,7 +94,7 @@ class Method(ABC):
 
     @property
     def hardware(self) -> str:
-        """The processor on which this process would run it. It is unknown for a command, which chooses its own."""
+        """The processor on which this process would run it, or "" if it does not run."""
         return ""
 
     @property

@@ -112,7 +112,8 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
         if len(points) > 1:
             name = f"estimated {column.name}" if scored.dataset.endswith(ESTIMATES) else column.name
             panel = f"{textwrap.fill(scored.table.title, 90)}\n{name}, {_DIRECTIONS[column.better]} is better"
-            parts.append(points.assign(panel=panel, xlabel=label))
+            elsewhere = points["method"].isin(scored.timed_elsewhere)
+            parts.append(points.assign(panel=panel, xlabel=label, timed_elsewhere=elsewhere))
     if not parts:
         return pd.DataFrame()
     short = {name: re.sub(r" \(.*?\)", "", card.title) for name, card in rows.cards.items()}
@@ -121,7 +122,9 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     both = pd.concat(parts, ignore_index=True)
     keys = zip(both["dataset"], both["measure"], both["method"], strict=True)
     templates = [rows.estimates[key].marked("{}") if key in rows.estimates else "{}" for key in keys]
-    return both.assign(title=both["method"].map(titles), label_template=templates)
+    both = both.assign(title=both["method"].map(titles), label_template=templates)
+    both.loc[both["timed_elsewhere"], "label_template"] += " (other hardware)"
+    return both
 
 
 def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
@@ -149,7 +152,7 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
         axes.errorbar(
             table["p50"], table["mean"], table["sampling_error"], fmt="none", color="0.4", linewidth=1, zorder=0
         )
-    for _, pair in table.groupby("original"):
+    for _, pair in table.groupby([name for name in ("original", "timed_elsewhere") if name in table]):
         axes.plot(pair["p50"], pair["mean"], ":", color="0.5", linewidth=1, zorder=0)
     sns.scatterplot(table, x="p50", y="mean", hue="original", palette=colours, legend=False, s=45, ax=axes)
     for row in table.sort_values("mean").to_dict("records"):

@@ -220,6 +220,14 @@ class ScoredDataset:
         is_adaptive = self._computed or any(stated.flops is not None for stated in self.conditions.values())
         return seconds if is_adaptive or any(method not in timed.index for method, _ in seconds) else {}
 
+    @property
+    def timed_elsewhere(self) -> set[str]:
+        """The methods whose `seconds_with_io` are from other hardware than most."""
+        hardware = {entry[0]: self.conditions[entry].hardware for entry in self.seconds_with_io}
+        counts = Counter(hardware.values())
+        usual = max(counts, key=counts.__getitem__, default="")
+        return {method for method, name in hardware.items() if name != usual}
+
     @cached_property
     def _computed(self) -> dict[Entry, float]:
         return {entry: stated.computed for entry, stated in self.conditions.items() if stated.computed is not None}

@@ -3,8 +3,24 @@
 import board_rows
 import pytest
 
-from oasis.report.board import rows
+from oasis.report.board import figures, rows
 from oasis.report.board.measured import scored_datasets
+
+
+def timed_on(folder, hardware):
+    for number, (method, name) in enumerate(hardware.items()):
+        board_rows.card(folder, method)
+        scores = board_rows.of_values(method, [30.0, 31.0 + number], dataset="timed")
+        fingerprint = {"bench": {"seconds": 1.0 + number, "hardware": name}}
+        board_rows.scores(folder, f"{method}-timed.csv", scores, fingerprint=fingerprint)
+    return rows.load(folder / "results", folder / "methods")
+
+
+def test_the_plot_marks_a_copy_from_other_hardware_and_does_not_join_it(tmp_path):
+    loaded = timed_on(tmp_path, {"one": "A100", "one-reduced": "A100", "two": "A100", "two-reduced": "H100"})
+    (axes,) = figures.draw_quality(figures.quality_and_time(loaded)).axes
+    assert [list(line.get_xdata()) for line in axes.lines if len(line.get_xdata()) > 1] in ([[1, 2]], [[2, 1]])
+    assert [label.xy[0] for label in axes.texts if "hardware" in label.get_text()] == [4]
 
 
 @pytest.mark.parametrize(
@@ -17,11 +33,6 @@ from oasis.report.board.measured import scored_datasets
     ],
 )
 def test_methods_are_listed_by_hardware_only_if_it_differs(first, second, expected, tmp_path):
-    folder = board_rows.board(tmp_path, {"one": [30.0, 31.0], "two": [20.0, 22.0]})
-    for method, hardware in (("one", first), ("two", second)):
-        scores = board_rows.of_values(method, [30.0, 31.0], dataset="timed")
-        fingerprint = {"bench": {"seconds": 1.0, "hardware": hardware}}
-        board_rows.scores(folder, f"{method}-timed.csv", scores, fingerprint=fingerprint)
-    table = scored_datasets(rows.load(folder / "results", folder / "methods"))["timed"].table
+    table = scored_datasets(timed_on(tmp_path, {"one": first, "two": second}))["timed"].table
     words = ("comparable", "A100", "H100", "unrecorded", "One", "Two")
     assert [[word for word in words if word in remark] for remark in table.remarks] == expected
