@@ -329,7 +329,7 @@ def main() -> None:
             print(f"warning: {name} was skipped: {error}", file=sys.stderr)
     write_page(args.reports)
     print(args.reports / "redundancy.md")
-    if (args.reports / "results").is_dir():  # the README's speeds come from the same rows
+    if (args.reports / "results").is_dir():
         sys.exit(cli.main(["report", "--folder", str(args.reports)]))
 
 

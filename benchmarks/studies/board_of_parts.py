@@ -1,4 +1,4 @@
-"""Benchmark parts of VideoLQ, REDS4, UDM10 and SPMCS for the leaderboard.
+"""Benchmark the leaderboard's fragments of VideoLQ, REDS4, UDM10 and SPMCS; `tox -e bench` makes its main tables.
 
 No complete copy of these datasets was available. Each part is one run of `oasis bench` and gets its own table, which
 says how much of the dataset it covers and which files are lossy. `oasis redundancy` first makes the reduced copies on
@@ -102,7 +102,6 @@ PARTS = {
             "the warping error scores three of the nine pairs",
         ),
     ),
-    "reds4-real": replace(_REDS4, dataset="reds4-real", inputs="real"),
     "reds4-015": Part(
         dataset="reds4-bi+015",
         subtitle="clip 015",
@@ -161,6 +160,7 @@ _REDS4_BI = replace(
 )
 SMALLER_PARTS = {
     "reds4-bi": _REDS4_BI,
+    "reds4-real": replace(_REDS4, dataset="reds4-real", inputs="real"),
     "reds4-011": replace(
         _REDS4_BI,
         dataset="reds4-bi+011",

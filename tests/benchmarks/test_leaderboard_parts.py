@@ -1,4 +1,4 @@
-"""The script behind the leaderboard's main tables, on a small stand-in for REDS4 and a published network."""
+"""The script behind the leaderboard's fragments, on a small stand-in for REDS4 and a published network."""
 
 from dataclasses import replace
 from pathlib import Path
