@@ -65,7 +65,7 @@ class CommandMethod(Method):
 
     @property
     def hardware(self) -> str:
-        """The fastest processor that the command can choose."""
+        """The fastest device that the command can choose."""
         return processor_name("cuda" if torch.cuda.is_available() else "cpu")
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:

@@ -50,7 +50,7 @@ class Output(NamedTuple):
         sha256: The hash of the file, if the benchmark made it.
         is_deleted: Whether the file was deleted after it was scored.
         stored: The frames in the file, if it does not have all.
-        hardware: The processor on which it was timed, if known.
+        hardware: The CPU or GPU on which it was timed, if known.
     """
 
     path: Path | None
@@ -94,7 +94,7 @@ class Method(ABC):
 
     @property
     def hardware(self) -> str:
-        """The processor on which this process would run it, or "" if it does not run."""
+        """The CPU or GPU on which this process would run it, or "" if it does not run."""
         return ""
 
     @property
@@ -358,7 +358,7 @@ class ModelMethod(Method):
 
     @property
     def hardware(self) -> str:
-        """The processor behind its device."""
+        """The CPU or GPU behind its device."""
         return processor_name(self.device)
 
     def _cache_key(self, clip: Clip) -> dict[str, Any]:

@@ -19,7 +19,7 @@ class Conditions:
         protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         busy: Whether other programs were running during the timing.
-        hardware: The processors on which it was timed, if known.
+        hardware: The CPUs or GPUs on which it was timed, if known.
         computed: The share of the pixels that key frames left to the network; None without key frames.
         flops: FLOPs per 320x180 frame of these clips, if they depend on the content.
         material: A hash of the clips, with which `oasis bench` recognises its cached rows.
