@@ -75,13 +75,27 @@ def recording(calls, change=lambda frames: frames):
 
 
 @pytest.fixture
-def two_nodes(monkeypatch):
+def ray_without_token():
+    """Turn Ray's authentication off for one test.
+
+    Ray caches the mode in this process, but its servers read the environment. The two must agree for the next cluster.
+    """
+    from ray._private.authentication_test_utils import reset_auth_token_state
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RAY_AUTH_MODE", "disabled")
+        reset_auth_token_state()
+        yield
+    reset_auth_token_state()
+
+
+@pytest.fixture
+def two_nodes(ray_without_token, monkeypatch):
     """Start a Ray cluster of two nodes that listens on loopback only."""
     import ray
     from ray.cluster_utils import Cluster
 
     monkeypatch.setenv("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "0")
-    monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
     monkeypatch.setenv("RAY_USAGE_STATS_ENABLED", "0")
     with dist.ray_on_loopback():
         cluster = Cluster()
