@@ -16,6 +16,7 @@ LATEX_CHARACTERS = {
     "\u2212": "$-$",
     "†": r"$^\dagger$",
     "‡": r"$^\ddagger$",
+    "¶": r"$^\P$",
     "§": r"$^\S$",
     "±": r"$\pm$",
     "≈": r"$\approx$",

@@ -8,7 +8,7 @@ import pandas as pd
 from oasis.errors import UserError
 from oasis.files.markdown import markdown_table
 from oasis.report.board import datasets
-from oasis.report.board.cells import BUSY, Cell
+from oasis.report.board.cells import BUSY, OTHER_HARDWARE, Cell
 from oasis.report.board.columns import family
 from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
@@ -73,7 +73,7 @@ def _short_leaderboard(rows: Rows, names: list[str]) -> str:
 
 
 def _unranked(cell: Cell) -> str:
-    return escape_markdown(cell.text) + (BUSY if cell.sign == BUSY else "")
+    return escape_markdown(cell.text) + (cell.sign if cell.sign in (BUSY, OTHER_HARDWARE) else "")
 
 
 def _speed_table(rows: Rows, names: list[str]) -> str:

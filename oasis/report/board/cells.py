@@ -11,10 +11,12 @@ ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "on
 NOT_SIGNIFICANT, BUSY = "†", "‡"
 CAPTION_SENTENCES = 3
 UNDECIDED = "?"
+OTHER_HARDWARE = "¶"
 SIGNS = {
     UNDECIDED: "the sample cannot decide this lead (95 % bound of the difference on paired frames)",
     NOT_SIGNIFICANT: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
     BUSY: "timed while other programs were running",
+    OTHER_HARDWARE: "timed on other hardware than the rest of the table",
 }
 """Footnote marks and their meanings."""
 

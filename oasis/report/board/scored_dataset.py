@@ -15,6 +15,7 @@ from oasis.report.board import columns, costs, datasets
 from oasis.report.board.cells import (
     BUSY,
     NOT_SIGNIFICANT,
+    OTHER_HARDWARE,
     BoardTable,
     Cell,
     Column,
@@ -235,6 +236,8 @@ class ScoredDataset:
     def _times(self) -> ColumnWithCells:
         if with_io := self.seconds_with_io:
             cells = {entry: _time_cell(seconds, "", self.conditions[entry].busy) for entry, seconds in with_io.items()}
+            elsewhere = self.timed_elsewhere
+            cells |= {entry: cells[entry]._replace(sign=OTHER_HARDWARE) for entry in cells if entry[0] in elsewhere}
             return Column("Time", "time", "lower", "seconds per frame of these clips, including file I/O"), cells
         timed = costs.seconds_per_frame(self.rows)
         cells = {}

@@ -1,4 +1,4 @@
-"""A table says on which processors its times were measured."""
+"""A table says on which hardware its times were measured."""
 
 import board_rows
 import pytest
@@ -21,6 +21,12 @@ def test_the_plot_marks_a_copy_from_other_hardware_and_does_not_join_it(tmp_path
     (axes,) = figures.draw_quality(figures.quality_and_time(loaded)).axes
     assert [list(line.get_xdata()) for line in axes.lines if len(line.get_xdata()) > 1] in ([[1, 2]], [[2, 1]])
     assert [label.xy[0] for label in axes.texts if "hardware" in label.get_text()] == [4]
+
+
+def test_the_table_marks_only_the_times_from_other_hardware(tmp_path):
+    table = scored_datasets(timed_on(tmp_path, {"one": "H100", "two": "A100", "three": "A100"}))["timed"].table
+    time = [column.key for column in table.columns].index("time")
+    assert {line.method: line.cells[time].sign for line in table.lines} == {"one": "¶", "two": "", "three": ""}
 
 
 @pytest.mark.parametrize(
