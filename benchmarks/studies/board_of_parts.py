@@ -1,11 +1,11 @@
-"""Benchmark the leaderboard's fragments of VideoLQ, REDS4, UDM10 and SPMCS; `tox -e bench` makes its main tables.
+"""Benchmark the leaderboard's fragments of REDS4, UDM10 and SPMCS; `tox -e bench` makes its main tables.
 
 No complete copy of these datasets was available. Each part is one run of `oasis bench` and gets its own table, which
-says how much of the dataset it covers and which files are lossy. `oasis redundancy` first makes the reduced copies on
-testsets/vid4. Use idle cores. An interrupted run resumes.
+says how much of the dataset it covers and which files are lossy. If a part has reduced copies, `oasis redundancy`
+first makes them on testsets/vid4. Use idle cores. An interrupted run resumes.
 
 Arguments:
-    parts [NAME...]  the parts to add (default: all of PARTS, which takes hours)
+    parts [NAME...]  the parts to add (default: all of PARTS)
     --work WORK=runs/parts  folder for reduced models, outputs and scores
     --out OUT=reports  folder in which results/ and methods/ are written
     [required]
@@ -69,6 +69,7 @@ class Part:
 
 
 _VIDEOLQ = ("000.mkv", "012.mp4", "024.mp4", "033.mp4", "035.mp4", "041.mp4", "043.mkv", "044.mkv")
+_VIDEOLQ_FILES = {f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ}
 _WEB_ENCODES = (
     "The published outputs are H.264 videos from project pages, and their different bit rates affect the scores"
 )
@@ -87,21 +88,6 @@ _REDS4 = Part(
     ),
 )
 PARTS = {
-    "videolq": Part(
-        dataset="videolq",
-        files={f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ},
-        networks=NETWORKS,
-        limit=10,
-        metrics="musiq@pyiqa-every10,clipiqa@dove-every5,niqe@basicsr-every5,dover@fused,"
-        "ewarp@dis-output-full-occ-x1000-every3,sharpness@laplacian",
-        align="as-is",
-        is_main=True,
-        caveats=(
-            "The frames are whole (640x360 to 720x480), from the repositories of RealBasicVSR and DOVE",
-            "Of each clip, CLIP-IQA and NIQE score the first frame, which is always a key frame, and the sixth; "
-            "the warping error scores three of the nine pairs",
-        ),
-    ),
     "reds4-015": Part(
         dataset="reds4-bi+015",
         subtitle="clip 015",
@@ -159,6 +145,21 @@ _REDS4_BI = replace(
     caveats=(*_REDS4.caveats, "BasicVSR++ is a lossy output from there, which saw the whole clip"),
 )
 SMALLER_PARTS = {
+    "videolq": Part(
+        dataset="videolq",
+        files=_VIDEOLQ_FILES,
+        networks=NETWORKS,
+        limit=10,
+        metrics="musiq@pyiqa-every10,clipiqa@dove-every5,niqe@basicsr-every5,dover@fused,"
+        "ewarp@dis-output-full-occ-x1000-every3,sharpness@laplacian",
+        align="as-is",
+        is_main=True,
+        caveats=(
+            "The frames are whole (640x360 to 720x480), from the repositories of RealBasicVSR and DOVE",
+            "Of each clip, CLIP-IQA and NIQE score the first frame, which is always a key frame, and the sixth; "
+            "the warping error scores three of the nine pairs",
+        ),
+    ),
     "reds4-bi": _REDS4_BI,
     "reds4-real": replace(_REDS4, dataset="reds4-real", inputs="real"),
     "reds4-011": replace(
@@ -170,7 +171,7 @@ SMALLER_PARTS = {
     ),
     "videolq-beginnings": Part(
         dataset="videolq+beginnings",
-        files=PARTS["videolq"].files,
+        files=_VIDEOLQ_FILES,
         networks=("bicubic", "realesr-general-x4v3"),
         limit=2,
         caveats=("The clips are from the repositories of RealBasicVSR and DOVE",),

@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import cached_property, reduce
 
 from oasis.report.board import columns
 from oasis.report.board.cells import NOT_SIGNIFICANT, UNDECIDED, Cell, Column, fixed_decimals
@@ -56,10 +56,30 @@ class EstimatedDataset(ScoredDataset):
             yield f"≈ marks a value without ±: {'; '.join(reasons)}"
         if not all(mean.is_representative for mean in self._sampled.values()):
             yield "A value with a number of clips is comparable only with values of the same number"
+            yield from self._shared_frame_caveats()
         yield from self._waiting_caveats()
         yield from super()._caveats()
         if self.seconds_with_io:
             yield "Time is estimated from the frames that were computed"
+
+    def _shared_frame_caveats(self) -> Iterator[str]:
+        """Yield the sorting metric on the frames that all methods have, so that small samples can be compared."""
+        if (column := self.sort_column) is None:
+            return
+        means = {method: mean for (metric, method), mean in self._sampled.items() if metric == column.key}
+        if len({len(mean.clips) for mean in means.values()}) < 2:
+            return
+        shared = reduce(SampledMean.shared_with, means.values())
+        if not shared.clips:
+            return
+        metric = registry.find(column.key)
+        decimals = columns.reported_decimals(metric)
+        values = {method: mean.shared_with(shared).value for method, mean in means.items()}
+        scores = "; ".join(
+            f"{self.rows.cards[method].title} ≈ {fixed_decimals(values[method], decimals)}"
+            for method in sorted(values, key=lambda method: metric.badness(values[method]))
+        )
+        yield f"{column.name} on the sample that all methods share ({describe_sizes([shared])}): {scores}"
 
     def _waiting_caveats(self) -> Iterator[str]:
         """Yield the time that each method needs for its empty cells. table.csv also has that of the others."""

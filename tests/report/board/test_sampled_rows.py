@@ -1,5 +1,6 @@
 """A mean of a few clips never passes for a mean of the dataset."""
 
+import re
 from dataclasses import asdict
 
 import board_rows
@@ -10,11 +11,12 @@ from oasis.report.board.estimates import NOT_SAMPLED
 from oasis.report.board.measured import measured_tables
 
 
-def write_estimates(root, method, psnr, clips):
+def write_estimates(root, method, psnr, clips, rise=0.0):
     estimates = []
     for number, clip in enumerate(board_rows.CLIPS):
-        fields = {"value": psnr, "frames": 2} if number < clips else {"status": "unavailable", "reason": NOT_SAMPLED}
-        sample = f"3={psnr - 0.5} 20={psnr + 0.5}" if number < clips else ""
+        mean = psnr + rise * number
+        fields = {"value": mean, "frames": 2} if number < clips else {"status": "unavailable", "reason": NOT_SAMPLED}
+        sample = f"3={mean - 0.5} 20={mean + 0.5}" if number < clips else ""
         score = board_rows.score(method=method, clip=clip, **fields)
         estimates.append(tables.Estimate(**asdict(score), population=32, sample=sample))
     board_rows.card(root, method, title=f"{method}, a network with a title that fills a whole label")
@@ -38,3 +40,12 @@ def test_rows_of_too_few_clips_say_so_and_follow_the_others(tmp_path):
     labels = {label.xy[1]: label.get_text() for label in axes.texts}
     assert labels[40].endswith("(1 clip)")
     assert "clip" not in labels[31]
+
+
+def test_the_caption_compares_unequal_samples_on_their_shared_frames(tmp_path):
+    write_estimates(tmp_path, "all", 30.0, 8, rise=1.0)
+    write_estimates(tmp_path, "two", 32.0, 2)
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    assert [line.cells[0].value for line in table.lines] == [33.5, 32.0]
+    (caveat,) = (caveat for caveat in table.caveats if "share" in caveat)
+    assert re.findall(r"(\w+), a network[^≈]*≈ ([\d.]+)", caveat) == [("two", "32.00"), ("all", "30.50")]
