@@ -2,7 +2,7 @@
 
 import math
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import cached_property, reduce
 
 from oasis.report.board import columns
@@ -47,11 +47,8 @@ class EstimatedDataset(ScoredDataset):
     def _caveats(self) -> Iterator[str]:
         yield "These are estimates from random frames, so do not compare them with published results"
         yield "± is the 95 % bound of the distance from the score of all frames, not the spread between clips"
-        methods = dict.fromkeys(method for _, method in self._sampled)
-        samples = {name: [mean for key, mean in self._sampled.items() if key[1] == name] for name in methods}
-        sizes = self._grouped({key: describe_sizes(samples[key[1]]) for key in self._sampled})
-        if sizes:
-            yield "Sample: " + "; ".join(f"{size} for {who}" if len(sizes) > 1 else size for size, who in sizes.items())
+        if self._sampled:
+            yield f"Sample: {self._describe_samples()}"
         if reasons := dict.fromkeys(mean.bound.reason for mean in self._sampled.values() if mean.bound.error is None):
             yield f"≈ marks a value without ±: {'; '.join(reasons)}"
         if not all(mean.is_representative for mean in self._sampled.values()):
@@ -90,12 +87,15 @@ class EstimatedDataset(ScoredDataset):
         if needs:
             yield "Empty cells have had no time yet: " + "; ".join(f"{title} ({need})" for title, need in needs.items())
 
-    def _grouped(self, texts: Mapping[tuple[str, str], str]) -> dict[str, str]:
-        """Return the titles of the methods to which each text applies."""
-        titles = defaultdict[str, set[str]](set)
-        for (_, method), text in texts.items():
-            titles[text].add(self.rows.cards[method].title)
-        return {text: " and ".join(sorted(names)) for text, names in titles.items()}
+    def _describe_samples(self) -> str:
+        """Return the most common sample size, followed by the methods that have another."""
+        titles = defaultdict[str, list[str]](list)
+        for method in dict.fromkeys(method for _, method in self._sampled):
+            means = [mean for key, mean in self._sampled.items() if key[1] == method]
+            titles[describe_sizes(means)].append(self.rows.cards[method].title)
+        usual, *others = sorted(titles, key=lambda size: -len(titles[size]))
+        exceptions = ", and ".join(f"{size} for {'; '.join(sorted(titles[size]))}" for size in others)
+        return f"{usual}, but {exceptions}" if others else usual
 
 
 def _with_error(cell: Cell, mean: SampledMean, metric: Metric) -> Cell:

@@ -49,3 +49,11 @@ def test_the_caption_compares_unequal_samples_on_their_shared_frames(tmp_path):
     assert [line.cells[0].value for line in table.lines] == [33.5, 32.0]
     (caveat,) = (caveat for caveat in table.caveats if "share" in caveat)
     assert re.findall(r"(\w+), a network[^≈]*≈ ([\d.]+)", caveat) == [("two", "32.00"), ("all", "30.50")]
+
+
+def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
+    for method, clips in {"slow": 1, "fast": 8, "quick": 8}.items():
+        write_estimates(tmp_path, method, 30.0, clips)
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (caveat,) = (caveat for caveat in table.caveats if caveat.startswith("Sample"))
+    assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "1 clip", "slow"]
