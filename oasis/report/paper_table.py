@@ -131,7 +131,7 @@ def _caption(table: BoardTable) -> Iterator[str]:
             names_by_remark.setdefault(remark, []).append(column.name)
     for remark, names in names_by_remark.items():
         yield f"{', '.join(names)}: {remark}"
-    used = {cell.sign for line in table.lines for cell in line.cells}
+    used = {sign for line in table.lines for cell in line.cells for sign in cell.sign}
     yield from (f"{sign} {meaning[:1].upper()}{meaning[1:]}" for sign, meaning in SIGNS.items() if sign in used)
 
 

@@ -47,13 +47,18 @@ def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
 
 
 def _column(rows: Rows, name: str) -> tuple[str, dict[str, Cell]]:
-    """Return the heading of the leaderboard's column DATASET:METRIC, and its values by method in the table's order."""
+    """Return the heading of the leaderboard's column DATASET:METRIC, and its values by method in the table's order.
+
+    Methods with fewer clips than others are left out, because the README has no caption that would say so.
+    """
     dataset, _, key = name.partition(":")
     if scored := scored_datasets(rows).get(dataset):
         table = scored.table
+        clips = max(line.clips for line in table.lines)
+        lines = [line for line in table.lines if line.clips == clips]
         for index in table.main_indices:
             if family(table.columns[index].key) == key:
-                cells = {line.method: line.cells[index] for line in table.lines if pd.notna(line.cells[index].value)}
+                cells = {line.method: line.cells[index] for line in lines if pd.notna(line.cells[index].value)}
                 return table.columns[index].head, cells
     raise UserError(f"README.md has a generated column {name!r}, which the leaderboard lacks. Use DATASET:METRIC.")
 
@@ -73,7 +78,7 @@ def _short_leaderboard(rows: Rows, names: list[str]) -> str:
 
 
 def _unranked(cell: Cell) -> str:
-    return escape_markdown(cell.text) + (cell.sign if cell.sign in (BUSY, OTHER_HARDWARE) else "")
+    return escape_markdown(cell.text) + "".join(sign for sign in cell.sign if sign in (BUSY, OTHER_HARDWARE))
 
 
 def _speed_table(rows: Rows, names: list[str]) -> str:

@@ -44,7 +44,7 @@ class Column(NamedTuple):
 class Cell(NamedTuple):
     """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
-    `best` and `second` rank it within its column, by the displayed digits. `sign` is one of `SIGNS`, or "".
+    `best` and `second` rank it within its column, by the displayed digits. `sign` holds its marks from `SIGNS`.
     `gap` says in a few words why there is no text. `error` bounds the sampling error of an estimate.
     """
 

@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 import matplotlib
+import numpy as np
 import pandas as pd
 import seaborn as sns
 from matplotlib.axes import Axes
+from matplotlib.collections import LineCollection
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 from matplotlib.path import Path as Curve
@@ -191,7 +193,9 @@ def _separate_labels(figure: Figure, panels: Iterable[Axes]) -> None:
         labels = [text for text in axes.texts if isinstance(text, Annotation)]
         points = axes.transData.transform([label.xy for label in labels])
         taken = [Bbox.from_bounds(x - 5, y - 5, 10, 10) for x, y in points]
-        lines = [axes.transData.transform_path(line.get_path()) for line in axes.lines]
+        paths = [line.get_path() for line in axes.lines]
+        paths += [bar for bars in axes.collections if isinstance(bars, LineCollection) for bar in bars.get_paths()]
+        lines = [axes.transData.transform_path(path) for path in paths if np.isfinite(path.vertices).all()]
         for label in labels:
             taken.append(_place_label(label, axes.get_window_extent().expanded(0.92, 1), taken, lines))
 

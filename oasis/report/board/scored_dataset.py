@@ -237,7 +237,9 @@ class ScoredDataset:
         if with_io := self.seconds_with_io:
             cells = {entry: _time_cell(seconds, "", self.conditions[entry].busy) for entry, seconds in with_io.items()}
             elsewhere = self.timed_elsewhere
-            cells |= {entry: cells[entry]._replace(sign=OTHER_HARDWARE) for entry in cells if entry[0] in elsewhere}
+            for entry, cell in cells.items():
+                if entry[0] in elsewhere:
+                    cells[entry] = cell._replace(sign=cell.sign + OTHER_HARDWARE)
             return Column("Time", "time", "lower", "seconds per frame of these clips, including file I/O"), cells
         timed = costs.seconds_per_frame(self.rows)
         cells = {}

@@ -7,11 +7,11 @@ from oasis.report.board import figures, rows
 from oasis.report.board.measured import scored_datasets
 
 
-def timed_on(folder, hardware):
+def timed_on(folder, hardware, busy=False):
     for number, (method, name) in enumerate(hardware.items()):
         board_rows.card(folder, method)
         scores = board_rows.of_values(method, [30.0, 31.0 + number], dataset="timed")
-        fingerprint = {"bench": {"seconds": 1.0 + number, "hardware": name}}
+        fingerprint = {"bench": {"seconds": 1.0 + number, "hardware": name, "busy": busy}}
         board_rows.scores(folder, f"{method}-timed.csv", scores, fingerprint=fingerprint)
     return rows.load(folder / "results", folder / "methods")
 
@@ -23,10 +23,12 @@ def test_the_plot_marks_a_copy_from_other_hardware_and_does_not_join_it(tmp_path
     assert [label.xy[0] for label in axes.texts if "hardware" in label.get_text()] == [4]
 
 
-def test_the_table_marks_only_the_times_from_other_hardware(tmp_path):
-    table = scored_datasets(timed_on(tmp_path, {"one": "H100", "two": "A100", "three": "A100"}))["timed"].table
+@pytest.mark.parametrize(("busy", "mark"), [(False, ""), (True, "‡")])
+def test_the_table_marks_only_the_times_from_other_hardware(busy, mark, tmp_path):
+    table = scored_datasets(timed_on(tmp_path, {"one": "H100", "two": "A100", "three": "A100"}, busy))["timed"].table
     time = [column.key for column in table.columns].index("time")
-    assert {line.method: line.cells[time].sign for line in table.lines} == {"one": "¶", "two": "", "three": ""}
+    marks = {line.method: line.cells[time].sign for line in table.lines}
+    assert marks == {"one": f"{mark}¶", "two": mark, "three": mark}
 
 
 @pytest.mark.parametrize(

@@ -379,6 +379,18 @@ def test_no_label_lies_on_the_line_to_a_reduced_copy(tmp_path: Path) -> None:
     assert not [box for box in boxes if box.y0 < height < box.y1 and box.x0 < right and box.x1 > left]
 
 
+def test_no_label_lies_on_an_error_bar(tmp_path: Path) -> None:
+    for method, psnr, seconds in (("one", 30.0, 4.0), ("two", 29.7, 4.7), ("low", 28.0, 0.1)):
+        board_rows.card(tmp_path, method)
+        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+    (plot,) = figures.find_plots(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (axes,) = plot.draw(plot.rows.assign(sampling_error=[0.8 if x == 4.7 else None for x in plot.rows["p50"]])).axes
+    (x, bottom), (_, top) = axes.transData.transform([(4.7, 28.9), (4.7, 30.5)])
+    boxes = [Text.get_window_extent(label) for label in axes.texts]
+    assert len(boxes) == 3
+    assert not [box for box in boxes if box.x0 < x < box.x1 and box.y0 < top and box.y1 > bottom]
+
+
 def test_a_column_that_several_tables_lack_is_explained_once(tmp_path: Path) -> None:
     board_rows.card(tmp_path, "one")
     for dataset, reason in (("first", "no weights"), ("second", "weights were not found")):

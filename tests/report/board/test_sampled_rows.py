@@ -9,6 +9,7 @@ from oasis.files import tables
 from oasis.report.board import figures, rows
 from oasis.report.board.estimates import NOT_SAMPLED
 from oasis.report.board.measured import measured_tables
+from oasis.report.readme import outdated_readme
 
 
 def write_estimates(root, method, psnr, clips, rise=0.0):
@@ -57,3 +58,14 @@ def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     (caveat,) = (caveat for caveat in table.caveats if caveat.startswith("Sample"))
     assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "1 clip", "slow"]
+
+
+def test_the_readme_compares_no_copy_with_an_original_on_other_clips(tmp_path):
+    reports = tmp_path / "reports"
+    for method, clips in {"fast": 8, "fast-reduced": 8, "slow": 1, "slow-reduced": 8}.items():
+        write_estimates(reports, method, 30.0, clips, rise=1.0)
+    (reports / "redundancy").mkdir()
+    (reports / "redundancy" / "key_frames.csv").touch()
+    (tmp_path / "README.md").write_text("<!-- generated: speed own-set+estimates:psnr -->\n<!-- end -->\n")
+    (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
+    assert re.findall(r"(\w+), a network.*\| (\S+) dB", text) == [("fast", "+0.00")]
