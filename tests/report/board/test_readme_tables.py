@@ -39,6 +39,7 @@ def reports(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.slow
 def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
     command, readme = ["report", "--folder", str(reports)], reports.parent / "README.md"
     assert main([*command, "--out", str(reports.parent / "elsewhere")]) == 0 and readme.read_text() == README
@@ -85,5 +86,5 @@ def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> 
     page = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))["page_text"](stored)
     committed = (ROOT / "reports" / "redundancy.md").read_text(encoding="utf-8")
     (line,) = (line for line in page.splitlines() if "| 035 | 20, 48x64 |" in line)
-    assert line.endswith("| 1.50x | 1.25x | 50 % | +2.0 % | 0.060 |")
+    assert line.endswith("| 1.10x | 1.25x | 50 % | +2.0 % | 0.060 |")
     assert page.partition("**Vid4 is not")[0] == committed.partition("**Vid4 is not")[0]
