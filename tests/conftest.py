@@ -234,12 +234,14 @@ def file_size_limit() -> Callable[[int], contextlib.AbstractContextManager[None]
 
 @pytest.fixture(scope="module")
 def undrawn() -> Iterator[None]:
-    """Leave the figures of sections empty: to draw them takes most of the time."""
+    """Leave figures empty, because drawing them takes most of the time."""
     from oasis.report import charts
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(charts, "fix_layout", lambda figure: None)
         patch.setattr(charts, "render_figure", lambda figure, kind: kind.encode())
+        patch.setattr("oasis.benchmark.qualitative_regions.as_pdf", lambda figure: b"pdf")
+        patch.setattr("oasis.report.qualitative.as_pdf", lambda figure: b"pdf")
         yield
 
 

@@ -132,6 +132,7 @@ def test_every_script_prints_help_and_those_to_analyses_need_no_torch_for_it() -
     assert {torch for _, _, torch in output[: len(analysis)]} == {"False"}
 
 
+@pytest.mark.slow
 def test_the_legacy_paths_of_scripts_lead_to_the_moved_files() -> None:
     assert len(LEGACY_SCRIPTS) == 31
     assert {path.name for path in LEGACY_SCRIPTS} <= {path.name for path in SCRIPTS}

@@ -123,6 +123,7 @@ def ran(finished: Path, empty_folder: None) -> Iterator[str]:
     yield Path("said.txt").read_text()
 
 
+@pytest.mark.slow
 def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip_at_its_length(ran: str) -> None:
     result = values()
     script = next(name for name in result if name.startswith("A-B"))
@@ -137,6 +138,7 @@ def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip
     assert not list(Path("runs").rglob("heads*"))
 
 
+@pytest.mark.slow
 def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
     text = Path("runs/bench/table.tex").read_text(encoding="utf-8")
     assert all(word in text for word in (r"\toprule", r"\textbf{", r"\underline{", r"A \& B"))
@@ -165,6 +167,7 @@ def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran:
     assert Path("runs/bench/replaced-1/results/measured/mine-clips.csv").is_file()
 
 
+@pytest.mark.slow
 def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None:
     assert main(["bench", "--data", "clips", "--method", "theirs=outputs", "--limit", "2"]) == 0
     assert_mentions(capsys.readouterr().out, "clips moved runs/bench/replaced-1")
@@ -223,6 +226,7 @@ def test_udm10_in_its_original_archive_gets_scores_and_a_module_stays_as_it_was(
     assert module.training and module[0].training and result.rows.cards["mine"].parameters == 1
 
 
+@pytest.mark.slow
 def test_a_method_that_fails_on_a_later_clip_has_no_mean_and_the_others_go_on(empty_folder: None) -> None:
     for name, frames in (("a", 2), ("b", 3)):
         save(Path("clips", name), clip(frames))
@@ -232,6 +236,7 @@ def test_a_method_that_fails_on_a_later_clip_has_no_mean_and_the_others_go_on(em
     assert not result.complete and "FAILED clips, picky, b: " in str(result) and "(2, 3, 64, 80)" in str(result)
 
 
+@pytest.mark.slow
 def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_where_files_came(empty_folder, capsys):
     gt = clip(2)
     save(Path("clips/a"), gt)
@@ -254,6 +259,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
     assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table
 
 
+@pytest.mark.slow
 def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
     save(Path("clips/a"), clip(3))
     monkeypatch.setattr("oasis.benchmark.timing.time_networks", lambda *_, **__: pytest.fail("it was timed"))
@@ -274,6 +280,7 @@ def test_a_video_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empt
         assert np.array_equal(list(video.frame_arrays(shortened)), list(video.frame_arrays("a.mp4", untagged=code))[:2])
 
 
+@pytest.mark.slow
 def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: None, capsys) -> None:
     for name in ("000", "011", "015", "020"):
         folder = Path("SETS/REDS4/GT", name)

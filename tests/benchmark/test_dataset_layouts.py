@@ -167,6 +167,7 @@ def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypa
             assert scores.mean()[download.dataset, "psnr@rgb"] == pytest.approx(download.expected_psnr(None), abs=1e-3)
 
 
+@pytest.mark.slow
 def test_doves_input_is_scored_with_doves_protocol_and_other_inputs_with_their_own() -> None:
     dove = next(download for download in DOWNLOADS if download.dataset == "udm10-dove")
     classic = next(

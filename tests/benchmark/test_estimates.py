@@ -97,6 +97,7 @@ def test_a_policy_that_selects_frames_cannot_be_sampled():
         oasis.bench("bicubic", sample=2, align="common")
 
 
+@pytest.mark.slow
 def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
     write_clips("ab")
     counts = []

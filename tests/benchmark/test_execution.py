@@ -131,6 +131,7 @@ def test_a_cluster_that_lacks_a_file_is_rejected(two_nodes):
         cluster_checks.check_cluster(executor, Path(), [Path("clips"), Path("elsewhere")])
 
 
+@pytest.mark.slow
 def test_a_full_disk_stops_the_run_which_then_resumes(monkeypatch):
     def full(frames):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -150,6 +151,7 @@ def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on
     assert calls == [3, 4, 4, 5] and set(result.values["clips"]) == {2}
 
 
+@pytest.mark.slow
 def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypatch):
     scored = []
     score_group = workload.score_group
@@ -196,6 +198,7 @@ def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, publ
     assert "libGL" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_dry_run_knows_what_is_cached(capsys):
     run("bicubic", limit=4)
     for metrics, jobs in (("psnr", "0 inference and 0 scoring"), ("psnr,ssim", "0 inference and 3 scoring")):

@@ -26,6 +26,7 @@ class Net(nn.Module):
         return F.interpolate(self.conv(x), scale_factor=4, mode="bicubic")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.parametrize(("speed", "share"), [(0, 1 / 9), (1, 2 / 9)])
 def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
@@ -44,6 +45,7 @@ def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
         assert all(cells[name]["time"].value == stated.seconds for (name, _), stated in scored.conditions.items())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_the_caption_names_the_runtime_and_the_int8_layers_of_a_reduced_model(tmp_path):

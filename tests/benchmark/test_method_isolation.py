@@ -97,6 +97,7 @@ def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[Cl
     assert Path("log").read_text().split() == ["loaded"]
 
 
+@pytest.mark.slow
 def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], monkeypatch) -> None:
     Path("helper.py").write_text("LIMIT = 1000")
     Path("gain-1.txt").write_text("1")

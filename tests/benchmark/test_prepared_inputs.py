@@ -22,6 +22,7 @@ def reds4(folder, frames, inputs="bi"):
     return find_datasets(folder / "data", inputs=inputs)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("matrix", [601, 709])
 @pytest.mark.parametrize("limit", [None, 2])
 @pytest.mark.parametrize("inputs", ["bi", "real"])

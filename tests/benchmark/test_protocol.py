@@ -159,6 +159,7 @@ def cells(result, key):
     return {line.method: line.cells[index].value for line in table.lines}
 
 
+@pytest.mark.slow
 def test_tile_and_dtype_reach_pixels_flops_timing_cache_and_caption(nets, monkeypatch, capsys):
     monkeypatch.setattr(timing, "TURNS", 1)
     methods = {"a": nets["Whole"](), "b": nets["Whole"]()}
@@ -198,6 +199,7 @@ def test_an_invalid_protocol_is_rejected(nets, options, facts):
         oasis.bench({"theirs": "data/gt"}, data="data", **options)
 
 
+@pytest.mark.slow
 def test_flops_and_time_of_an_adaptive_network_are_those_on_the_clips(nets, monkeypatch):
     monkeypatch.setattr(timing, "TURNS", 1)
     result = oasis.bench({"mine": nets["Adaptive"]()}, data="data", metrics="psnr", limit=4)
@@ -252,6 +254,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
     assert torch.equal(video.read_clip(method.output(CLIP, print).path).frames, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repeats", [1, 2])
 def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, repeats):
     noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))

@@ -110,6 +110,7 @@ def test_a_checkpoint_says_whether_it_was_trained(clips, tmp_path, no_page):
     assert json.loads((tmp_path / "run" / "run.json").read_text())["trained"] is True
 
 
+@pytest.mark.slow
 def test_one_head_one_frame_one_pixel(tmp_path):
     model = checkpoint(tmp_path / "model", layers=1, heads=1)
     video.write_clip(tmp_path / "dot", moving(1, 1, 1), 25)

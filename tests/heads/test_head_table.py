@@ -73,6 +73,7 @@ def test_a_table_shows_itself() -> None:
     assert re.findall(r'title="(\w+)">(\d*)<', page) == [("global", ""), ("frame", "100")] and "<b>" not in page
 
 
+@pytest.mark.slow
 def test_a_table_draws_itself_as_the_command_does(capsys) -> None:
     table = watched(Planted(0.0, 30.0))
     needed, frame, window = (axes.images[0].get_array() for axes in table.draw().axes[:3])

@@ -70,6 +70,7 @@ def torch_state():
     return *modes, torch.get_default_dtype(), torch.get_default_device(), torch.get_float32_matmul_precision()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SETTINGS)
 def test_the_callers_settings_reach_the_network_and_not_the_transfer(name):
     gt, weight, seen = ground_truth("flash spot", size=(128, 160)), torch.ones(1, requires_grad=True), []
@@ -118,6 +119,7 @@ class Counter(TorchDispatchMode):
         return result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("device", ["cpu", pytest.param("cuda", marks=CUDA)])
 @pytest.mark.parametrize(("scale", "length"), [(1, 9), (2, 3), (4, 17)])
 def test_peak_bytes_bounds_what_is_allocated(device, scale, length):

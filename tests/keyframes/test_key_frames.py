@@ -210,6 +210,7 @@ def exported(folder):
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize("kind", ["function", "module", "window", "onnx"])
 def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):

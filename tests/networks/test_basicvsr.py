@@ -124,6 +124,7 @@ class Stop(Exception):
     pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [(), (1,)])
 def test_an_interrupted_run_resumes_bit_identically(
     loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
@@ -146,6 +147,7 @@ def test_an_interrupted_run_resumes_bit_identically(
     assert torch.equal(video.read_clip(tmp_path / "out.mkv").frames, expected)
 
 
+@pytest.mark.slow
 def test_a_clip_whose_features_fit_nowhere_is_refused(
     loaded: LoadedWeights, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -40,6 +40,7 @@ def test_missing_and_wrong_weights_are_reported(tmp_path: Path, monkeypatch: pyt
         networks.load("rlfn")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in networks.NAMES if name != "dat-light"])  # spandrel's
 def test_any_size_comes_back_four_times_as_large(name: str) -> None:
     network = networks.build(name).eval()

@@ -91,6 +91,7 @@ def test_the_users_module_is_unchanged(redundant):
     assert not any(item._forward_hooks or item._forward_pre_hooks for item in model.modules())
 
 
+@pytest.mark.slow
 def test_a_report_saves_figures_and_folders_but_not_over_other_files(redundant, tmp_path):
     report = redundant[2]
     assert report.save(tmp_path / "out") == tmp_path / "out" / "index.html"
@@ -101,6 +102,7 @@ def test_a_report_saves_figures_and_folders_but_not_over_other_files(redundant, 
         report.save(tmp_path)
 
 
+@pytest.mark.slow
 def test_distillation_lets_more_go():
     report = analyze(planted.Net(), axes="channels", min_psnr=30)
     reducer = report._analysis.reducer
@@ -143,6 +145,7 @@ class WithNanGradient(planted.Net):
         return output + (output - output).sqrt()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "word"), [(WithoutAutograd, "no_grad"), (WithNanGradient, "NaN"), (planted.Net, "memory")]
 )
@@ -171,6 +174,7 @@ class LateFusion(planted.Net):
         return (nn.functional.interpolate(x[0], scale_factor=2.0) + 0.15 * detail)[None]
 
 
+@pytest.mark.slow
 def test_short_clips_and_failed_distillation_cost_only_themselves():
     stills = planted.clips(2, frames=1, side=48, seed=1)
     options = SMALL | CONVENTION | {"calibration": stills, "axes": "channels,blocks", "finetune": 2}

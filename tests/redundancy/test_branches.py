@@ -151,6 +151,7 @@ class LongSkip(nn.Module):
         return nn.functional.pixel_shuffle(self.tail(self.last(self.deep(shallow)) + shallow), 2)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("counted_time")
 @pytest.mark.parametrize(("runtime", "hidden_layers"), [("torch", 2), ("openvino", 0)])
 def test_layers_that_only_feed_a_removed_branch_count_where_they_run(runtime, hidden_layers, tmp_path):

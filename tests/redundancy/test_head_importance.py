@@ -31,6 +31,7 @@ def test_the_estimate_is_the_error_of_ablation():
     assert all(item.requires_grad and item.grad is None for item in model.parameters())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("counted_time")
 def test_the_heads_axis_restricts_the_head_that_writes_nothing():
     report = heads_axis(planted.Attention())
@@ -45,6 +46,7 @@ def heads_axis(model):
     return oasis.analyze(model, planted.clips(2, side=16), axes="heads", layout="bchw", **clips)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("counted_time")
 def test_without_gradients_heads_are_ranked_by_ablation():
     class Frozen(planted.Attention):

@@ -46,6 +46,7 @@ def finished(tmp_path_factory, favour_openvino):
     return folder
 
 
+@pytest.mark.slow
 def test_the_folder_has_tables_figures_and_a_reduced_model_without_pickles(finished):
     out = finished / OUT
     assert {"index.html", "redundancy.png", "redundancy.pdf"} <= {path.name for path in out.iterdir()}
@@ -56,6 +57,7 @@ def test_the_folder_has_tables_figures_and_a_reduced_model_without_pickles(finis
     assert set(pd.read_csv(out / "verification.csv")["group"]) == {"held-out", "smooth", "drawn"}
 
 
+@pytest.mark.slow
 def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeypatch):
     monkeypatch.chdir(finished)
     before = (OUT / "redundancy.csv").read_bytes()
@@ -65,6 +67,7 @@ def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeyp
     assert (OUT / "redundancy.csv").read_bytes() == before and not list(OUT.glob("replaced-*"))
 
 
+@pytest.mark.slow
 def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(finished, tmp_path, capsys):
     folder = shutil.copytree(finished / OUT / "reduced", tmp_path / "fast")
     fast, clip = loader.load(folder).model, planted.clips(1, side=20, seed=3)[0]
@@ -77,6 +80,7 @@ def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(fin
     assert video.read_clip(tmp_path / "up.mkv").frames.shape == (3, 3, 32, 32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [

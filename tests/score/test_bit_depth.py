@@ -131,6 +131,7 @@ def test_a_16_bit_copy_of_an_8_bit_clip_is_the_same_clip():
     assert list(deep["value"]) == pytest.approx(list(plain["value"]), rel=1e-6)
 
 
+@pytest.mark.slow
 def test_metrics_round_exactly_if_they_say_so():
     output, gt = pair(2, frames=6, size=(176, 176))
     output[3:] += 100

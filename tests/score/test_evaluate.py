@@ -55,6 +55,7 @@ def read(path: str) -> pd.DataFrame:
     return files.read_csv(Path(path), converters={"mean": float, "value": float})
 
 
+@pytest.mark.slow
 def test_files_and_arrays_give_the_digits_of_the_command(
     pairs: Path, clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -203,6 +204,7 @@ def test_a_metric_that_cannot_be_loaded_is_rejected_before_any_work(
     assert message in capsys.readouterr().err and not Path("runs").exists()
 
 
+@pytest.mark.slow
 def test_verify_says_what_the_command_says(
     pairs: Path, clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:

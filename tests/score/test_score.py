@@ -159,6 +159,7 @@ def test_weights_that_are_missing_are_a_row_of_their_own(pairs: Path, tmp_path: 
     assert {row.status for row in rows if row.measure == "psnr@rgb"} == {"ok"}
 
 
+@pytest.mark.slow
 def test_a_cropped_output_is_rejected_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
     root = copied(pairs, tmp_path / "data")
     for path in sorted((root / "gt").iterdir()):
@@ -253,6 +254,7 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
     assert {(row.status, "--lq" in row.reason) for row in missing} == {("unavailable", True)}
 
 
+@pytest.mark.slow
 def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir()
     video.write_clip(

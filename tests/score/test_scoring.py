@@ -151,6 +151,7 @@ def test_hugging_face_reads_the_results_that_have_every_clip(gt_frames: np.ndarr
     assert main(argv) == 1 and not Path("out/model-index.yaml").exists()
 
 
+@pytest.mark.slow
 def test_the_leaderboard_takes_what_is_written_for_it(
     gt_frames: np.ndarray, capsys: pytest.CaptureFixture[str]
 ) -> None:

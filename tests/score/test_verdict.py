@@ -240,6 +240,7 @@ def test_folders_of_videos_are_enough(pairs: Path, tmp_path: Path, capsys: pytes
     assert "does not look like" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_variants_of_different_shape_are_scored_on_what_all_show(pairs: Path, tmp_path: Path) -> None:
     cropped = tmp_path / "cropped"
     cropped.mkdir()

@@ -76,6 +76,7 @@ def score(*args: object, metrics: str = "psnr@rgb") -> int:
     return main(["score", *map(str, args), "--metrics", metrics, "--workers", "1"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"multiple": 8}, {"max_frames": 3}, {"first": 1}])
 def test_one_advice_fits_all_clips_of_a_set(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], options: dict[str, int]
@@ -98,6 +99,7 @@ def test_a_frame_more_leaves_out_no_frame_of_longer_clips(tmp_path: Path) -> Non
     assert {clip: row.frames for clip, row in scored(tmp_path / "out").items()} == {"car": 4, "park": 6}
 
 
+@pytest.mark.slow
 def test_several_methods_are_scored_on_what_all_of_them_show(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

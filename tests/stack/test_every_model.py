@@ -241,6 +241,7 @@ def test_without_a_tiling_only_a_few_frames_are_held(kind, key_frames, models):
     assert output.source.number == 89
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_required_memory_grows_only_with_a_whole_clip(kind, models):
     short, long = (requirements(models(kind), None, frames, 48, 80) for frames in (17, 117))

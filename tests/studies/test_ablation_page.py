@@ -61,6 +61,7 @@ def test_metrics_that_are_best_at_zero_count_by_their_distance_to_it() -> None:
     assert result.loc[("random-0", 0), "difference"] == result.loc[("random-0", 1), "difference"] == -1
 
 
+@pytest.mark.slow
 def test_rows_round_trip_and_figures_are_deterministic(tmp_path: Path) -> None:
     path = tmp_path / "routing.csv"
     tables.write_rows(path, tables.Ablation, rows(), {"frames": 5})
@@ -76,6 +77,7 @@ def test_rows_round_trip_and_figures_are_deterministic(tmp_path: Path) -> None:
     assert min(Image.open(tmp_path / "routing-standard.png").size) > 100
 
 
+@pytest.mark.slow
 def test_arms_scored_while_they_learn_show_how_their_differences_move(tmp_path: Path) -> None:
     early = [replace(row, steps=2, value=row.value - (row.arm != "dense")) for row in rows() if row.steps]
     path = tmp_path / "routing.csv"

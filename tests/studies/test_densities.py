@@ -63,6 +63,7 @@ def test_head_statistics_hold_densities_unless_they_are_old(tmp_path: Path) -> N
     assert densities.max_density(heads)[1, 0] == pytest.approx(0.23)
 
 
+@pytest.mark.slow
 def test_tables_are_compared_beside_the_windows_of_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names = fetch.resolve_names(["heads"])[0]
     assert len(names) == 8 and all(name.startswith("heads/") for name in names)

@@ -19,6 +19,7 @@ from oasis.studies.profile import attention_maps, page, savings
 from oasis.studies.profile.results import RUN_FILES, read_run
 
 
+@pytest.mark.slow
 def test_the_page_is_whole_needs_no_network_and_repeats_to_the_byte(make_run) -> None:
     folder = make_run()
     section = page.write_page(folder)

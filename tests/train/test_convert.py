@@ -69,6 +69,7 @@ def test_every_tensor_arrives_from_either_layout(layout: Callable[[Path], Path],
     assert f"({names} tensor names)" in text and "random (Xavier uniform, seed 2026)" in text and "{" not in text
 
 
+@pytest.mark.slow
 def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) -> None:
     record = convert(ConversionRequest(source=official(tmp_path / "wan")), tmp_path / "out")
     again = convert(ConversionRequest(source=diffusers(tmp_path / "other")), tmp_path / "again")

@@ -99,6 +99,7 @@ def test_reopening_the_gates_keeps_the_output() -> None:
     torch.testing.assert_close(model.latents(lq), before, atol=1e-4, rtol=1e-4)
 
 
+@pytest.mark.slow
 def test_closed_forms_start_above_nothing() -> None:
     torch.manual_seed(0)
     model = Oasis(SMALL)

@@ -32,6 +32,7 @@ def blurred(clip: Tensor, times: int) -> Tensor:
     return clip
 
 
+@pytest.mark.slow
 def test_equal_clips_are_no_distance_apart_and_worse_ones_farther(network: Features, clip: Tensor) -> None:
     assert perceptual_loss(network, clip, clip) == 0
     by_blur = [float(perceptual_loss(network, blurred(clip, times), clip)) for times in (1, 2, 4)]

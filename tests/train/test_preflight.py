@@ -82,6 +82,7 @@ def test_forecast_flops_are_near_what_torch_counts(stage: object, shards: Path) 
     assert forecast.flops == pytest.approx(counter.get_total_flops(), rel=0.1)
 
 
+@pytest.mark.slow
 def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without room in /dev/shm, too, where the run must give the same weights."""
     sizes = []
@@ -106,6 +107,7 @@ def test_batches_that_wait_fit_into_shared_memory(monkeypatch: pytest.MonkeyPatc
     assert counts == [96, 15, 0]
 
 
+@pytest.mark.slow
 def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -146,6 +146,7 @@ def test_both_layouts_convert_to_the_same_weights(tmp_path: Path) -> None:
     assert records[0]["weights_sha256"] == records[1]["weights_sha256"]
 
 
+@pytest.mark.slow
 @torch.no_grad()
 def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
     from diffusers import AutoencoderKLWan, WanTransformer3DModel

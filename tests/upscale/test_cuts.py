@@ -55,6 +55,7 @@ def test_bad_frames_are_no_cuts_and_hide_none(kind: str, bad: set[int]) -> None:
         assert cuts.find_scene_cuts(frames) == tuple(whole.cut)
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0.3, 1), min_size=9, max_size=9))
 def test_light_is_no_cut(factors: list[float]) -> None:
     image = clip("chelsea-zoom").hr[0]

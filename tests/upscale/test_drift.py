@@ -149,6 +149,7 @@ def test_drift_in_a_part_of_a_large_frame_is_found(corner: tuple[int, int]) -> N
     assert drift.restart_if_drifting(run, lq, output) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("memory", "shift"), [(0.85, 0.0), (0.5, 0.05)])
 def test_denoising_shifts_cuts_and_fades_are_no_drift(memory: float, shift: float, tmp_path: Path) -> None:
     fade = (still(40, seed=2, noise=0) * torch.linspace(1, 0, 40)[:, None, None, None]).byte()
@@ -214,6 +215,7 @@ class Stop(Exception):
     pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["forward", "cell"])
 def test_a_run_with_restarts_resumes_bit_identically(name: str, tmp_path: Path) -> None:
     loaded = two_way(True, False, lambda _, age: torch.tensor(age / 200)) if name == "forward" else NETWORKS[name]()
@@ -231,6 +233,7 @@ def test_a_run_with_restarts_resumes_bit_identically(name: str, tmp_path: Path) 
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
 
 
+@pytest.mark.slow
 def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
     model, notes = NETWORKS["cell"]().model, []
     video.write_clip(tmp_path / "in.mkv", still(130), 25)

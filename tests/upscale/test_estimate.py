@@ -66,6 +66,7 @@ def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monke
     assert result.host_mib <= done.record["peak_mib"]["host"] < result.host_mib + 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "growth"), [("basicvsr-reds4", "longer clips"), ("bicubic", "independent")])
 def test_it_says_whether_memory_grows_with_the_clip(
     name: str, growth: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

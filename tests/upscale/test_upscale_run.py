@@ -207,6 +207,7 @@ def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
     assert out.read_bytes() == (tmp_path / "whole.mkv").read_bytes() and begun == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", [".mkv", ".mp4"])
 @pytest.mark.filterwarnings("error:.*are recomputed")
 def test_what_an_earlier_version_left_without_loss_is_not_made_again(
@@ -247,6 +248,7 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
     assert upscale_clip(loaded, job(source, out, scale=2)).new  # type: ignore[union-attr]
 
 
+@pytest.mark.slow
 def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> None:
     wan = load_model(str(checkpoint(tmp_path / "wan", vae=WAN, layers=1)))
     frames = moving(12, 12, 16)
@@ -399,6 +401,7 @@ def test_every_way_in_which_memory_runs_out_is_known(error: BaseException, memor
     assert is_out_of_memory(error) == memory
 
 
+@pytest.mark.slow
 def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cuda_graphs, "record_graph", called_again)
     monkeypatch.setattr(cuda_graphs, "_check_cuda", lambda weight: None)

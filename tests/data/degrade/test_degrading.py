@@ -40,6 +40,7 @@ def stored(folder):
     return {path: (path.read_bytes(), path.stat().st_ino) for path in sorted(folder.rglob("*")) if path.is_file()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", recipes.NAMES)
 def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
@@ -114,6 +115,7 @@ def colours(image):
     return set((image.reshape(-1, 3) @ np.array([1 << 16, 1 << 8, 1])).tolist())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["standard", "inconsistent", "bd"])
 def test_the_sheet_is_an_image(tmp_path, capsys, name):
     assert run(write(tmp_path / "a.mkv"), tmp_path / "lq.mkv", "--recipe", name, "--sheet", tmp_path / "s.png") == 0

@@ -54,6 +54,7 @@ def test_inconsistent_strengths_start_alike_and_stay_in_the_ranges(seed, frames)
             assert all(type(value) is type(steady[name][0]) for value in result[name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LISTS)
 def test_strengths_walk_in_small_steps_and_jump_as_often_as_said(name):
     result = drawn(3, 20000)[name] or drawn(4, 20000)[name]

@@ -141,6 +141,7 @@ def test_frozen_noise_without_codec_keeps_a_still_clip_still(seed):
     assert different == {True: 1, False: 5}
 
 
+@pytest.mark.slow
 def test_iid_frames_know_nothing_of_each_other_and_jumps_are_as_rare_as_said():
     quality = np.array(first(drawn("inconsistent-iid", 1, 3000), "jpeg")["quality"])
     assert abs(np.corrcoef(quality[1:], quality[:-1])[0, 1]) < 3 / np.sqrt(3000)

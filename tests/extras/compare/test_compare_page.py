@@ -43,6 +43,7 @@ def test_motion_and_detail_tell_and_a_cut_does_not() -> None:
     assert excerpt.busiest_region(list(flat), 10, 20) == (slice(10, 20), slice(30, 50))
 
 
+@pytest.mark.slow
 def test_a_page_shows_the_video_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video_file = tmp_path / "a <b>film.mp4"
     video.write_clip(

@@ -48,6 +48,7 @@ def test_nothing_overlaps_in_the_committed_numbers() -> None:
     assert sum(line.get_marker() == "o" for line in teaser.axes[0].lines) == 7
 
 
+@pytest.mark.slow
 def test_the_report_draws_them_and_notices_a_changed_number(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = board_rows.board(tmp_path, {"one": [30.0] * 8})
     lines = [

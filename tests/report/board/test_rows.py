@@ -38,6 +38,7 @@ def test_rows_have_their_kind_file_and_line_and_are_sorted(tmp_path: Path) -> No
     assert result["value"].isna().tolist() == [False, True, False, False]
 
 
+@pytest.mark.slow
 @given(st.randoms())
 @settings(max_examples=3)
 def test_the_order_of_rows_and_files_changes_no_byte(

@@ -43,6 +43,7 @@ def enlarged(frames, scale=4):
     return [cv2.resize(frame, None, fx=scale, fy=scale, interpolation=cv2.INTER_CUBIC) for frame in frames]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["coffee-turn", "page-over-brick"])
 def test_equal_grids_pass_even_if_degraded(name):
     rendered = builtin.render_clip(name, frames=5, height=192, width=320)
@@ -51,6 +52,7 @@ def test_equal_grids_pass_even_if_degraded(name):
         check.check_alignment(inspect(output, rendered.lq, degraded=True, scale=4), NONE)
 
 
+@pytest.mark.slow
 @settings(max_examples=4, deadline=None)
 @given(st.integers(0, 40), st.integers(0, 24), st.integers(-5, 5), st.integers(-4, 4))
 def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
@@ -100,6 +102,7 @@ def test_the_drift_of_align_corners_is_rejected_unless_accepted():
     assert is_advised(result, "as-is")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("output_frames", "reference_frames", "x", "policy"),
     [

@@ -20,6 +20,7 @@ def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame
     return Frame(result.astype(np.uint8)), Frame(gt.astype(np.uint8))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", [2, 30])
 @pytest.mark.parametrize("by_opencv", [True, False])
 def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, monkeypatch: pytest.MonkeyPatch) -> None:

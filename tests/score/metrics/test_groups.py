@@ -152,6 +152,7 @@ def test_without_weights_a_metric_says_what_brings_them(weight, folder):
         measured(WITH_WEIGHTS[weight], BLACK[:9])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
 def test_other_files_are_rejected_as_weights(weight, folder):
     other = io.BytesIO()

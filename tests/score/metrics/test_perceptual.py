@@ -207,6 +207,7 @@ def maniqa() -> tuple[str, State]:
         return "ckpt_koniq10k.pt", MANIQA(pretrained=False, scale=0.8).state_dict()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "network"), [("musiq@pyiqa", musiq), ("maniqa@pyiqa", maniqa)])
 def test_networks_take_all_of_their_tensors_or_none(
     name: str, network: Any, folder: Path, monkeypatch: pytest.MonkeyPatch

@@ -62,6 +62,7 @@ def scores(pixels: Clip, names: tuple[str, ...] = NAMES, name: str = "calendar")
     return {name: result.value for name, result in measure_clip(dover.make, names, pixels, clip=name).items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("frames", "height", "width"), [(1, 240, 330), (31, 40, 50), (32, 64, 48), (70, 225, 240)])
 def test_frames_one_by_one_give_what_the_whole_clip_gives(
     here: Stand, monkeypatch: pytest.MonkeyPatch, frames: int, height: int, width: int
