@@ -44,6 +44,7 @@ from oasis.redundancy.reducing.saving import SavedFolder, Saver, probe_of
 from oasis.redundancy.reducing.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT, Verification, Verifier
 from oasis.runs.limits import release_memory
+from oasis.runs.timing.comparison import MAX_TIME_RATIO
 from oasis.runs.user_code import describe_error
 
 TARGET, ACCEPTED = 0.8, 0.9
@@ -244,12 +245,28 @@ class Reducer:
             if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
             whole = self.timer.export_plan.whole
-            for proposal in self.proposals.propose(family, levels, axes, tolerance, target, finetune, can_filter=whole):
-                if proposal.expected_time < best_time * 1.05:
-                    timing = self._timing(proposal.variant, proposal.finetune, to_beat=best_time)
-                    if self._beats(proposal.variant, timing, best_time):
-                        best, best_time = proposal, statistics.median(timing["time_ratio_lossless"])
+            proposals = self.proposals.propose(family, levels, axes, tolerance, target, finetune, can_filter=whole)
+            best, best_time = self._fastest_in_family(proposals, best, best_time)
         return best
+
+    def _fastest_in_family(
+        self, proposals: Sequence[Proposal], best: Proposal | None, best_time: float
+    ) -> tuple[Proposal | None, float]:
+        """Return the best proposal so far with its time, after trying those of one precision.
+
+        A precision that saves no time by itself is not mixed with pruning, whose saving would hide that.
+        """
+        useless = set[bool]()  # whether with or without the noise filter
+        for proposal in proposals:
+            if proposal.expected_time >= best_time * 1.05 or proposal.precision.is_filtered in useless:
+                continue
+            timing = self._timing(proposal.variant, proposal.finetune, to_beat=best_time)
+            share = statistics.median(timing.get("time_ratio_lossless") or [math.nan])
+            if self._beats(proposal.variant, timing, best_time):
+                best, best_time = proposal, share
+            elif share > MAX_TIME_RATIO and not proposal.pruning.steps:
+                useless.add(proposal.precision.is_filtered)
+        return best, best_time
 
     def _beats(self, variant: Variant, timing: Timing, to_beat: float) -> bool:
         ratios = [ratio / to_beat for ratio in timing.get("time_ratio_lossless", ())]
