@@ -49,8 +49,7 @@ class EstimatedDataset(ScoredDataset):
         yield "± is the 95 % bound of the distance from the score of all frames, not the spread between clips"
         if self._sampled:
             yield f"Sample: {self._describe_samples()}"
-        if reasons := dict.fromkeys(mean.bound.reason for mean in self._sampled.values() if mean.bound.error is None):
-            yield f"≈ marks a value without ±: {'; '.join(reasons)}"
+        yield from self._missing_bound_caveats()
         if not all(mean.is_representative for mean in self._sampled.values()):
             yield "A value with a number of clips is comparable only with values of the same number"
             yield from self._shared_frame_caveats()
@@ -58,6 +57,16 @@ class EstimatedDataset(ScoredDataset):
         yield from super()._caveats()
         if self.seconds_with_io:
             yield "Time is estimated from the frames that were computed"
+
+    def _missing_bound_caveats(self) -> Iterator[str]:
+        """Yield each reason for a value without an error bound, with the columns in which it applies."""
+        names = {column.key: column.name for column in self.metric_columns}
+        names_by_reason = defaultdict[str, set[str]](set)
+        for (metric, _), mean in self._sampled.items():
+            if mean.bound.error is None:
+                names_by_reason[mean.bound.reason].add(names[metric])
+        for reason, affected in names_by_reason.items():
+            yield f"{', '.join(sorted(affected))}: ≈ marks a value without ±, because {reason}"
 
     def _shared_frame_caveats(self) -> Iterator[str]:
         """Yield the sorting metric on the frames that all methods have, so that small samples can be compared."""

@@ -12,13 +12,13 @@ from oasis.report.board.measured import measured_tables
 from oasis.report.readme import outdated_readme
 
 
-def write_estimates(root, method, psnr, clips, rise=0.0):
+def write_estimates(root, method, psnr, clips, rise=0.0, metric="psnr@y"):
     estimates = []
     for number, clip in enumerate(board_rows.CLIPS):
         mean = psnr + rise * number
         fields = {"value": mean, "frames": 2} if number < clips else {"status": "unavailable", "reason": NOT_SAMPLED}
         sample = f"3={mean - 0.5} 20={mean + 0.5}" if number < clips else ""
-        score = board_rows.score(method=method, clip=clip, **fields)
+        score = board_rows.score(method=method, clip=clip, measure=metric, **fields)
         estimates.append(tables.Estimate(**asdict(score), population=32, sample=sample))
     board_rows.card(root, method, title=f"{method}, a network with a title that fills a whole label")
     path = root / "results" / "estimates" / f"{method}.csv"
@@ -58,6 +58,17 @@ def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     (caveat,) = (caveat for caveat in table.caveats if caveat.startswith("Sample"))
     assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "1 clip", "slow"]
+
+
+def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
+    for number, metric in enumerate(("psnr@y", "lpips@alex", "ewarp_excess@dis-full-occ-x1000")):
+        write_estimates(tmp_path, f"all-{number}", 0.6, 8, metric=metric)
+    write_estimates(tmp_path, "two", 30.0, 2)
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    reasons = dict(caveat.split(": ≈") for caveat in table.caveats if "without ±" in caveat)
+    assert set(reasons) == {"PSNR (Y)", "Warping error"}
+    assert "6" in reasons["PSNR (Y)"]
+    assert "temporal" in reasons["Warping error"]
 
 
 def test_the_readme_compares_no_copy_with_an_original_on_other_clips(tmp_path):
