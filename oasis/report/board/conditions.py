@@ -15,7 +15,8 @@ class Conditions:
 
     Attributes:
         part: An addition to the title if the clips are incomplete, such as "first 10 frames".
-        caveats: Sentences that must accompany the numbers.
+        warnings: Sentences that cast doubt on a score, with which a caption starts.
+        caveats: Other sentences that must accompany the numbers.
         protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         busy: Whether other programs were running during the timing.
@@ -27,6 +28,7 @@ class Conditions:
     """
 
     part: str = ""
+    warnings: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
     protocol: str = ""
     seconds: float | None = None
@@ -44,6 +46,7 @@ class Conditions:
         try:
             return cls(
                 part=str(stated.get("part", "")),
+                warnings=tuple(map(str, stated.get("warnings", ()))),
                 caveats=tuple(map(str, stated.get("caveats", ()))),
                 protocol=str(stated.get("protocol", "")),
                 seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
