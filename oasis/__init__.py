@@ -42,7 +42,7 @@ __all__ = [
 
 _MODULES_OF_FUNCTIONS = {
     "ModelSpec": "oasis.networks.spec",
-    "ScriptSpec": "oasis.benchmark.script_spec",
+    "ScriptSpec": "oasis.benchmark.methods.script_spec",
     "analyze": "oasis.redundancy.api",
     "bench": "oasis.benchmark.api",
     "evaluate": "oasis.score.evaluation",

@@ -1,7 +1,7 @@
 from oasis import compat as compat
 from oasis import heads as heads
 from oasis.benchmark.api import bench as bench
-from oasis.benchmark.script_spec import ScriptSpec as ScriptSpec
+from oasis.benchmark.methods.script_spec import ScriptSpec as ScriptSpec
 from oasis.networks.loader import load
 from oasis.networks.spec import ModelSpec as ModelSpec
 from oasis.profiling.api import profile_model as profile_model

@@ -240,7 +240,7 @@ def undrawn() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(charts, "fix_layout", lambda figure: None)
         patch.setattr(charts, "render_figure", lambda figure, kind: kind.encode())
-        patch.setattr("oasis.benchmark.qualitative_regions.as_pdf", lambda figure: b"pdf")
+        patch.setattr("oasis.benchmark.tables.qualitative_regions.as_pdf", lambda figure: b"pdf")
         patch.setattr("oasis.report.qualitative.as_pdf", lambda figure: b"pdf")
         yield
 

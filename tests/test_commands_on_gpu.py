@@ -16,8 +16,8 @@ from mini_models import moving
 
 import oasis
 from oasis import video
-from oasis.benchmark.inference import upscale
 from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.methods.inference import upscale
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
 from oasis.files import tables
@@ -60,7 +60,7 @@ def test_flops_times_a_model(dtype: str) -> None:
 
 
 def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     give_children_the_device(monkeypatch)
     methods = {"bicubic": "bicubic", "mine": loader.load("net.py:Net").model.network}

@@ -302,6 +302,6 @@ def test_a_loader_that_serves_many_modules_is_left_unchanged(monkeypatch):
     shared = SimpleNamespace(exec_module=print, find_spec=lambda name, path: ModuleSpec(name, shared))
     with monkeypatch.context() as patch:
         patch.setattr(sys, "meta_path", [ours, shared])
-        spec = ours.find_spec("oasis.benchmark.inputs")
+        spec = ours.find_spec("oasis.benchmark.datasets.inputs")
     assert spec.loader.exec_module is not print
     assert shared.exec_module is print

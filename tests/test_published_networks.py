@@ -10,7 +10,7 @@ import torch
 from mini_models import moving
 
 from oasis import networks, video
-from oasis.benchmark import timing
+from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import weights
 from oasis.routing import RoutingTable

@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
 from oasis import files
-from oasis.benchmark.fvcore_count import flop_count_analysis
+from oasis.benchmark.costs.fvcore_count import flop_count_analysis
 from oasis.model import cost
 from oasis.model.attention import attend
 from oasis.model.configs import TINY, WAN_1_3B, OasisConfig

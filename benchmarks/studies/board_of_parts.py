@@ -18,8 +18,8 @@ from pathlib import Path
 
 from scripts import run_commands, run_script
 
-from oasis.benchmark.output_folder import ResultsFolder
-from oasis.benchmark.scores import Scored
+from oasis.benchmark.planning.scores import Scored
+from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.files import tables

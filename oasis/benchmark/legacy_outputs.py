@@ -4,15 +4,17 @@ import contextlib
 import json
 from pathlib import Path
 
-from oasis.benchmark.inputs import Clip, hash_if_readable
-from oasis.benchmark.protocol import Protocol
+from oasis.benchmark.datasets.inputs import BenchClip, hash_if_readable
+from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.data.outputs import record_path
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.upscale.job import RECORD
 
 
-def upscale_record(loaded: LoadedModel, protocol: Protocol, clip: Clip, out: Path) -> dict[str, object] | None:
+def upscale_record(
+    loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, out: Path
+) -> dict[str, object] | None:
     """Return the fields of a cache record for an output that `oasis upscale` made by this protocol, or else None."""
     with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
         record = json.loads(record_path(out, RECORD).read_text(encoding="utf-8"))
@@ -31,7 +33,7 @@ def upscale_record(loaded: LoadedModel, protocol: Protocol, clip: Clip, out: Pat
     return None
 
 
-def _has_same_chunks(record: dict, loaded: LoadedModel, protocol: Protocol, clip: Clip) -> bool:
+def _has_same_chunks(record: dict, loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip) -> bool:
     (tile,) = record["tiles"]  # there are several if memory ran out
     size = clip.size[:3]
     used = tuple(map(min, map(int, tile.split("x")), size))

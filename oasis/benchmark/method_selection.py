@@ -8,13 +8,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from oasis import networks
-from oasis.benchmark import network_choices
-from oasis.benchmark.command_method import INPUT, OUTPUT, CommandMethod
-from oasis.benchmark.method_types import Method, ModelMethod, NetworkMethod
-from oasis.benchmark.outputs_method import OutputsMethod
-from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
+from oasis.benchmark.methods import network_choices
+from oasis.benchmark.methods.base import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.methods.command import INPUT, OUTPUT, CommandMethod
+from oasis.benchmark.methods.outputs import OutputsMethod
+from oasis.benchmark.methods.python import FunctionMethod, IsolatedMethod
+from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.benchmark.request import BenchRequest, MethodSource
-from oasis.benchmark.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.report.board.site import GT_NAME

@@ -8,7 +8,7 @@ from pathlib import Path
 from unicodedata import normalize
 
 from oasis import video
-from oasis.benchmark.datasets import is_lossy
+from oasis.benchmark.datasets.discovery import is_lossy
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.video import folders

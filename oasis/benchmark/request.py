@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
-from oasis.benchmark.protocol import Overrides
-from oasis.benchmark.script_spec import ScriptSpec
+from oasis.benchmark.methods.protocol import Overrides
+from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.runs.dist import Engine

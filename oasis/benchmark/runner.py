@@ -17,24 +17,26 @@ from functools import cached_property
 from pathlib import Path
 
 from oasis import files, runs
-from oasis.benchmark import execution, forecast, method_profiling, plan_summary, required_weights
-from oasis.benchmark.cluster import check_cluster
-from oasis.benchmark.datasets import find_datasets, unused_folders
+from oasis.benchmark.costs import method_profiling
+from oasis.benchmark.datasets.discovery import find_datasets, unused_folders
+from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.execution import jobs as execution
+from oasis.benchmark.execution.cluster import check_cluster
+from oasis.benchmark.execution.sampling import Sampling
 from oasis.benchmark.folder_checks import check_folders, using_folders
-from oasis.benchmark.inputs import PreparedDataset
 from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.method_types import NetworkMethod, release_models
-from oasis.benchmark.network_choices import RECOMMENDED
-from oasis.benchmark.output_folder import ResultsFolder
-from oasis.benchmark.paper_outputs import Paper
-from oasis.benchmark.planner import Planner
+from oasis.benchmark.methods.base import NetworkMethod, release_models
+from oasis.benchmark.methods.network_choices import RECOMMENDED
+from oasis.benchmark.planning import forecast, plan_summary, required_weights
+from oasis.benchmark.planning.planner import Planner
+from oasis.benchmark.planning.rows import BenchRow, table_rows
+from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
+from oasis.benchmark.planning.scores import metrics_for
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
-from oasis.benchmark.rows import Row, table_rows
-from oasis.benchmark.sample_plan import FIRST_SIZE, MAX_SIZE
-from oasis.benchmark.sampling import Sampling
-from oasis.benchmark.scores import metrics_for
-from oasis.benchmark.tabulation import Tabulation
+from oasis.benchmark.tables.output_folder import ResultsFolder
+from oasis.benchmark.tables.paper_outputs import Paper
+from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.runs import allocator, dist, limits
@@ -138,7 +140,7 @@ class Bench:
             self._profile_heads()
         allocator.keep_freed_memory()  # as in the jobs
 
-    def _execute(self, executor: Executor) -> list[Row]:
+    def _execute(self, executor: Executor) -> list[BenchRow]:
         """Score a sample and then all frames, as far as the request asks. Return the rows that have exact scores."""
         resources = executor.resources
         rows = self._rows(self.prepared_datasets)
@@ -174,7 +176,7 @@ class Bench:
         """The `time.monotonic` after which only the tables and figures are written."""
         return self.started + (self.request.budget or math.inf) - 1.5 * self._publishing_seconds
 
-    def _sampling(self, rows: Sequence[Row], planned: forecast.Forecast, resources: Resources) -> Sampling:
+    def _sampling(self, rows: Sequence[BenchRow], planned: forecast.PlanForecast, resources: Resources) -> Sampling:
         """Return the sample that was asked for, or else a first one of the long datasets that are unfinished."""
         unfinished = {job.item.dataset for job in planned.jobs if job.kind == "score"}
         if self.sample_size or (self.request.budget and unfinished):
@@ -182,7 +184,7 @@ class Bench:
         long = [row for row in rows if row.prepared.is_long and row.prepared.dataset in unfinished]
         return Sampling(long if self.request.can_sample else [], FIRST_SIZE, self.planner, resources)
 
-    def _estimate(self, sampling: Sampling, planned: forecast.Forecast, executor: Executor) -> bool:
+    def _estimate(self, sampling: Sampling, planned: forecast.PlanForecast, executor: Executor) -> bool:
         """Enlarge a sample and publish its tables. Return whether all frames are to be scored next."""
         is_first_look = not (self.sample_size or self.request.budget)
         published = time.monotonic()
@@ -219,7 +221,7 @@ class Bench:
         self._publishing_seconds = time.monotonic() - start
         self.log(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
 
-    def _score_exactly(self, rows: Sequence[Row], resources: Resources, executor: Executor) -> list[Row]:
+    def _score_exactly(self, rows: Sequence[BenchRow], resources: Resources, executor: Executor) -> list[BenchRow]:
         """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
         planned = self.planner.forecast(rows, resources)
         running = execution.Execution(
@@ -235,7 +237,7 @@ class Bench:
                 self._publish()
         return [row for row in rows if not open_rows[row.prepared.dataset]]
 
-    def _finish(self, rows: Sequence[Row]) -> BenchResult:
+    def _finish(self, rows: Sequence[BenchRow]) -> BenchResult:
         """Study the heads, and write the final tables and figures."""
         if self.request.studies_heads:
             self._publish()
@@ -331,7 +333,7 @@ class Bench:
             for dataset in self.datasets
         ]
 
-    def _rows(self, datasets: Sequence[PreparedDataset]) -> list[Row]:
+    def _rows(self, datasets: Sequence[PreparedDataset]) -> list[BenchRow]:
         """Return all rows: within a table the user's methods, then the fastest."""
         custom = [method for method in self.methods if not isinstance(method, NetworkMethod)]
         methods = [*custom, *sorted(self.networks, key=lambda network: self.planner.seconds_per_frame(network) or 0.0)]
@@ -346,12 +348,12 @@ class Bench:
             )
 
     def _profile_heads(self) -> Path:
-        from oasis.benchmark import routing_fidelity
+        from oasis.benchmark.costs import routing_fidelity
 
         return routing_fidelity.profile_heads(self.request.model, self.request.device, self.heads)
 
     def _study_heads(self) -> None:
-        from oasis.benchmark import routing_fidelity
+        from oasis.benchmark.costs import routing_fidelity
 
         self.log(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
         heads_csv = self._profile_heads()

@@ -173,7 +173,7 @@ def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[s
 
 def _with_options(source: str, args: argparse.Namespace, number: int) -> "MethodSource":
     """Return a --method with the options that follow it."""
-    from oasis.benchmark.script_spec import ScriptSpec
+    from oasis.benchmark.methods.script_spec import ScriptSpec
     from oasis.networks.spec import ModelSpec
 
     options = model_options(args, number)

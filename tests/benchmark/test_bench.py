@@ -14,7 +14,9 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import files
-from oasis.benchmark import routing_fidelity, runner, stopwatch, timing
+from oasis.benchmark import runner
+from oasis.benchmark.costs import routing_fidelity, timing
+from oasis.benchmark.methods import stopwatch
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
@@ -139,7 +141,7 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
 def test_rows_keep_the_processor_that_timed_them_when_another_machine_resumes(
     run: BenchRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.method_types.processor_name", lambda device: "another")
+    monkeypatch.setattr("oasis.benchmark.methods.base.processor_name", lambda device: "another")
     run.repeat()
     _, fingerprint = tables.read_rows(run.out / "results/measured/bicubic-vid4-bi.csv", tables.Score)
     assert fingerprint["bench"]["hardware"] == processor_name("cpu")

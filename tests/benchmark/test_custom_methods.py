@@ -19,7 +19,9 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, load_model, video
-from oasis.benchmark import inputs, stopwatch, timing
+from oasis.benchmark.costs import timing
+from oasis.benchmark.datasets import inputs
+from oasis.benchmark.methods import stopwatch
 from oasis.cli import main
 from oasis.data.degrade import recipes
 
@@ -90,7 +92,7 @@ def values(metric: str = "psnr", path: str = "runs/bench/table.csv") -> dict[str
 def empty_folder(tmp_path: Path, warm_processes: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])  # seconds each; test_bench has them
 
@@ -262,7 +264,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
 @pytest.mark.slow
 def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
     save(Path("clips/a"), clip(3))
-    monkeypatch.setattr("oasis.benchmark.timing.time_networks", lambda *_, **__: pytest.fail("it was timed"))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.time_networks", lambda *_, **__: pytest.fail("it was timed"))
     Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
     assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0

@@ -12,9 +12,9 @@ import torch
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import datasets
-from oasis.benchmark.inputs import PreparedDataset
-from oasis.benchmark.tabulation import Tabulation
+from oasis.benchmark.datasets import discovery as datasets
+from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data import cards, fingerprints
 from oasis.data.cards import DatasetCard, Layout
 from oasis.data.degrade import recipes
@@ -68,7 +68,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "oasis.benchmark.runner.Bench._profile_methods", lambda self: None
     )  # seconds each, like figures
-    monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
 
 
 @dataclass(frozen=True)
@@ -151,7 +151,7 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
 )
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
-        monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
+        monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
     for download in downloads:
         download.unpack(Path("data"))
     add = Tabulation.add

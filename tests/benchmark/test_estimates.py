@@ -16,7 +16,10 @@ import torch
 
 import oasis
 from oasis import video
-from oasis.benchmark import execution, inference, runner, sampling, stopwatch
+from oasis.benchmark import runner
+from oasis.benchmark.execution import jobs as execution
+from oasis.benchmark.execution import sampling
+from oasis.benchmark.methods import inference, stopwatch
 from oasis.benchmark.request import parse_budget
 from oasis.cli import main
 from oasis.errors import UserError
@@ -45,7 +48,9 @@ def write_clips(names, frames=FRAMES):
 @pytest.fixture(autouse=True)
 def empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.inference.record_drift", lambda *_: None)  # it would call the models again
+    monkeypatch.setattr(
+        "oasis.benchmark.methods.inference.record_drift", lambda *_: None
+    )  # it would call the models again
 
 
 def counting(counts, *, layout="bchw", mode="bilinear", on_frames=lambda count: None):
@@ -142,7 +147,7 @@ def test_sampled_scores_equal_those_of_the_full_run_for_any_workers_and_any_kind
         drawn = sample_pairs(FRAMES, 3, 0, clip) if metric == WARPING else frame_order(FRAMES, 0, clip)[:3]
         assert samples("bicubic")[clip, metric] == {frame: part["value"].iloc[frame] for frame in drawn}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.benchmark.planner.FRAMES_FOR_WORKERS", 0)
+        patch.setattr("oasis.benchmark.planning.planner.FRAMES_FOR_WORKERS", 0)
         run("bicubic", sample=3, metrics=f"psnr@rgb,{WARPING}", workers=2, out="two")
     assert samples("bicubic", "two") == {key: part for key, part in samples("bicubic").items() if len(part) > 1}
 
@@ -215,7 +220,7 @@ def clock(monkeypatch):
     """A clock that only the models advance."""
     clock = SimpleNamespace(now=time.monotonic())
     fake = SimpleNamespace(**vars(time) | dict.fromkeys(("monotonic", "perf_counter"), lambda: clock.now))
-    for module in (execution, runner, sampling, stopwatch, "oasis.benchmark.inference"):
+    for module in (execution, runner, sampling, stopwatch, "oasis.benchmark.methods.inference"):
         monkeypatch.setattr(f"{getattr(module, '__name__', module)}.time", fake)
     monkeypatch.setattr(runner, "PUBLISHING_SECONDS", 1e9)
     clock.taking = lambda seconds: lambda count: setattr(clock, "now", clock.now + seconds * count)
@@ -245,7 +250,7 @@ def test_a_budget_is_shared_and_kept_and_a_repeated_command_goes_on(clock):
 @pytest.mark.slow
 def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
     write_clips("a")
-    monkeypatch.setattr("oasis.benchmark.planner.typical_seconds", lambda *_: 1e6)
+    monkeypatch.setattr("oasis.benchmark.planning.planner.typical_seconds", lambda *_: 1e6)
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--dry-run"]) == 0
     assert "--budget" in capsys.readouterr().out
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--budget", "1m", "--seed", "0"]) == 0

@@ -15,7 +15,7 @@ from messages import assert_mentions, raises_about
 
 import oasis
 from oasis import video
-from oasis.benchmark import cluster as cluster_checks
+from oasis.benchmark.execution import cluster as cluster_checks
 from oasis.cli import main
 from oasis.data import opencv
 from oasis.runs import dist
@@ -43,8 +43,8 @@ run = partial(oasis.bench, data="clips", metrics="psnr,sharpness", timing=False,
 @pytest.fixture(autouse=True)
 def clips(tmp_path, monkeypatch, undrawn):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.benchmark.planner.FRAMES_FOR_WORKERS", 0)
+    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.planning.planner.FRAMES_FOR_WORKERS", 0)
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     Path("clips").mkdir()
     for seed, name in enumerate("abc"):
@@ -115,7 +115,8 @@ def test_workers_give_equal_scores_after_a_killed_run_and_a_killed_worker(engine
     if engine == "ray":
         request.getfixturevalue("two_nodes")
     options = run.keywords | {"workers": 2, "engine": engine}
-    code = f"import oasis.benchmark.planner as p, oasis; p.FRAMES_FOR_WORKERS = 0; oasis.bench({METHODS}, **{options})"
+    code = "import oasis.benchmark.planning.planner as p, oasis; p.FRAMES_FOR_WORKERS = 0\n"
+    code += f"oasis.bench({METHODS}, **{options})"
     with subprocess.Popen([sys.executable, "-c", code]) as killed:
         Path("kill").write_text(str(killed.pid))
     assert killed.returncode == -signal.SIGKILL

@@ -7,7 +7,7 @@ from torch import nn
 
 import oasis
 from oasis import video
-from oasis.benchmark import timing
+from oasis.benchmark.costs import timing
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.deploy.quantization import Int8Forward, quantize

@@ -11,11 +11,11 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis import bench, video
-from oasis.benchmark import isolation, network_choices
-from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.inputs import Clip
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.method_types import Method
+from oasis.benchmark.methods import isolation, network_choices
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.cli import main
 from oasis.errors import UserError
@@ -26,14 +26,14 @@ HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(
 
 
 @pytest.fixture
-def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
+def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[BenchClip]:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     result = []
     for seed, name in enumerate("ab"):
         video.write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)
         shared = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
-        result.append(Clip(name=name, stem=name, lq=lq, size=ClipSize(3, 12, 16), **shared))
+        result.append(BenchClip(name=name, stem=name, lq=lq, size=InputSize(3, 12, 16), **shared))
     return result
 
 
@@ -41,7 +41,7 @@ def choose_method(source: MethodSource, name: str = "mine", **options: object) -
     return choose_methods(BenchRequest(named=((name, source),), **options), Path("heads"))[0]
 
 
-def output(method: Method, clip: Clip) -> Tensor:
+def output(method: Method, clip: BenchClip) -> Tensor:
     return video.read_clip(method.output(clip, print).path).frames
 
 
@@ -49,11 +49,11 @@ def nearest(frames: Tensor) -> Tensor:
     return F.interpolate(frames, scale_factor=4)
 
 
-def expected(clip: Clip) -> Tensor:
+def expected(clip: BenchClip) -> Tensor:
     return nearest(video.read_clip(clip.lq).frames)
 
 
-def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Clip]) -> None:
+def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[BenchClip]) -> None:
     for name, change in (("vandal", "torch.vandalized = True"), ("plain", "assert not hasattr(torch, 'vandalized')")):
         Path(name).mkdir()
         Path(name, "model.py").write_text(f"from torch.nn.functional import interpolate\nNAME = {name!r}")
@@ -76,14 +76,14 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Cli
     ],
     ids=["a global that only the first call sets", "a class attribute"],
 )
-def test_state_does_not_reach_the_next_clip(clips: list[Clip], code: str) -> None:
+def test_state_does_not_reach_the_next_clip(clips: list[BenchClip], code: str) -> None:
     Path("net.py").write_text(HEADER + code)
     method = choose_method("net.py:net")
     for clip in clips:
         assert torch.equal(output(method, clip), expected(clip))
 
 
-def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[Clip]) -> None:
+def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[BenchClip]) -> None:
     Path("net.py").write_text(
         f"{HEADER}print('loaded', file=open('log', 'a'), flush=True)\n"
         "crash = lambda x: os._exit(7) if x.shape[2:] == (12, 16) else up(x)"
@@ -98,7 +98,7 @@ def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[Cl
 
 
 @pytest.mark.slow
-def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], monkeypatch) -> None:
+def test_the_cache_follows_imports_files_and_the_environment(clips: list[BenchClip], monkeypatch) -> None:
     Path("helper.py").write_text("LIMIT = 1000")
     Path("gain-1.txt").write_text("1")
     Path("net.py").write_text(
@@ -117,7 +117,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], 
     assert not is_cached()
 
 
-def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[Clip]) -> None:
+def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[BenchClip]) -> None:
     def is_cached(version: str | None) -> bool:
         return choose_method(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
 
@@ -126,7 +126,7 @@ def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: l
         choose_method(nearest, versions=(("other", "1"),))
 
 
-def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[Clip]) -> None:
+def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[BenchClip]) -> None:
     assert torch.equal(
         output(choose_method(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0])
     )
@@ -134,7 +134,7 @@ def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[Clip])
 
 def test_datasets_of_another_scale_are_skipped() -> None:
     sets = [
-        SimpleNamespace(name=name, card=SimpleNamespace(title=name), sizes={"a": ClipSize(2, 8, 8, scale)})
+        SimpleNamespace(name=name, card=SimpleNamespace(title=name), sizes={"a": InputSize(2, 8, 8, scale)})
         for name, scale in (("x4", 4), ("x1", 1))
     ]
     method = choose_method(nearest)
@@ -145,7 +145,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 
 
 @pytest.mark.parametrize("name", ["span_mine.pth", "data/net.pth", "rlfn.pth"])
-def test_a_file_name_credits_no_paper(clips: list[Clip], name: str) -> None:
+def test_a_file_name_credits_no_paper(clips: list[BenchClip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
     card = network_choices.choose_networks([name], "tiny", Path("heads"))[0].card(None)
@@ -167,7 +167,7 @@ class Net(torch.nn.Module):
 
 
 @pytest.mark.slow
-def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Clip]) -> None:
+def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[BenchClip]) -> None:
     gain, lq = torch.tensor([0.03, -0.02, 0.01])[:, None, None], video.read_clip(clips[0].lq).frames / 255
     gt = F.interpolate(lq, scale_factor=4, mode="bilinear").mul(255).round()
     for folder, frames in (("lq", lq.mul(255).round()), ("gt", gt)):

@@ -10,9 +10,9 @@ import pytest
 from messages import raises_about
 
 from oasis import video
-from oasis.benchmark.datasets import Dataset
+from oasis.benchmark.datasets.discovery import Dataset
+from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
-from oasis.benchmark.outputs_method import OutputsMethod
 from oasis.data import cards
 from oasis.errors import UserError
 

@@ -13,9 +13,9 @@ from PIL import Image
 from torch import nn
 
 from oasis import bench
-from oasis.benchmark import timing
-from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.qualitative_regions import Comparison, Region, complete_region
+from oasis.benchmark.costs import timing
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
 from oasis.errors import UserError
 from oasis.report import paper_table
 from oasis.report.board import figures
@@ -110,14 +110,16 @@ def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_pa
     other[2, 40:72, 80:112] ^= 128
     outputs = {"same": save(tmp_path / "same", gt), "other": save(tmp_path / "other", other)}
     lq = save(tmp_path / "lq", gt[:, ::4, ::4])
-    comparison = Comparison(name="a", size=ClipSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
+    comparison = FigureClip(name="a", size=InputSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
     region = complete_region([comparison], None)
-    assert region == Region("a", 2, Box(80, 40, 32, 32)) == Region.parse(str(region))
-    assert complete_region([comparison], Region.parse("a:1")).frame == 1
+    assert region == FigureRegion("a", 2, Box(80, 40, 32, 32)) == FigureRegion.parse(str(region))
+    assert complete_region([comparison], FigureRegion.parse("a:1")).frame == 1
     assert comparison.as_pdf(region) == comparison.as_pdf(region)
     panels = {}
-    monkeypatch.setattr("oasis.benchmark.qualitative_regions.draw_comparison", lambda *args: panels.update(args[2]))
-    monkeypatch.setattr("oasis.benchmark.qualitative_regions.as_pdf", lambda _: b"")
+    monkeypatch.setattr(
+        "oasis.benchmark.tables.qualitative_regions.draw_comparison", lambda *args: panels.update(args[2])
+    )
+    monkeypatch.setattr("oasis.benchmark.tables.qualitative_regions.as_pdf", lambda _: b"")
     comparison.as_pdf(region)
     assert list(panels) == ["LQ input", "same", "other", "Ground truth"]
     assert np.array_equal(panels["other"].crop, other[2, 40:72, 80:112])

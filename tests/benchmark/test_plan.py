@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 from messages import assert_mentions
 
-from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.forecast import Forecast
-from oasis.benchmark.plan import Inference, Item, Settings, make_plan
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.planning.forecast import PlanForecast
+from oasis.benchmark.planning.plan import Inference, Item, Settings, make_plan
 from oasis.runs import limits
 from oasis.runs.placement import Resources
 from oasis.score import registry
@@ -20,7 +20,7 @@ ITEM = Item(
     dataset="videolq",
     method="a",
     clip="0",
-    size=ClipSize(100, 360, 640),
+    size=InputSize(100, 360, 640),
     frames=range(100),
     inference=Inference(seconds=0.01, memory=GB),
     metrics=registry.parse_names("clipiqa@dove-every10,ewarp@dis-output-full-occ-x1000,sharpness"),
@@ -31,7 +31,7 @@ def forecast(resources, clips=50, item=ITEM, **options):
     items = [replace(item, method=method, clip=str(clip)) for method in "abc" for clip in range(clips)]
     device = "cuda" if resources.gpus else "cpu"
     settings = Settings(device=device, workers=resources.workers, threads=resources.cpus, **options)
-    return Forecast(make_plan(items, settings), settings, resources)
+    return PlanForecast(make_plan(items, settings), settings, resources)
 
 
 def moments(planned):

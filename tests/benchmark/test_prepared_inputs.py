@@ -8,8 +8,8 @@ import pytest
 from mini_models import moving
 
 from oasis import video
-from oasis.benchmark.datasets import find_datasets
-from oasis.benchmark.inputs import PreparedDataset
+from oasis.benchmark.datasets.discovery import find_datasets
+from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.score.align.policy import MATRICES, parse_policy
 
 

@@ -11,9 +11,9 @@ from messages import assert_mentions, raises_about
 
 import oasis
 from oasis import runs, video
-from oasis.benchmark import timing
-from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.inputs import Clip
+from oasis.benchmark.costs import timing
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
@@ -61,13 +61,13 @@ class Adaptive(Base):
             x = x + 0.01 * self.conv(x)
         return up(x)
 """
-CLIP = Clip(
+CLIP = BenchClip(
     name="a",
     stem="a",
     dataset="data",
     lq=Path("data/lq/a.mkv"),
     gt=None,
-    size=ClipSize(47, 32, 40),
+    size=InputSize(47, 32, 40),
     is_truncated=False,
     work=Path("runs/bench/work"),
     matrix=None,
@@ -80,7 +80,7 @@ def nets(tmp_path, monkeypatch, warm_processes):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
     gt = torch.cat([mini_models.moving(38, 128, 160) // 2, 255 - mini_models.moving(9, 128, 160, seed=1) // 2])
     for folder, frames in (("gt", gt), ("lq", torch.nn.functional.avg_pool2d(gt.float(), 4).round().byte())):
         Path("data", folder).mkdir(parents=True)
@@ -259,7 +259,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
 def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, repeats):
     noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))
     scene = (50 + 150 * torch.nn.functional.interpolate(noise, scale_factor=16, mode="bicubic")[0]).byte()
-    clip = replace(CLIP, lq=Path("pan.mkv"), size=ClipSize(47, 48, 64))
+    clip = replace(CLIP, lq=Path("pan.mkv"), size=InputSize(47, 48, 64))
     video.write_clip(clip.lq, torch.stack([scene.narrow(2, number // repeats, 64) for number in range(47)]), 25)
     calls = []
     network = nets["Single"]()

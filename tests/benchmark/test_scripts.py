@@ -12,10 +12,10 @@ import torch
 from messages import assert_mentions, raises_about
 
 from oasis import ScriptSpec, bench, video
-from oasis.benchmark.command_method import CommandMethod
-from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.inputs import Clip
-from oasis.benchmark.script_spec import RECIPES, load_recipe
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods.command import CommandMethod
+from oasis.benchmark.methods.script_spec import RECIPES, load_recipe
 from oasis.cli import main
 
 COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
@@ -32,21 +32,21 @@ def write(path: str | Path, text: str = "") -> None:
     Path(path).write_text(text)
 
 
-def make_clip(stem: str, frames: int = 2, height: int = 17) -> Clip:
+def make_clip(stem: str, frames: int = 2, height: int = 17) -> BenchClip:
     """Return a clip of noise at scale 1, so that a copy is a valid output."""
     Path(stem).mkdir()
     for number, frame in enumerate(np.random.default_rng(ord(stem)).integers(0, 256, (frames, height, 22, 3), "uint8")):
         cv2.imwrite(f"{stem}/{number}.png", frame)
-    size = ClipSize(frames, height, 22, 1)
+    size = InputSize(frames, height, 22, 1)
     fixed = {"dataset": "set", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
-    return Clip(name=f"{stem}; $(x)", stem=stem, lq=Path(stem), size=size, **fixed)
+    return BenchClip(name=f"{stem}; $(x)", stem=stem, lq=Path(stem), size=size, **fixed)
 
 
 def method_of(source: str, **options: object) -> CommandMethod:
     return CommandMethod("m", "m", ScriptSpec(source, **options))
 
 
-def assert_copies(method: CommandMethod, *clips: Clip) -> None:
+def assert_copies(method: CommandMethod, *clips: BenchClip) -> None:
     method.expect(clips)
     for clip in clips:
         assert torch.equal(video.read_clip(method.output(clip, print).path).frames, video.read_clip(clip.lq).frames)

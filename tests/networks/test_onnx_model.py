@@ -219,7 +219,7 @@ def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys
 def test_bench_scores_counts_and_times_a_file(
     tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     gt = moving(6, 64, 96)
     for name in ("gt", "lq"):

@@ -9,7 +9,7 @@ import torch.nn.functional as F
 
 import oasis
 from oasis import video
-from oasis.benchmark import timing
+from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.networks.inference import forward_clip

@@ -13,7 +13,7 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from torch import Tensor
 
 from oasis import cli, video
-from oasis.benchmark.protocol import Protocol, protocol_of
+from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
 from oasis.networks import loader
 from oasis.networks.published import dove
 from oasis.stack.build import build_stack
@@ -134,7 +134,7 @@ def test_without_a_tiling_a_clip_is_one_call(model: dove.Dove, monkeypatch: pyte
 
 
 def test_the_benchmark_gives_it_whole_clips(folder: Path) -> None:
-    assert protocol_of(loader.load(folder)) == Protocol(seed=dove.SEED)
+    assert protocol_of(loader.load(folder)) == InferenceProtocol(seed=dove.SEED)
 
 
 def test_weights_are_bfloat16_unless_asked_and_pixels_float32(folder: Path, model: dove.Dove) -> None:

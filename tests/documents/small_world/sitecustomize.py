@@ -175,12 +175,12 @@ def few_rounds(rounds: Any) -> None:
     change(rounds.StoppingRule, __post_init__=stop_early)
 
 
-@shrinks("oasis.benchmark.timing")
+@shrinks("oasis.benchmark.costs.timing")
 def short_timed_clip(speeds: Any) -> None:
     change(speeds, SIZE=(2, 24, 32), TURNS=1, LENGTHS=(1, 2), FRAME=(4, 6))
 
 
-@shrinks("oasis.benchmark.routing_fidelity")
+@shrinks("oasis.benchmark.costs.routing_fidelity")
 def few_routings(fidelity: Any) -> None:
     change(fidelity, RATIOS=(0.6,), SEEDS=1, FRAMES=5, CROP=(16, 24))
 

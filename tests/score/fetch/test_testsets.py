@@ -10,7 +10,7 @@ from local_server import Server
 from PIL import Image
 
 from oasis import video
-from oasis.benchmark.datasets import find_datasets
+from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.cli import main
 from oasis.data import cards, fingerprints, layout
 from oasis.data.clips import hash_pixels

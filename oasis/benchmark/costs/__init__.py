@@ -1,0 +1,1 @@
+"""Parameters, FLOPs and runtime of models. Start at `method_profiling`."""

@@ -1,0 +1,70 @@
+"""Count the FLOPs of a model on frames of a dataset, for models whose work may depend on the content."""
+
+import contextlib
+import functools
+import itertools
+from collections.abc import Iterator, Sequence
+
+import torch
+from torch import Tensor
+
+from oasis import runs, video
+from oasis.benchmark.costs.timing import CLIP_PIECE
+from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
+from oasis.benchmark.methods.base import ModelMethod
+from oasis.benchmark.methods.protocol import InferenceProtocol
+from oasis.networks.loader import LoadedModel
+from oasis.profiling.clips import count_pass, random_clip
+from oasis.runs.user_code import reporting_errors
+
+MAX_FRAMES = 32
+"""The frames of a dataset that are counted. They are spread evenly over it."""
+_TABLE_PIXELS = 180 * 320
+
+
+def count_on_datasets(method: ModelMethod, datasets: Sequence[PreparedDataset]) -> dict[str, float]:
+    """Return the FLOPs per 320x180 frame for each dataset on which they differ from those of random input."""
+    counts = {}
+    for prepared in (prepared for prepared in datasets if method.applies_to(prepared.original)):
+        key = runs.hash_of_values(method=method.identity, protocol=str(method.protocol), clips=prepared.content)
+        count = functools.partial(method.call, method.title, _count, method.protocol, prepared.clips)
+        with contextlib.suppress(ValueError):  # the caption then says that the count may depend on the content
+            store = runs.Store(prepared.work / "costs")
+            record = store.refresh(key[:16], count, lambda _: {}, force=not method.uses_cache)
+            if record["differs"]:
+                counts[prepared.original.name] = record["flops"]
+    return counts
+
+
+def _count(loaded: LoadedModel, protocol: InferenceProtocol, clips: Sequence[BenchClip]) -> dict[str, float]:
+    model = loaded.model
+    on_noise = functools.cache(lambda size: count_pass(model, random_clip(model, size)).total)
+    is_single = loaded.capabilities.is_frame_wise or loaded.capabilities.key_frames
+    rates = []
+    differs = False
+    with reporting_errors(loaded.name):
+        for clip, piece in _pieces(clips, 1 if is_single else CLIP_PIECE):
+            size = (clip.size.frames, clip.size.height, clip.size.width)
+            calls = protocol.calls(size)
+            tile = _centre(piece, *next(iter(calls))[1:])
+            flops = count_pass(model, tile).total
+            differs |= flops != on_noise(tuple(tile.shape[2:]))
+            tiles_per_frame = sum(call[0] * count for call, count in calls.items()) / size[0]
+            rates.append(flops / tile.shape[2] * tiles_per_frame / (size[1] * size[2]))
+    return {"differs": differs, "flops": _TABLE_PIXELS * sum(rates) / len(rates)}
+
+
+def _pieces(clips: Sequence[BenchClip], length: int) -> Iterator[tuple[BenchClip, Tensor]]:
+    """Yield runs of `length` frames in the layout that models take."""
+    starts = [(clip, start) for clip in clips for start in range(0, clip.size.frames, length)]
+    count = min(len(starts), MAX_FRAMES // length)
+    for number in range(count):
+        clip, start = starts[int((number + 0.5) * len(starts) / count)]
+        frames = torch.stack(list(itertools.islice(video.frame_tensors(clip.lq), start, start + length)))
+        yield clip, video.to_network(frames).transpose(0, 1)[None]
+
+
+def _centre(clip: Tensor, height: int, width: int) -> Tensor:
+    top = (clip.shape[3] - height) // 2
+    left = (clip.shape[4] - width) // 2
+    return clip[..., top : top + height, left : left + width]

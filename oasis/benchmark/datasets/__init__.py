@@ -1,0 +1,1 @@
+"""Find the test sets (`discovery`), and derive the files that methods and metrics read (`inputs`)."""

@@ -1,0 +1,357 @@
+"""The datasets of a benchmark: copies of published datasets, the user's own clips, or the built-in clips."""
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from oasis import runs, video
+from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
+from oasis.data.dataset_discovery import DatasetCopy
+from oasis.data.degrade.recipes import SCALE
+from oasis.data.pairs import Version
+from oasis.errors import UserError
+from oasis.report.board.datasets import canonical_name, card_of
+from oasis.report.html import file_name
+from oasis.video import folders
+
+BUILTIN = "builtin-test"
+DEFAULT_RECIPE = "bi"
+"""The recipe for the LQ input of plain clips: MATLAB's bicubic, as in REDS."""
+OFF_CENTRE = ("bd-pfnl",)
+"""Recipes whose input is shifted against the ground truth; only networks trained on them give aligned outputs."""
+LOSSLESS = ("ffv1", "ffvhuff", "huffyuv", "png", "bmp", "tiff", "rawvideo", "utvideo")
+
+
+class InputSize(NamedTuple):
+    """The length of a clip, the size of its LQ input, and the upscaling factor."""
+
+    frames: int
+    height: int
+    width: int
+    scale: int = SCALE
+
+
+@dataclass(frozen=True, kw_only=True)
+class Dataset:
+    """A dataset with one low-quality (LQ) input.
+
+    Attributes:
+        card: The card of the dataset with this input, such as vid4-bi.
+        clips: The names of the clips to benchmark.
+        gt_paths: Ground-truth files by clip. The built-in clips have no files.
+        inputs: LQ files by clip; empty if `recipe` generates them.
+        recipe: The degradation that generates missing inputs.
+        folder: Where the dataset was found.
+        description: A phrase for the log: where the dataset is, and how it will be used.
+        remark: A sentence for the caption of its table.
+        different: Clips that do not match their fingerprint on the card.
+    """
+
+    card: cards.DatasetCard
+    clips: tuple[str, ...]
+    gt_paths: Mapping[str, Path]
+    inputs: Mapping[str, Path]
+    recipe: str = ""
+    folder: Path | None = None
+    description: str = ""
+    remark: str = ""
+    different: tuple[str, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """The dataset's name in score files."""
+        return self.card.name
+
+    @property
+    def spellings(self) -> set[str]:
+        """All names of the dataset, normalised by `plain_name`."""
+        gt_card = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
+        names = [self.name, gt_card.name, gt_card.title, *gt_card.aliases]
+        return set(map(plain_name, [*names, "builtin"] if self.name == BUILTIN else names))
+
+    @property
+    def paths(self) -> list[Path]:
+        """The files of its ground truth and of its LQ input."""
+        return [*self.gt_paths.values(), *self.inputs.values()]
+
+    @cached_property
+    def _infos(self) -> dict[Path, video.Info]:
+        return {path: video.clip_info(path) for path in self.paths}
+
+    @cached_property
+    def sizes(self) -> dict[str, InputSize]:
+        """The sizes of its clips, as their files state them."""
+        return {clip: self._size(clip) for clip in self.clips}
+
+    def _size(self, clip: str) -> InputSize:
+        if self.name == BUILTIN:
+            sides = self.card.size("lr_size", clip)
+            assert sides is not None
+            return InputSize(self.card.clips.lengths(clip)[0], sides.height, sides.width)
+        if not self.inputs:
+            gt = self._infos[self.gt_paths[clip]]
+            return InputSize(gt.frames, gt.height // SCALE, gt.width // SCALE)
+        lq = self._infos[self.inputs[clip]]
+        scale = max(1, round(self._infos[self.gt_paths[clip]].width / lq.width)) if self.gt_paths else SCALE
+        return InputSize(lq.frames, lq.height, lq.width, scale)
+
+    @cached_property
+    def hashes(self) -> dict[Path, str]:
+        """The SHA-256 of each file. Hashing is faster than decoding."""
+        return {path: folders.hash_clip_files(path) for path in self.paths}
+
+    @property
+    def content(self) -> str:
+        """A hash of everything that determines the clips."""
+        by_role = [{clip: self.hashes[path] for clip, path in paths.items()} for paths in (self.gt_paths, self.inputs)]
+        return runs.hash_of_values(clips=self.clips, files=by_role, recipe=self.recipe)
+
+    def lossy_clips(self) -> list[str]:
+        """Return the clips whose ground truth, or without one whose input, is compressed lossily."""
+        paths = (self.gt_paths or self.inputs).items()
+        return [clip for clip, path in paths if is_lossy(self._infos[path].decoder) and not _is_lossless_x264(path)]
+
+    def altered_clips(self) -> list[str]:
+        """Return the clips whose content or frame size is known to differ from the published dataset."""
+        paths = (self.gt_paths or self.inputs).items()
+        sizes = {clip: f"{self._infos[path].width}x{self._infos[path].height}" for clip, path in paths}
+        return [clip for clip in sizes if clip in self.different or self._published_size(clip) not in ("", sizes[clip])]
+
+    def _published_size(self, clip: str) -> str:
+        confirmed = None if "hr_size" in self.card.uncertain else self.card.size("hr_size", clip)
+        return str(confirmed or self.card.fingerprints.get(clip, "").partition(" ")[0])
+
+
+def _is_lossless_x264(path: Path) -> bool:
+    """Return whether x264 wrote a video with -crf 0, as DOVE's are; it stores its options in the first frame."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return re.search(rb"x264 - core .* rc=cqp .*qp=0\b", file.read(65536)) is not None
+
+
+def is_lossy(decoder: str) -> bool:
+    """Return whether a decoder, as named by `video.Info`, belongs to a lossy format."""
+    return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))
+
+
+def plain_name(name: str) -> str:
+    """Return a name in lower case and without punctuation."""
+    return re.sub(r"[\W_]", "", name.lower())
+
+
+def find_datasets(
+    data: Path | None,
+    *,
+    names: Sequence[str] | None = None,
+    inputs: str | None = None,
+    count: int | None = None,
+    ignored: Collection[Path] = (),
+) -> list[Dataset]:
+    """Find the datasets to benchmark.
+
+    Args:
+        data: A folder with published datasets, with GT/LQ pairs or with plain clips; None for the built-in clips, or
+            for `names` that `oasis fetch` has downloaded.
+        names: The datasets to keep; by default all.
+        inputs: Comma-separated names of LQ inputs, "all", or None for one input of each dataset.
+        count: How many clips of each dataset to use; by default all.
+        ignored: Folders that hold results, not datasets.
+
+    Returns:
+        The published datasets in the folder or, if there are none, the user's own.
+
+    Raises:
+        FileNotFoundError: If `data` does not exist.
+        UserError: If it holds no clips, or not the requested dataset or input.
+    """
+    if data is None and any(
+        (layout.fetched_folder() / name.lower().partition("-")[0]).is_dir() for name in names or ()
+    ):
+        data = layout.fetched_folder()
+    datasets = [_builtin_dataset()] if data is None else _datasets_in(data, inputs, names or (), list(ignored))
+    _check_requested_names(names or (), datasets, data)
+    selected = set(map(plain_name, names or ()))
+    return [_first_clips(dataset, count) for dataset in datasets if not selected or selected & dataset.spellings]
+
+
+def unused_folders(data: Path, datasets: Sequence[Dataset], ignored: Collection[Path]) -> list[Path]:
+    """Return the folders directly in `data` that belong to none of these datasets and are not `ignored`."""
+    if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in datasets):
+        return []
+    used = [*ignored, *(path for dataset in datasets for path in dataset.paths)]
+    taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
+    others = (entry for entry in folders.visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
+    return [entry for entry in others if not pairs.role_of_name(entry.name)]
+
+
+def _check_requested_names(names: Sequence[str], datasets: Sequence[Dataset], data: Path | None) -> None:
+    for name in names:
+        if not any(plain_name(name) in dataset.spellings for dataset in datasets):
+            available = ", ".join(dataset.name for dataset in datasets)
+            where = f"in {data}" if data else "without --data"
+            raise UserError(f"--sets names {name!r}, which was not found. Available {where}: {available}")
+
+
+def _builtin_dataset() -> Dataset:
+    return Dataset(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), gt_paths={}, inputs={})
+
+
+def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
+    names = dataset.clips[:count]
+    gt_paths, inputs = (
+        {clip: paths[clip] for clip in names if clip in paths} for paths in (dataset.gt_paths, dataset.inputs)
+    )
+    return replace(dataset, clips=names, gt_paths=gt_paths, inputs=inputs)
+
+
+def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
+    try:
+        published = dataset_discovery.find_copies(data, ignored)
+    except FileNotFoundError:
+        custom = list(_custom_datasets(data, inputs, ignored))
+        if any(dataset.inputs or dataset.folder == data for dataset in custom):
+            return custom
+        return [_custom_dataset(data, data, _clips_in(data, ignored), {})]
+    choices = [_published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
+    by_name: dict[str, Dataset] = {}
+    for dataset in choices:  # a downloaded input takes precedence over one that would be made
+        if dataset.name not in by_name or (dataset.inputs and not by_name[dataset.name].inputs):
+            by_name[dataset.name] = dataset
+    if not by_name:
+        raise UserError(
+            f"--inputs is {inputs!r}, but no dataset in {data} has such an input. `oasis datasets show NAME` lists the "
+            "inputs of a dataset."
+        )
+    return list(by_name.values())
+
+
+def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) -> list[str]:
+    """Return the names of the inputs to use; "" is an input that the card does not name, or a missing one."""
+    recipes = copy.card.recipes if copy.gt else {}
+    possible = list(dict.fromkeys([*recipes, *copy.inputs])) or [""]
+    if requested := [name for name in possible if f"{copy.card.name}-{name}" in map(str.lower, names)]:
+        return requested
+    if inputs == "all" or not recipes:
+        return possible
+    if inputs is not None:
+        return [name for name in inputs.split(",") if name in possible] or [name for name in copy.inputs if not name]
+    centred = [name for name in possible if recipes.get(name) not in OFF_CENTRE]
+    return [name for name in centred if name in copy.inputs][:1] or centred[:1]
+
+
+def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
+    card = cards.with_input(copy.card, name) if name else copy.card
+    lq = copy.inputs.get(name, {})
+    present = [clip for clip in copy.gt or lq if not lq or clip in lq]
+    description = f"in {copy.folder}, {'with its LQ input' if lq else 'LQ input will be generated'}"
+    if not lq and any(copy.card.recipes.get(key) in OFF_CENTRE for key in copy.inputs):
+        description += " (the archive's input is shifted by 1.5 pixels; pass --inputs pfnl to use it anyway)"
+    dataset = Dataset(
+        card=card,
+        clips=tuple(present),
+        gt_paths=copy.gt,
+        inputs=lq,
+        recipe="" if lq else card.recipes.get(name, DEFAULT_RECIPE),
+        folder=copy.folder,
+        description=description,
+        different=copy.different,
+    )
+    if copy.is_look_alike:
+        reason = f"These are not the videos of {card.title}: the content of {', '.join(copy.different)} differs"
+        return _renamed(dataset, f"not-{card.name}", reason)
+    if card.has_gt and not copy.gt:
+        return _renamed(dataset, f"{card.name}-lq-only", f"The ground truth of {card.title} was not found")
+    if not lq and not name:
+        return _renamed(dataset, f"{card.name}-gt-only", f"The captured LQ input of {card.title} was not found")
+    return replace(dataset, remark=_remark_on_input(card, name) if lq else "")
+
+
+def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
+    if card.task != "synthetic":
+        return ""
+    if name == "dove":
+        return "The LQ input is assumed to be DOVE's because of its folder layout"
+    if not name:
+        return "The LQ input matches none of the standard degradations, so published results are not comparable"
+    return ""
+
+
+def _renamed(dataset: Dataset, name: str, reason: str) -> Dataset:
+    """Turn an incomplete or different copy of a published dataset into a custom one, which --sets still selects."""
+    card = layout.card_of_clip_names(name, dataset.clips, has_gt=bool(dataset.gt_paths))
+    card = replace(card, aliases=tuple(sorted(dataset.spellings)), protocol_classic=dataset.card.protocol_classic)
+    return replace(dataset, card=card, remark=reason, description=f"{dataset.description}. {reason}", different=())
+
+
+def _custom_datasets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[Dataset]:
+    """Yield a dataset for each folder that holds a GT/LQ pair, or nothing but a GT or LQ folder."""
+    taken: list[Path] = []
+    for folder, versions in dataset_discovery.searched_folders(data, ignored) if data.is_dir() else ():
+        if dataset_discovery.is_inside(folder, taken):
+            continue
+        if roles := _roles_in(folder, versions, inputs, is_top=folder == data):
+            taken.append(folder)
+            gt_paths, lq = (_clips_of(folder, version) if version else {} for version in roles)
+            if gt_paths and lq and (unpaired := sorted(gt_paths.keys() ^ lq.keys())):
+                labels = " and ".join(version.label for version in roles if version)
+                raise UserError(f"{folder}: the clip {unpaired[0]} is in only one of {labels}. Add it to the other.")
+            dataset = _custom_dataset(data, folder, gt_paths, lq)
+            used = (f"{role} in {version.label}" for role, version in zip(("GT", "LQ"), roles, strict=True) if version)
+            yield replace(dataset, description=f"{dataset.description} ({', '.join(used)})")
+
+
+def _roles_in(
+    folder: Path, versions: Sequence[Version], inputs: str | None, *, is_top: bool
+) -> tuple[Version | None, Version | None] | None:
+    """Return a folder's ground truth and LQ input (which `inputs` may name), or one alone; None if it is no dataset."""
+    considered = [version for version in versions if is_top or "{clip}" in version.pattern]
+    if pair := pairs.find_pair(folder, considered):
+        gt, candidates = pair
+        return gt, next((lq for lq in candidates if lq.label.lower() == (inputs or "").lower()), candidates[0])
+    groups = [version for version in considered if version.pattern.endswith("/{clip}")]
+    is_alone = all(group.role for group in groups) and not pairs.clips_at(folder, "{clip}")
+    labelled = [
+        group for group in groups if group.role and (is_alone or (is_top and group.label.lower() in ("gt", "lq")))
+    ]
+    has_one_role = len({group.role for group in labelled}) == 1
+    if has_one_role and any(group.clips.keys() != labelled[0].clips.keys() for group in labelled):
+        return None  # two collections of clips, not two versions of one
+    lone = min(labelled, key=lambda group: group.role, default=None)
+    if lone is None:
+        return None
+    return (lone, None) if lone.role == "gt" else (None, lone)
+
+
+def _clips_of(folder: Path, version: Version) -> dict[str, Path]:
+    return _clips_in(folder / version.label, ()) if version.pattern.endswith("/{clip}") else version.clips
+
+
+def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
+    label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
+    name = file_name(label).replace("+", "-")
+    if card_of(canonical_name(name)):
+        name = f"own-{name}"
+    names = tuple(gt_paths or inputs)
+    how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input will be generated"
+    return Dataset(
+        card=layout.card_of_clip_names(name, names, has_gt=bool(gt_paths)),
+        clips=names,
+        gt_paths=gt_paths,
+        inputs=inputs,
+        recipe="" if inputs else DEFAULT_RECIPE,
+        folder=folder,
+        description=f"in {folder}, {how}",
+    )
+
+
+def _clips_in(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:
+    """Return the clips below a folder, under names that are valid file names."""
+    paths = clips.find_clips(folder, is_oasis_output=lambda path: dataset_discovery.is_inside(path, ignored))
+    flat = {name.replace("/", "-"): path for name, path in paths.items()}
+    if len(flat) < len(paths):
+        raise UserError(f"{folder}: the names of two clips differ only in '/' and '-'. Rename one of them.")
+    return flat

@@ -1,0 +1,1 @@
+"""Run the jobs of a plan (`jobs`), round by round (`sampling`), on one machine or a `cluster`."""

@@ -1,0 +1,197 @@
+"""Enlarge a sample round by round, until it has its size or the time is spent."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from statistics import fmean
+
+from oasis.benchmark.execution.jobs import Execution
+from oasis.benchmark.planning.planner import Planner
+from oasis.benchmark.planning.rows import BenchRow
+from oasis.benchmark.planning.sample_plan import SampleCell, SampleRound, SampleStep, cells_of
+from oasis.benchmark.planning.scores import Scored
+from oasis.benchmark.request import Log
+from oasis.files.tables import Estimate
+from oasis.report.board.estimates import NOT_SAMPLED
+from oasis.runs import limits
+from oasis.runs.executor import Executor
+from oasis.runs.formatting import format_duration
+from oasis.runs.placement import Resources
+from oasis.score import registry, sampled_metrics, undefined_frames
+from oasis.score.metrics.meter import Result
+
+FIRST_ROUND_SECONDS = 100.0
+MAX_ROUND_SECONDS = 1800.0
+MIN_ROUND_SECONDS = 5.0
+QUICK_ROUNDS = 2
+"""The first rounds take no step that is longer than the round, or that needs a whole clip at an unknown speed."""
+
+
+class Sampling:
+    """The growing sample of some rows, into which `survey` has loaded what is cached.
+
+    Args:
+        rows: The rows.
+        size: The most frames per clip, or None for all.
+        planner: Plans each round.
+        resources: The machine.
+    """
+
+    def __init__(self, rows: Sequence[BenchRow], size: int | None, planner: Planner, resources: Resources) -> None:
+        self.rows = rows
+        self.planner = planner
+        self.resources = resources
+        self.cells = [cell for row in rows for cell in cells_of(row, size, planner.skipped_metrics)]
+        self._rounds = 0
+        self._pace = 1.0
+        self._scoring_pace = 1 / resources.workers
+        self.update()
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the sample has its full size."""
+        return all(cell.is_finished for cell in self.cells)
+
+    def update(self) -> None:
+        """Take note of all new scores and outputs."""
+        for row in self.rows:
+            for clip in row.scores.results:
+                row.frame_scores.add_exact(clip, is_misaligned=clip in row.misaligned)
+        self.planner.observe(self.rows)
+        for cell in self.cells:
+            cell.advance()
+
+    def rest(self, cells: Sequence[SampleCell]) -> SampleRound:
+        """Return all steps that are left of some cells, as one round."""
+        rest = self._new_round()
+        for cell in cells:
+            for step in cell.steps[cell.done :]:
+                rest.add(cell, step)
+        return rest
+
+    @property
+    def has_scores(self) -> bool:
+        """Whether any cell has an estimate."""
+        return any(cell.done for cell in self.cells)
+
+    def next_round(self, deadline: float) -> SampleRound | None:
+        """Plan a round that ends before a `time.monotonic`, if any step fits.
+
+        It takes only a part of the time that is left, so that the next one can correct its errors.
+        """
+        left = self._extended(deadline) - time.monotonic()
+        seconds = min(FIRST_ROUND_SECONDS * 2 ** min(self._rounds, 10), MAX_ROUND_SECONDS)
+        seconds = min(seconds, max(left / 3, MIN_ROUND_SECONDS), left)
+        is_quick = self._rounds < QUICK_ROUNDS
+        chosen = self._fill(seconds, min(1.5 * seconds, left) if is_quick else 2 / 3 * left, is_quick=is_quick)
+        if not chosen.samples:
+            chosen = self._fill(seconds, left, is_quick=False)
+        if not chosen.samples and left > 0:
+            chosen = self.rest([cell for cell in self.cells if self._runs_once(cell)])
+        return chosen if chosen.samples else None
+
+    def _extended(self, deadline: float) -> float:
+        """Return a deadline with which even the smallest budget gets a value."""
+        return deadline if self._rounds or self.has_scores else max(deadline, time.monotonic() + MIN_ROUND_SECONDS)
+
+    def _runs_once(self, cell: SampleCell) -> bool:
+        return cell.row.method.takes_many_clips and self.planner.request.budget is None
+
+    def run_round(self, chosen: SampleRound, executor: Executor, log: Log, deadline: float) -> bool:
+        """Run a round until the deadline. Return False if it does not fit into memory or onto the disk."""
+        start = time.monotonic()
+        deadline = self._extended(deadline)
+        was_predictable = chosen.is_predictable
+        planned = self.planner.forecast_items(chosen.items(), self.rows, self.resources)
+        if obstacle := next(planned.obstacles(limits.free_disk(self.rows[0].prepared.work)), None):
+            log(f"warning: the sample grows no further: {obstacle}")
+            return False
+        Execution(planned, self.rows, executor, log, deadline=deadline, is_round=True).run()
+        self._rounds += 1
+        if was_predictable:
+            self._pace = max(time.monotonic() - start, 1e-3) / chosen.seconds
+        if pace := planned.scoring_pace():
+            self._scoring_pace = pace / planned.settings.workers
+        self.update()
+        for row in self.rows:
+            self.planner.observe_overhead(row.method, planned)
+        self._delete_finished_outputs()
+        return True
+
+    def _new_round(self) -> SampleRound:
+        return SampleRound(self.planner, self._scoring_pace)
+
+    def _fill(self, seconds: float, limit: float, *, is_quick: bool) -> SampleRound:
+        chosen = self._new_round()
+
+        def admits(cell: SampleCell, step: SampleStep, cost: float) -> bool:
+            method = cell.row.method
+            if self.planner.seconds_per_frame(method) is None:  # one clip shows its speed
+                is_long = method.needs_whole_clips or sampled_metrics.unit_of(cell.metric) == "clip"
+                if step != cell.steps[cell.done] or (is_quick and is_long):
+                    return False
+            return self._pace * chosen.seconds + cost <= limit
+
+        cells = [cell for cell in self.cells if not (cell.is_finished or self._runs_once(cell))]
+        chosen.fill(cells, seconds / self._pace, admits)
+        return chosen
+
+    def _delete_finished_outputs(self) -> None:
+        """Under --delete-outputs, delete those that no later step or exact score needs."""
+        request = self.planner.request
+        if not (request.delete_outputs and request.sample):
+            return
+        needed = {(cell.row, step.clip) for cell in self.cells for step in cell.steps[cell.done :]}
+        for row in self.rows:
+            for name in row.made_outputs():
+                if row.method.gets_input and (row, name) not in needed:
+                    row.delete_outputs(name)
+
+    def scored(self, row: BenchRow) -> Scored:
+        """Return the estimates of a row for each clip and metric."""
+        estimates = [estimate for cell in self.cells if cell.row is row for estimate in self._estimates(cell)]
+        fingerprint = row.scores.fingerprint() | {"lq_sha256": {}, "compared": {}, "seed": row.request.seed}
+        fingerprint["measures"] = {estimate.measure: estimate.version for estimate in estimates}
+        return Scored(estimates, fingerprint)
+
+    def _estimates(self, cell: SampleCell) -> Iterator[Estimate]:
+        row = cell.row
+        reached = {step.clip: step for step in cell.steps[: cell.done]}
+        absent = Result(status="unavailable", reason=self._why_absent(cell))
+        for name, clip in row.clips.items():
+            known = row.frame_scores.known(name, cell.metric)
+            numbers = sorted(cell.numbers(reached[name])) if name in reached else []
+            values = {number: value for number in numbers if (value := known.values.get(number)) is not None}
+            undefined = {number: "in the sample" for number in numbers if number not in values}
+            note = undefined_frames.describe(cell.metric, undefined, len(numbers))
+            result = Result(status="ok" if values else "unavailable", reason=note)
+            result = (known.failure or result) if name in reached else absent
+            values = values if result.status == "ok" else {}
+            yield Estimate(
+                method=row.method.name,
+                dataset=row.prepared.dataset,
+                clip=name,
+                measure=cell.metric,
+                version=registry.find(cell.metric).version,
+                status=result.status,
+                value=fmean(values.values()) if values else None,
+                frames=0 if sampled_metrics.unit_of(cell.metric) == "clip" else len(values),
+                align=known.align,
+                output_sha256="",
+                reference_sha256="",
+                reason=" ".join(result.reason.split()),
+                population=sampled_metrics.population(cell.metric, clip.size.frames) - len(undefined),
+                sample=Estimate.format_sample(values),
+            )
+
+    def _why_absent(self, cell: SampleCell) -> str:
+        if cell.is_finished:
+            return NOT_SAMPLED
+        if self.planner.seconds_per_frame(cell.row.method) is None:
+            return f"{NOT_SAMPLED}; its speed is unknown, because it has not run yet"
+        step = cell.steps[cell.done]
+        together = self._new_round()
+        for other in self.cells:
+            if other.row is cell.row and not other.is_finished and other.steps[other.done] == step:
+                together.add(other, step)
+        return f"{NOT_SAMPLED}; one clip needs about {format_duration(math.ceil(together.seconds))}"

@@ -1,0 +1,223 @@
+"""Run a command or a published script as a benchmark method: write its inputs, and collect its outputs."""
+
+import contextlib
+import itertools
+import math
+import re
+import shutil
+import sys
+import warnings
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import torch
+from tqdm import tqdm
+
+from oasis import runs, video
+from oasis.benchmark.datasets.discovery import Dataset, InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.inference import Written
+from oasis.benchmark.methods.script_process import INPUTS, Script
+from oasis.benchmark.methods.script_spec import ScriptSpec
+from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.errors import UserError
+from oasis.networks.spec import Convention
+from oasis.report.html import file_name
+from oasis.runs.timing.machine import processor_name
+from oasis.score.align.policy import MATRICES
+from oasis.video import ffmpeg
+
+INPUT, OUTPUT = "{input}", "{output}"
+LAST_LINES = 3
+
+
+class CommandMethod(Method):
+    """A command that gets copies of the clips under neutral names, because it might give a name to a shell.
+
+    One process runs at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
+    """
+
+    runs_in_caller = True
+    rules: Sequence[str] = ()
+    """The values of --names."""
+
+    def __init__(self, name: str, title: str, command: str | ScriptSpec) -> None:
+        spec = ScriptSpec(command) if isinstance(command, str) else command
+        self.script = Script(spec)
+        super().__init__(name or file_name(title or self.script.title), title or self.script.title)
+        self.padding = Convention(frame_multiple=spec.frame_multiple, size_multiple=spec.size_multiple)
+        self.takes_many_clips = "{}" in INPUTS[self.script.input]
+        self._expected: list[BenchClip] = []
+        self._written: dict[Path, Written] = {}  # by `BenchClip.output_path`
+
+    @cached_property
+    def identity(self) -> str:
+        """A hash of the command and its options, and of the scripts, settings and weights that it names."""
+        options = self.padding.declared() | ({"names": list(self.rules)} if self.rules else {})
+        if self.script.has_recipe:
+            options["output"] = [self.script.recipe.output_multiple, self.script.recipe.untagged_bt601]
+        return runs.hash_of_values(**self.script.dependencies(), **options)
+
+    @property
+    def hardware(self) -> str:
+        """The fastest device that the command can choose."""
+        return processor_name("cuda" if torch.cuda.is_available() else "cpu")
+
+    def _cache_key(self, clip: BenchClip) -> dict[str, Any]:
+        is_decoded = self._padded(clip.size) != clip.size
+        return super()._cache_key(clip) | self._values(clip) | ({"matrix": clip.matrix} if is_decoded else {})
+
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
+        """Say how far a recipe was tried, and skip the datasets whose scale it does not support."""
+        recipe = self.script.recipe
+        if recipe.commit:
+            yield f"{self.title}: the recipe was tried with commit {recipe.commit}, but only with the network replaced"
+        if recipe.scale:
+            yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
+        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
+            yield f"warning: SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2"
+
+    def caveats(self, dataset: Dataset) -> list[str]:
+        """Return the recipe's caveat, and one if clips are padded."""
+        is_padded = any(self._padded(size) != size for size in dataset.sizes.values())
+        remarks = (self.script.recipe.caveat, "its input was padded, and its output cropped" if is_padded else "")
+        return [f"{self.title}: {remark}" for remark in remarks if remark]
+
+    def expect(self, clips: Sequence[BenchClip]) -> None:
+        """Remember the clips that will be asked for, if one call can take them all."""
+        if self.takes_many_clips:
+            self._expected = list(filter(self._lacks, clips))
+
+    def _lacks(self, clip: BenchClip) -> bool:
+        output = self._written.get(clip.output_path(self.name)) or self.cached_output(clip)
+        return not (output and output.path and output.path.exists())
+
+    def write_output(self, clip: BenchClip) -> Written:
+        """Run the command on a clip and on the expected ones like it. Those that such a call leaves out run alone."""
+        if clip in self._expected:
+            kind = (clip.dataset, self._values(clip))
+            batch = [other for other in self._expected if (other.dataset, self._values(other)) == kind]
+            self._expected = [other for other in self._expected if other not in batch]
+            self._run(batch)
+            for other in batch:
+                if other != clip and not self._lacks(other):
+                    self.output(other, warnings.warn)  # cached now, in case the run is interrupted
+        if clip.output_path(self.name) not in self._written or self._lacks(clip):
+            self._run([clip])
+        return self._written[clip.output_path(self.name)]
+
+    def _padded(self, size: InputSize) -> InputSize:
+        multiple = math.lcm(self.script.recipe.output_multiple, size.scale * self.padding.padded_side(1)) // size.scale
+        height, width = (side + -side % multiple for side in (size.height, size.width))
+        return InputSize(self.padding.padded_length(size.frames), height, width, size.scale)
+
+    def _values(self, clip: BenchClip) -> dict[str, int]:
+        """Return the values of those of the command's placeholders that depend on the clip."""
+        _, height, width, scale = self._padded(clip.size)
+        values = {"{scale}": scale, "{output_height}": scale * height, "{output_width}": scale * width}
+        return {key: value for key, value in values.items() if key in self.script.placeholders}
+
+    def _run(self, batch: Sequence[BenchClip]) -> None:
+        """Call the command once, and keep its outputs. The clips share its time in proportion to their pixels."""
+        scratch = (batch[0].work / ".oasis-script").absolute()
+        shutil.rmtree(scratch, ignore_errors=True)
+        (scratch / "output").mkdir(parents=True)
+        named = {f"clip{number:04d}" if self.takes_many_clips else "input": clip for number, clip in enumerate(batch)}
+        for name, clip in named.items():
+            _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
+            clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
+        log = batch[0].output_path(self.name, ".log" if len(batch) == 1 else ".batch.log")
+        stopwatch = Stopwatch()
+        status = self.script.run(scratch, self._values(batch[0]), log)
+        elapsed = stopwatch.elapsed()
+        outputs = self._outputs(scratch / "output", named, status, log)
+        for name, path in outputs.items():
+            clip = named[name]
+            if not self._written:
+                tqdm.write(f"{self.title}: matched {clip.name} to {path.relative_to(scratch)}", file=sys.stderr)
+            share = math.prod(clip.size) / sum(math.prod(named[other].size) for other in outputs)
+            time = Elapsed(*(share * seconds for seconds in elapsed))
+            self._written[clip.output_path(self.name)] = Written(self._keep(clip, path), time)
+        shutil.rmtree(scratch)
+
+    def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
+        """Return the outputs of a call, but only complete ones if it failed. A call on one clip must have an output."""
+        harmless = self.script.recipe.harmless_error
+        outputs = {}
+        if not status or len(named) > 1 or (harmless and re.search(harmless, _log_tail(log))):
+            outputs = self._match(folder, named)
+        if status:
+            outputs = {key: path for key, path in outputs.items() if _readable_frames(path) >= named[key].size.frames}
+        if missing := ", ".join(clip.name for name, clip in named.items() if name not in outputs):
+            problem = "" if status else f", but wrote neither numbered frames nor a video to {OUTPUT}"
+            message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {_log_tail(log)}"
+            if len(named) == 1:
+                raise UserError(message)
+            warnings.warn(f"{message}. These clips now run one at a time", stacklevel=2)
+        return outputs
+
+    def _match(self, folder: Path, named: dict[str, BenchClip]) -> dict[str, Path]:
+        paths = list(find_outputs(folder))
+        matched = match_outputs(folder, paths, named, self.rules) if self.takes_many_clips else {}
+        if not matched and len(named) == 1:
+            return match_only_output(folder, paths, next(iter(named)), self.rules)
+        return matched
+
+    def _keep(self, clip: BenchClip, path: Path) -> Path:
+        """Move an output into the cache, without its padding, and as RGB if the recipe knows its colour matrix."""
+        folder = clip.output_path(self.name, suffix="")
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+        padded = self._padded(clip.size)
+        is_bt601 = self.script.recipe.untagged_bt601
+        if padded == clip.size and not is_bt601:
+            return path.rename(folder / path.name)
+        count, height, width, scale = clip.size
+        info = video.clip_info(path)
+        if (info.height, info.width) != (scale * padded.height, scale * padded.width):
+            raise UserError(
+                f"{self.title} made {info.width}x{info.height} pixels of {clip.name}, which is not x{scale} of its "
+                f"input, {padded.width}x{padded.height}; check the script's scale and --size-multiple"
+            )
+        matrix = 601 if is_bt601 else clip.matrix
+        frames = itertools.islice(
+            video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
+        )
+        cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
+        video.write_clip(folder / "output.mkv", cropped, info.fps)
+        return folder / "output.mkv"
+
+
+def _write_input(clip: BenchClip, size: InputSize, path: Path) -> None:
+    """Write PNG files, or lossless RGB H.264: some scripts accept only MP4, in which older readers lack FFV1."""
+
+    def frames() -> Iterator[np.ndarray]:
+        for frame in video.frame_arrays(clip.lq):
+            margins = ((0, size.height - clip.size.height), (0, size.width - clip.size.width), (0, 0))
+            padded = np.pad(frame, margins, mode="reflect")
+            yield padded
+        yield from itertools.repeat(padded, size.frames - clip.size.frames)
+
+    path.parent.mkdir(exist_ok=True)
+    if not path.suffix:
+        video.write_clip(path, map(video.frames_to_tensor, frames()), video.FPS)
+        return
+    source = f"-f rawvideo -pix_fmt rgb24 -s {size.width}x{size.height} -r {video.FPS} -i -"
+    with ffmpeg.ffmpeg_with_pipe(path, [*source.split(), "-c:v", "libx264rgb", "-qp", "0", str(path)]) as pipe:
+        pipe.writelines(frame.tobytes() for frame in frames())
+
+
+def _readable_frames(path: Path) -> int:
+    with contextlib.suppress(OSError, ValueError):
+        return sum(1 for _ in video.frame_arrays(path))
+    return 0
+
+
+def _log_tail(log: Path) -> str:
+    lines = [line.strip() for line in log.read_bytes()[-2000:].decode(errors="replace").splitlines() if line.strip()]
+    return f"{' | '.join(lines[-LAST_LINES:])} (full log: {log})" if lines else "nothing"

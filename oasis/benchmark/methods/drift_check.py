@@ -1,0 +1,50 @@
+"""Find drift in a network's output after it was timed. The benchmark never restarts a state, as papers do not."""
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from oasis import runs, video
+from oasis.benchmark.datasets.inputs import BenchClip, hash_if_readable
+from oasis.stack import drift
+from oasis.stack.build import build_stack, isolated
+from oasis.stack.interface import Frame, Output, as_stepper, numbered
+from oasis.stack.restarts import with_restarts
+from oasis.upscale.network import Network
+from oasis.upscale.worker import downscale
+
+TOLERANCE = 4 * drift.TOLERANCE
+"""The excess that is worth a warning: from there on, BasicVSR lost more than 1 dB on training clips."""
+
+
+def record_drift(model: Network, clip: BenchClip, out: Path) -> None:
+    """Check an output for drift, unless that was done before, and store the result beside it."""
+    if drift.can_drift(model, clip.size.frames):
+        runs.Store(out.parent / "checked").refresh(
+            f"{clip.stem}.drift",
+            lambda: {"frame": _first_drifting_frame(model, clip, out)},
+            lambda _: {"made": hash_if_readable(out)},
+        )
+
+
+def recorded_drift(clip: BenchClip, out: Path) -> int | None:
+    """Return the frame from which `record_drift` found this output to drift, or None."""
+    record = runs.Store(out.parent / "checked").get(f"{clip.stem}.drift") or {}
+    frame: int | None = record.get("frame")
+    return frame if frame is not None and record["made"] == hash_if_readable(out) else None
+
+
+def _first_drifting_frame(model: Network, clip: BenchClip, out: Path) -> int | None:
+    stack = isolated(build_stack(model, None, restarts=False, check=False), model)
+
+    def afresh(frames: Iterable[Frame]) -> Iterator[Output]:
+        for output in stack(Frame(frame.pixels.to(model.dtype), frame.number) for frame in frames):
+            smaller = downscale(output.pixels[None], max(model.scale // clip.size.scale, 1))[0].nan_to_num()
+            yield Output(output.source, video.to_network(video.from_network(smaller)).cpu())  # as it would be stored
+
+    def stored(frames: Iterable[Frame]) -> Iterator[Output]:
+        return map(Output, frames, map(video.to_network, video.frame_tensors(out)))
+
+    outputs = with_restarts(as_stepper(stored), afresh, clip.name, TOLERANCE)(
+        numbered(map(video.to_network, video.frame_tensors(clip.lq)))
+    )
+    return next((output.source.number for output in outputs if output.made == "restarted"), None)

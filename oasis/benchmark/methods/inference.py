@@ -1,0 +1,220 @@
+"""Run a model by its protocol. This is the benchmark's only route for networks, both for scoring and for timing."""
+
+import contextlib
+import heapq
+import itertools
+import tempfile
+import time
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
+from pathlib import Path
+from statistics import fmean
+from typing import NamedTuple
+from unittest import mock
+
+import torch
+from jaxtyping import Float, UInt
+from torch import Tensor
+from tqdm import tqdm
+
+from oasis import video
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods.drift_check import record_drift
+from oasis.benchmark.methods.protocol import InferenceProtocol
+from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
+from oasis.errors import UserError
+from oasis.networks.loader import LoadedModel
+from oasis.networks.state import preserved_state, seeded
+from oasis.runs import user_code
+from oasis.runs.precision import exact_float32
+from oasis.stack.build import build_stack
+from oasis.stack.interface import numbered
+from oasis.upscale.worker import downscale
+
+BUFFERED_FRAMES = 4
+"""So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
+PLAUSIBLE_MEAN = (-0.25, 1.5)
+"""Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
+
+
+class StoredFrames(NamedTuple):
+    """An output that has only some frames.
+
+    Attributes:
+        shares: For the number of each frame, the share of its pixels that went through the network.
+        seconds: The time that computing them took, without writing them.
+    """
+
+    path: Path
+    shares: Mapping[int, float]
+    seconds: float
+
+
+class Written(NamedTuple):
+    """A new output, its run time and, with key frames, the share of its pixels that went through the network."""
+
+    path: Path
+    elapsed: Elapsed | None = None
+    computed: float | None = None
+    stored: StoredFrames | None = None
+
+
+class _Upscaled(NamedTuple):
+    number: int
+    pixels: Tensor
+    computed: float
+
+
+def upscale(
+    loaded: LoadedModel, protocol: InferenceProtocol, frames: Iterable[UInt[Tensor, "3 h w"]], *, shrink: int = 1
+) -> Generator[tuple[UInt[Tensor, "3 y x"], float], None, None]:
+    """Yield each output frame, on the CPU and in the input's bit depth, with the share that the network computed.
+
+    Args:
+        loaded: The model.
+        protocol: How it runs.
+        frames: A clip, which is read only as far ahead as the model needs.
+        shrink: The factor by which the model's output is downscaled.
+
+    Raises:
+        UserError: If an output is not finite, or clearly in another value range.
+    """
+    with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
+        yield from ((output.pixels, output.computed) for output in outputs)
+
+
+@torch.no_grad()
+def _upscale(
+    loaded: LoadedModel,
+    protocol: InferenceProtocol,
+    frames: Iterable[Tensor],
+    shrink: int,
+    wanted: set[int] | None = None,
+) -> Generator[_Upscaled, None, None]:
+    capabilities = loaded.capabilities
+    frames = iter(frames)
+    first = next(frames)
+    frames = itertools.chain([first], frames)
+    white = torch.iinfo(first.dtype).max
+    stack = build_stack(
+        loaded.model, protocol.tiling, find_cuts=protocol.cuts, restarts=False, check=False, wanted=wanted
+    )
+    with seeded(protocol.seed), contextlib.ExitStack() as cleanup:
+        if capabilities.is_user_code and not capabilities.key_frames:
+            cleanup.enter_context(preserved_state(loaded.model.network))  # also state that the trial did not reveal
+            # In float64, the way to [-1, 1] and back changes no bit of what the model gets and gives.
+            frames = (frame.double() / (white / 2) - 1 for frame in frames)
+        for output in stack(numbered(frames)):
+            doubled = (downscale(output.pixels[None], shrink)[0] + 1).float()
+            _check(doubled, has_known_range=not capabilities.is_user_code)
+            levels = doubled.mul_(white / 2).clamp_(0, white).round_().to(first.dtype).cpu()
+            yield _Upscaled(output.source.number, levels, output.computed)
+
+
+def _check(doubled: Float[Tensor, "3 y x"], *, has_known_range: bool) -> None:
+    """Check a frame that should be in 0..2."""
+    mean = doubled.mean() / 2
+    if not mean.isfinite():
+        raise UserError("it returned NaN or infinity; if it runs in half precision, try --dtype float32")
+    if not (has_known_range or PLAUSIBLE_MEAN[0] < mean < PLAUSIBLE_MEAN[1]):
+        raise UserError(
+            f"it returned values from {doubled.min() / 2:.3g} to {doubled.max() / 2:.3g} where 0..1 was expected; "
+            "check its weights, or declare --value-range and --output-range"
+        )
+
+
+def can_skip_frames(loaded: LoadedModel, protocol: InferenceProtocol) -> bool:
+    """Return whether frames or chunks are independent. Noise is not: it depends on how much was drawn before."""
+    capabilities = loaded.capabilities
+    has_chunks = protocol.tiling is not None and capabilities.context != "recurrent"
+    return (capabilities.gives_single_frames or has_chunks) and bool(
+        capabilities.is_oasis or capabilities.is_deterministic()
+    )
+
+
+@exact_float32()
+def write_output(
+    loaded: LoadedModel,
+    protocol: InferenceProtocol,
+    clip: BenchClip,
+    out: Path,
+    title: str,
+    frames: Sequence[int] | None = None,
+    earlier: StoredFrames | None = None,
+) -> Written:
+    """Upscale a clip into a lossless video.
+
+    Args:
+        loaded: The model.
+        protocol: How it runs.
+        clip: The clip.
+        out: The video.
+        title: The method's name in messages.
+        frames: The frames that it must have, if not all. This needs `can_skip_frames`.
+        earlier: Frames that are copied into it instead of being computed. Their time is added.
+
+    Raises:
+        UserError: If the model fails.
+    """
+    earlier = earlier or StoredFrames(out, {}, 0.0)
+    wanted = set(frames or range(clip.size.frames)).difference(earlier.shares) if frames or earlier.shares else None
+    shares: dict[int, float] = {}
+    seconds = {number: earlier.seconds / len(earlier.shares) for number in earlier.shares}
+    reused = dict(seconds)
+
+    def computed() -> Generator[_Upscaled, None, None]:
+        outputs = _upscale_clip(loaded, protocol, clip, wanted)
+        with user_code.reporting_errors(f"{title} failed on {clip.name}"), contextlib.closing(outputs):
+            start = time.perf_counter()
+            for output in _with_progress(outputs, None if frames else clip.size.frames, f"{title}, {clip.name}"):
+                seconds[output.number] = time.perf_counter() - start
+                reused.pop(output.number, None)
+                yield output
+                start = time.perf_counter()
+
+    fps = video.clip_info(clip.lq, frames=2 if frames else None).fps
+    stopwatch = Stopwatch()
+    # Features are spilled to the work folder, because /tmp is often small, or in RAM.
+    with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
+        rest = _merged(outputs, earlier, shares)
+        first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
+        video.write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
+    elapsed = stopwatch.elapsed()
+    if frames is None:
+        record_drift(loaded.model, clip, out)
+    return Written(
+        out,
+        elapsed._replace(seconds=elapsed.seconds + sum(reused.values())),
+        fmean(shares.values()) if loaded.capabilities.key_frames else None,
+        StoredFrames(out, shares, sum(seconds.values())) if frames else None,
+    )
+
+
+def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:
+    """Yield new and earlier frames in order, each once, and record their numbers and computed shares in `shares`."""
+    copied = map(_Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
+    for output in heapq.merge(outputs, copied, key=attrgetter("number")):
+        if output.number not in shares:
+            shares[output.number] = output.computed
+            yield output.pixels
+
+
+def _upscale_clip(
+    loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None
+) -> Generator[_Upscaled, None, None]:
+    shrink = max(1, loaded.model.scale // clip.size.scale)
+    if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
+        yield from _upscale(loaded, protocol, _read(clip.lq), shrink, wanted)
+    elif wanted:  # no other frame is even decoded
+        numbers = sorted(wanted)
+        frames = _read(clip.lq, [number in wanted for number in range(clip.size.frames)])
+        with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
+            yield from (output._replace(number=numbers[output.number]) for output in outputs)
+
+
+def _read(path: Path, mask: Sequence[bool] | None = None) -> Iterator[UInt[Tensor, "3 h w"]]:
+    return map(video.frames_to_tensor, video.frame_arrays(path, keep_depth=True, mask=mask))
+
+
+def _with_progress(outputs: Iterable[_Upscaled], total: int | None, label: str) -> Iterator[_Upscaled]:
+    yield from tqdm(outputs, label, total, unit="frame", leave=False, delay=2, disable=None)

@@ -1,0 +1,181 @@
+"""The networks that OASIS loads without user code: OASIS, published networks, and weight files."""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Literal
+
+from oasis import networks
+from oasis.benchmark.methods.protocol import diffusion_dtype
+from oasis.data import weights
+from oasis.data.cards.methods import MethodCard
+from oasis.errors import UserError
+from oasis.model import spandrel
+from oasis.model.configs import MODELS
+from oasis.model.loading import packaged_routing
+from oasis.networks import loader
+from oasis.networks.loader import LoadedModel, kind_of
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX
+from oasis.report.html import file_names
+from oasis.routing import RoutingTable
+from oasis.stack.capabilities import capabilities_of
+from oasis.upscale.network import Network
+
+OASIS_MODELS = {
+    "tiny": ("oasis-tiny-dense", "OASIS tiny"),
+    "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed"),
+}
+"""Row name and title of each built-in OASIS model."""
+RECOMMENDED = ("realesr-general-x4v3",)
+"""Small networks that the benchmark downloads with --fetch."""
+PUBLICATIONS = {
+    "animesr": ("NeurIPS 2022", "https://arxiv.org/abs/2206.07038"),
+    "basicvsrpp": ("CVPR 2022", "https://arxiv.org/abs/2104.13371"),
+    "realbasicvsr": ("CVPR 2022", "https://arxiv.org/abs/2111.12704"),
+    "basicvsr": ("CVPR 2021", "https://arxiv.org/abs/2012.02181"),
+    "dat": ("ICCV 2023", "https://arxiv.org/abs/2308.03364"),
+    "imdn": ("ACM MM 2019", "https://arxiv.org/abs/1909.11856"),
+    "realesr": ("ICCV Workshops 2021", "https://github.com/xinntao/Real-ESRGAN"),
+    "rlfn": ("CVPR Workshops 2022", "https://arxiv.org/abs/2205.07514"),
+    "span": ("CVPR Workshops 2024", "https://arxiv.org/abs/2311.12770"),
+}
+"""Venue and URL by prefix of the network's name."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class NetworkChoice:
+    """A network that OASIS loads itself: its row name, title, and `--model` and `--routing` for `oasis upscale`."""
+
+    name: str
+    title: str
+    model: str
+    routing: Path | None = None
+
+    @property
+    def ours(self) -> bool:
+        """Whether it is an OASIS model."""
+        return kind_of(self.model) == "oasis"
+
+    @property
+    def is_path(self) -> bool:
+        """Whether the model is given as a file or folder rather than by name."""
+        return self.model not in (*networks.NAMES, *MODELS)
+
+    @property
+    def table(self) -> RoutingTable | None:
+        """The routing table, or None for dense models and other networks."""
+        if self.routing is not None:
+            return RoutingTable.load(self.routing)
+        return packaged_routing(self.model) if self.model == "tiny-routed" else None
+
+    def load(self, device: str, dtype: str | None = None) -> LoadedModel:
+        """Load the network on a device. Raises `MissingWeights` if its weights were not downloaded."""
+        if dtype is None and kind_of(self.model) in ("oasis", "diffusers"):
+            dtype = diffusion_dtype(device)
+        return loader.load(self.model, device=device, dtype=dtype, routing=self.table)
+
+    def card(self, loaded: LoadedModel | None) -> MethodCard:
+        """Return its card, without the number of parameters if it could not be loaded."""
+        published = "" if self.is_path else self.model  # a file's name says nothing about its origin
+        matches = (publication for start, publication in PUBLICATIONS.items() if published.startswith(start))
+        venue, link = next(matches, ("", ""))
+        classic = self.model == networks.BICUBIC
+        parameters = count_parameters(loaded.model) if loaded else None
+        return MethodCard(
+            name=self.name,
+            title=self.title,
+            venue=venue,
+            link=link,
+            parameters=0 if classic else parameters,
+            kind=self._kind(),
+            ran_by="oasis bench",
+            note=self._note(loaded),
+        )
+
+    def _kind(self) -> Literal["classic", "ours", "published", "own"]:
+        if self.model == networks.BICUBIC:
+            return "classic"
+        if self.ours:
+            return "ours"
+        return "own" if self.is_path else "published"
+
+    def _note(self, loaded: LoadedModel | None) -> str:
+        if not self.is_path and (known := weights.WEIGHTS.get(self.model)):
+            return known.what
+        if self.ours and (loaded is None or not loaded.trained):
+            return "UNTRAINED WEIGHTS."
+        return "A demonstration model that does not compete with published methods." if self.ours else ""
+
+
+def count_parameters(network: Network) -> int:
+    """Return the number of parameters, including the buffers of an OASIS model, which are fitted in closed form."""
+    tensors = network.state_dict().values() if capabilities_of(network).is_oasis else network.parameters()
+    return sum(tensor.numel() for tensor in tensors)
+
+
+def choose_networks(requested: Sequence[str] | None, model: str, heads: Path) -> list[NetworkChoice]:
+    """Resolve names of built-in methods.
+
+    Args:
+        requested: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are
+            fast enough and suit real-world video.
+        model: The model that "oasis" stands for.
+        heads: The folder of its head profile, whose routing is used if the model has none of its own.
+
+    Raises:
+        UserError: If a name is unknown.
+    """
+    if requested is None:
+        downloaded = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
+        real_world = [
+            name for name in downloaded if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
+        ]
+        return [_published(networks.BICUBIC), *_oasis_methods(model, heads), *map(_published, real_world)]
+    methods: list[NetworkChoice] = []
+    for name in dict.fromkeys(requested):
+        methods += _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
+    names = file_names(method.name for method in methods)
+    return [replace(method, name=names[method.name]) for method in methods]
+
+
+def _oasis_methods(model: str, heads: Path) -> list[NetworkChoice]:
+    """Return the dense and routed variants of an OASIS model. The routing is its own, or else the profiled one."""
+    if model == "tiny":
+        return [NetworkChoice(name=name, title=title, model=source) for source, (name, title) in OASIS_MODELS.items()]
+    name, stored = Path(model).resolve().name, Path(model) / "routing.json"
+    routing = stored if stored.exists() else heads / "routing.json"
+    dense = NetworkChoice(name=f"{name}-dense", title=f"{name}, dense", model=model)
+    return [dense, NetworkChoice(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
+
+
+def is_known(name: str) -> bool:
+    """Return whether `choose_networks` accepts a name: a known network, or the folder or file of a model."""
+    path = Path(name)
+    if name in ("oasis", *OASIS_MODELS, *networks.NAMES, *MODELS) or name.startswith(DIFFUSERS_PREFIX):
+        return True
+    if os.path.isfile(path):
+        return path.suffix in spandrel.SUFFIXES or networks.is_onnx(path)
+    return any(os.path.exists(path / entry) for entry in ("model.safetensors", "transformer", "reduced.json"))
+
+
+def _method_by_name(name: str) -> NetworkChoice:
+    if name in OASIS_MODELS:
+        return NetworkChoice(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
+    if name in networks.NAMES:
+        return _published(name)
+    if is_known(name) or Path(name).is_dir():
+        path = Path(name.removeprefix(DIFFUSERS_PREFIX))
+        builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
+        is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
+        title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
+        return NetworkChoice(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
+    allowed = ", ".join(("oasis (dense and routed)", *OASIS_MODELS, *networks.NAMES))
+    raise UserError(
+        f"--methods includes the unknown method {name!r}; choose from {allowed}, or pass the folder or file of a model"
+    )
+
+
+def _published(name: str) -> NetworkChoice:
+    title = "Bicubic (a = -0.5)" if name == networks.BICUBIC else weights.WEIGHTS[name].what.partition(":")[0]
+    return NetworkChoice(name=name, title=title, model=name)

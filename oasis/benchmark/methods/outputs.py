@@ -1,0 +1,106 @@
+"""Finished outputs as a benchmark method."""
+
+import contextlib
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from oasis import runs, video
+from oasis.benchmark.datasets.discovery import Dataset, is_lossy, plain_name
+from oasis.benchmark.datasets.inputs import BenchClip, first_frames, hash_if_readable
+from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.inference import Written
+from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.errors import UserError
+from oasis.report.board.datasets import card_of
+from oasis.video import folders
+
+
+class OutputsMethod(Method):
+    """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
+
+    gets_input = False
+    rules: Sequence[str] = ()
+    """The values of --names."""
+
+    def __init__(self, name: str, title: str, folder: Path) -> None:
+        super().__init__(name, title)
+        self.folder = folder
+        self.paths: dict[str, dict[str, Path]] = {}
+        self._hashes: dict[str, str] = {}
+
+    def identity_on(self, dataset: Dataset) -> str:
+        """Return a hash of its outputs of a dataset."""
+        if dataset.name not in self._hashes:
+            by_clip = {clip: hash_if_readable(path) for clip, path in self.paths[dataset.name].items()}
+            self._hashes[dataset.name] = runs.hash_of_values(outputs=by_clip)
+        return self._hashes[dataset.name]
+
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
+        """Find the outputs of all clips, and say what was matched and what is missing."""
+        self.paths = {dataset.name: self._outputs_of_dataset(dataset, sets) for dataset in sets}
+        if not any(self.paths.values()):
+            first = sets[0]
+            example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
+            raise UserError(
+                f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
+                f"the clips, such as {self.folder / example}.mkv, or map their names with --names"
+            )
+        for dataset in sets:
+            yield from self._describe_matches(dataset)
+            if missing := [clip for clip in dataset.clips if clip not in self.paths[dataset.name]]:
+                lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
+                yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
+
+    def _describe_matches(self, dataset: Dataset) -> Iterator[str]:
+        """Yield one example for each pattern of the outputs' paths."""
+        by_pattern = defaultdict(list)
+        for clip, path in self.paths[dataset.name].items():
+            by_pattern[tuple(str(path.relative_to(self.folder)).rsplit(clip, 1))].append(f"{clip} to {path}")
+        for first, *more in by_pattern.values():
+            yield f"{self.title}: matched {first}" + (f", and {len(more)} more likewise" if more else "")
+
+    def _outputs_of_dataset(self, dataset: Dataset, sets: Sequence[Dataset]) -> dict[str, Path]:
+        inside = list(filter(Path.is_dir, folders.visible_entries(self.folder))) if self.folder.is_dir() else []
+        dataset_folders = [entry for entry in inside if plain_name(entry.name) in dataset.spellings]
+        dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
+        folder = dataset_folders[0] if dataset_folders else self.folder
+        other_sets = [] if dataset_folders else [other for other in sets if other is not dataset]
+        other_clips = {clip for other in other_sets for clip in other.clips}
+        # REDS4, UDM10 and VideoLQ all have a clip 000.
+        foreign = {entry for entry in inside if card_of(entry.name.lower()) and card_of(dataset.name)} - {folder}
+        paths = [path for path in find_outputs(folder) if foreign.isdisjoint(path.parents)]
+        names = [clip for clip in dataset.clips if clip not in other_clips]
+        matched = match_outputs(folder, paths, names, self.rules, other_clips.union(dataset.card.clips.names or ()))
+        if not matched and dataset.card.clips.count == 1 and not other_sets:
+            return match_only_output(folder, paths, names[0], self.rules)
+        return matched
+
+    def applies_to(self, dataset: Dataset) -> bool:
+        """Return whether it has any output of a dataset."""
+        return bool(self.paths[dataset.name])
+
+    def caveats(self, dataset: Dataset) -> list[str]:
+        """Return a caveat if the outputs are lossily compressed, which affects the scores."""
+        with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
+            if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
+                return [f"The outputs of {self.title} are lossily compressed"]
+        return []
+
+    def input_files(self) -> list[Path]:
+        """Return its folder."""
+        return [self.folder]
+
+    def cached_output(self, clip: BenchClip) -> MethodOutput | None:
+        """Return the user's file, unless only its first frames are scored."""
+        path = self.paths[clip.dataset].get(clip.name)
+        return super().cached_output(clip) if path and clip.is_truncated else MethodOutput(path)
+
+    def write_output(self, clip: BenchClip) -> Written:
+        """Cut the user's file to the length of the clip."""
+        target = clip.output_path(self.name, suffix="") / "frames"  # `first_frames` keeps a record beside its result
+        return Written(first_frames(self.paths[clip.dataset][clip.name], clip.size.frames, target, clip.matrix))
+
+    def _cache_key(self, clip: BenchClip) -> dict[str, Any]:
+        return {"source": [hash_if_readable(self.paths[clip.dataset][clip.name]), clip.matrix]}

@@ -1,0 +1,169 @@
+"""Python functions and torch modules as benchmark methods, named by path or given in memory."""
+
+import contextlib
+import functools
+import hashlib
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, TypeVar
+
+import torch
+
+from oasis import runs
+from oasis.benchmark.datasets.discovery import Dataset, InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods import dependencies as method_hashes
+from oasis.benchmark.methods import inference, isolation
+from oasis.benchmark.methods.base import ModelMethod, ModelSummary
+from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
+from oasis.data.cards.methods import MethodCard
+from oasis.networks import loader
+from oasis.networks.base import SCALE
+from oasis.networks.inference import convention_of
+from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loading import detection
+from oasis.runs.user_code import split_reference
+from oasis.video.source import has_high_bit_depth
+
+T = TypeVar("T")
+
+
+class _PythonMethod(ModelMethod):
+    """A model that the user's code builds."""
+
+    _identity: str
+
+    @property
+    def identity(self) -> str:
+        return self._identity
+
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
+        yield from self.skip_other_scales(self.summary.scale, sets, may_downscale=not self.summary.is_user_code)
+        yield from self.summary.assumed
+
+    def card(self) -> MethodCard:
+        return replace(super().card(), parameters=self.summary.parameters)
+
+    def _record(self, clip: BenchClip) -> dict[str, Any]:
+        """Versions that recorded no protocol gave user code whole clips, in 8 bits."""
+        record = super()._record(clip)
+        is_legacy = "of" in record and "protocol" not in record
+        is_unchanged = self.summary.is_user_code and self.overrides == DEFAULTS and self.protocol.tiling is None
+        if is_legacy and is_unchanged and clip.lq.exists() and not has_high_bit_depth(clip.lq):
+            return self._cache_key(clip) | record
+        return record
+
+
+class FunctionMethod(_PythonMethod):
+    """A callable in memory. Nothing reliably shows that one has changed, so its outputs are cached by `version`."""
+
+    runs_in_caller = True
+
+    def __init__(
+        self,
+        name: str,
+        title: str,
+        function: Any,
+        device: str,
+        version: str | None = None,
+        overrides: Overrides = DEFAULTS,
+    ) -> None:
+        super().__init__(name, title, device, overrides)
+        self.loaded = _load(function, title, device, overrides.dtype, isolated=False)
+        self.summary = ModelSummary.of(self.loaded, overrides)
+        self._identity = runs.hash_of_values(
+            version=secrets.token_hex(16) if version is None else version,
+            weights=self.loaded.weights_sha256,
+            convention=convention_of(self.loaded.model),
+        )
+
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with the model, in this process."""
+        return function(self.loaded, *arguments)
+
+    def requirements(self, sizes: set[InputSize]) -> dict[InputSize, tuple[int, int]]:
+        """Count only the output of user code: a trace could leave meta tensors in its global caches."""
+        if not self.summary.is_user_code:
+            return super().requirements(sizes)
+        return {size: (self._output_bytes(size), 0) for size in sizes}
+
+    def _output_bytes(self, size: InputSize) -> int:
+        chunk = max(call[0] for call in self.protocol.calls(size[:3]))
+        frames = min(chunk, self.loaded.capabilities.max_frames or chunk)
+        return 4 * 3 * frames * size.height * size.width * self.summary.scale**2
+
+
+class IsolatedMethod(_PythonMethod):
+    """Code named by path. Every clip runs in a fresh process, unless the model was declared stateless."""
+
+    def __init__(self, name: str, title: str, spec: ModelSpec, device: str, overrides: Overrides = DEFAULTS) -> None:
+        super().__init__(name, title, device, overrides)
+        self.spec = spec
+        inspected = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device, overrides)
+        self.summary, self._identity = inspected
+
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with the model, in another process."""
+        # By the user's spec, because `summary.spec` also calls a model that leaks state stateless.
+        keep = (self.name, self.identity) if self.spec.stateful is False else None
+        load = functools.partial(_load_once, self.summary.spec, self.title, self.device, self.overrides.dtype)
+        return isolation.call_isolated(context, _load_and_call, load, function, arguments, keep=keep)
+
+    def input_files(self) -> list[Path]:
+        """Return its code and its weights."""
+        location = (split_reference(self.spec.source) or [self.spec.source])[0]
+        return [Path(name) for name in (location, self.spec.weights) if name and Path(name).exists()]
+
+
+def _load(model: loader.Model, title: str, device: str, dtype: str | None, *, isolated: bool) -> LoadedModel:
+    loaded = _load_leniently(model, {"device": device, "name": title, "dtype": dtype}, isolated=isolated)
+    if dtype is None and device != "cpu" and is_diffusion_model(loaded):
+        return replace(loaded, model=loader.load(loaded, device=device, dtype=diffusion_dtype(device)).model)
+    return loaded
+
+
+def _load_leniently(model: loader.Model, options: dict[str, Any], *, isolated: bool) -> LoadedModel:
+    """Load a model. One that fails on every trial clip still gets the real clips, in the default convention."""
+    try:
+        return loader.load(model, **options)
+    except detection.StateLeakError:
+        if not isolated:
+            raise
+        return loader.load(model, stateful=False, **options)  # a fresh process resets any state
+    except detection.NoConventionError as error:
+        if isinstance(model, ModelSpec) and model.declared():
+            raise
+        options |= {"layout": "tchw", "value_range": "0..1", "size_multiple": 1, "min_size": 1, "stateful": False}
+        loaded = loader.load(model, scale=SCALE, **options)
+        return replace(loaded, assumed=(f"{error}. Trying the real clips as (t, c, h, w) in 0..1",))
+
+
+def _inspect(spec: ModelSpec, title: str, device: str, overrides: Overrides) -> tuple[ModelSummary, str]:
+    """Load a model, and identify it by its code, its weights, the files that it reads, and its output."""
+    with method_hashes.files_read() as read:
+        loaded = _load(spec, title, device, overrides.dtype, isolated=True)
+        sample = _sample_output(loaded) if device == "cpu" else ""  # CUDA kernels are not deterministic
+    sources = scope.source_files() if (scope := getattr(loaded.model, "scope", None)) else []
+    files = method_hashes.hashes_of_files([*sources, *read]) + method_hashes.hashes_of_named_files(map(str, sources))
+    identity = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
+    return ModelSummary.of(loaded, overrides), identity
+
+
+def _sample_output(loaded: LoadedModel) -> str:
+    """Hash the output for a tiny clip, which also reflects environment variables and installed packages."""
+    frames = (255 * detection.trial_clip(2, 32, 32)).byte()
+    with contextlib.suppress(Exception, SystemExit):
+        output = torch.stack([frame for frame, _ in inference.upscale(loaded, protocol_of(loaded), frames)])
+        return hashlib.sha256(output.numpy().tobytes()).hexdigest()
+    return ""
+
+
+@functools.cache  # within one process
+def _load_once(spec: ModelSpec, title: str, device: str, dtype: str | None) -> LoadedModel:
+    return _load(spec, title, device, dtype, isolated=True)
+
+
+def _load_and_call(load: Callable[[], LoadedModel], function: Callable[..., T], arguments: Sequence[Any]) -> T:
+    return function(load(), *arguments)

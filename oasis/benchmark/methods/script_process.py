@@ -1,0 +1,186 @@
+"""Check and start the process of a command or recipe, without a shell and without changing the user's clone."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from oasis import files
+from oasis.benchmark.methods.dependencies import hashes_of_files, hashes_of_named_files
+from oasis.benchmark.methods.script_spec import RECIPES, ScriptRecipe, ScriptSpec, load_recipe
+from oasis.errors import UserError
+from oasis.video import ffmpeg
+
+INPUTS = {
+    "{input}": "input",
+    "{input_video}": "input.mp4",
+    "{input_videos}": "input/{}.mp4",
+    "{input_clips}": "input/{}",
+}
+"""The placeholders for the input, and where each puts a clip."""
+SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
+_PLACEHOLDER = re.compile(r"(?<!\$)\{\w+\}")
+
+
+class Script:
+    """A command that is ready to run. Raises UserError or FileNotFoundError if something that it needs is missing."""
+
+    def __init__(self, spec: ScriptSpec) -> None:
+        first, *rest = [str(spec.source)] if os.path.isfile(spec.source) else _split(str(spec.source))
+        recipe = load_recipe(first) if "{output}" not in str(spec.source) else None
+        self.has_recipe = recipe is not None
+        self.recipe = recipe or ScriptRecipe(command=str(spec.source))
+        self.title = self.recipe.title or Path(first).stem
+        if recipe and not spec.clone:
+            raise UserError(f"{self.title} runs from its authors' code; pass a clone of {recipe.repository} as --clone")
+        self.clone = _existing(spec.clone) if spec.clone else None
+        if self.clone and not self.clone.is_dir():
+            raise UserError(f"--clone {spec.clone} is a file; pass the folder of the method's code")
+        self.folder = self.clone or Path.cwd()
+        self.python = _interpreter(spec.python) if spec.python else (sys.executable if recipe else None)
+        program, *arguments = [*_split(recipe.command), *rest] if recipe else [first, *rest]
+        self.placeholders = set(_PLACEHOLDER.findall(" ".join(arguments)))
+        self.input = self._input_placeholder()
+        self.arguments = [*self._program(program), *arguments]
+        if recipe:
+            self._check_clone()
+        self.weights = self._find_weights(spec.weights)
+
+    def _input_placeholder(self) -> str:
+        inputs = self.placeholders.intersection(INPUTS)
+        if len(inputs) != 1 or "{output}" not in self.placeholders:
+            raise UserError(
+                f"the command {self.recipe.command!r} must contain both {{output}} and one of {', '.join(INPUTS)}; "
+                f"or name a recipe: {', '.join(RECIPES)}"
+            )
+        return inputs.pop()
+
+    def _program(self, name: str) -> list[str]:
+        """Return the arguments that start a program."""
+        name = os.path.expanduser(name)
+        if self.python and name in ("python", "python3"):
+            return [self.python]
+        with contextlib.chdir(self.folder):
+            is_executable = shutil.which(name, path=self._search_path())
+        if is_executable and not (self.python and name.endswith(".py")):
+            return [name]
+        interpreter = {".py": self.python or sys.executable, ".sh": "bash"}.get(Path(name).suffix)
+        if interpreter is None or not (self.folder / name).is_file():
+            raise UserError(
+                f"the command {self.recipe.command!r} begins with {name!r}, which is not an executable or an existing "
+                f".py or .sh file in {self.folder}"
+            )
+        return [interpreter, str(Path(name))]
+
+    def _search_path(self) -> str:
+        return os.pathsep.join(filter(None, (self.python and os.path.dirname(self.python), *os.get_exec_path())))
+
+    def _check_clone(self) -> None:
+        scripts = [name for name in self.arguments if name.endswith(".py")]
+        for name in (*scripts[:1], *self.recipe.copies.values()):
+            if not (self.folder / name).is_file():
+                raise UserError(f"{self.folder} lacks {name}; pass a clone of {self.recipe.repository} as --clone")
+
+    def _find_weights(self, given: str | Path | None) -> Path | None:
+        if not self.recipe.weights:
+            if bool(given) != ("{weights}" in self.placeholders):
+                raise UserError(f"the command {self.recipe.command!r} needs both --weights and {{weights}}, or neither")
+            return _existing(given) if given else None
+        weights = _existing(given) if given else self.folder / self.recipe.weights
+        names = self.recipe.weight_files
+        for path in [weights / name for name in names] or [weights]:
+            if not path.is_file():
+                expected = f"the folder with {', '.join(names)}" if names else "its checkpoint file"
+                raise UserError(f"{self.title} needs the file {path}; pass {expected} as --weights")
+        return weights
+
+    def dependencies(self) -> dict[str, Any]:
+        """Return what determines the output: the arguments, and hashes of the code, settings and weights."""
+        with contextlib.chdir(self.folder):
+            hashes = hashes_of_named_files([*self.arguments, *self.recipe.copies.values()])
+        if self.weights:
+            hashes += hashes_of_files([self.weights, *self.weights.glob("[!.]*"), *self.weights.glob("[!.]*/**/*")])
+        setup = {"python": self.python, "clone": self.clone, "replacements": self.recipe.replacements}
+        return {"words": self.arguments, "files": hashes} | {key: str(value) for key, value in setup.items() if value}
+
+    def run(self, scratch: Path, values: Mapping[str, object], log: Path) -> int:
+        """Run on the input in the folder `scratch`, with `values` for more placeholders. Return the exit status."""
+        folder = self._linked_clone(scratch / "clone") if self.has_recipe else self.folder
+        root = Path("..") if self.has_recipe else scratch  # published scripts give paths to a shell without quotes
+        values = {
+            self.input: root / Path(INPUTS[self.input]).parts[0],
+            "{output}": root / "output",
+            "{weights}": self.recipe.weights or self.weights,
+            **values,
+        }
+        arguments = [_PLACEHOLDER.sub(lambda key: str(values.get(key[0], key[0])), text) for text in self.arguments]
+        (scratch / "ffmpeg").symlink_to(ffmpeg.program())  # for machines that have none
+        environment = os.environ | {"PATH": f"{self._search_path()}{os.pathsep}{scratch}"}
+        if self.clone:
+            environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(folder), os.environ.get("PYTHONPATH"))))
+        with log.open("wb") as stream:
+            return subprocess.call(
+                arguments, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream
+            )
+
+    def _linked_clone(self, root: Path) -> Path:
+        """Make a folder of links to the clone's entries, with the weights and the recipe's copies among them."""
+        root.symlink_to(self.folder)
+        _expand_link(root)
+        if self.weights and self.recipe.weights:
+            _vacate(root, self.recipe.weights).symlink_to(self.weights)
+        for name, source in self.recipe.copies.items():
+            text = (self.folder / source).read_text(encoding="utf-8")
+            for pattern, replacement in self.recipe.replacements.items():
+                text = re.sub(pattern, replacement, text)
+            files.write_text(_vacate(root, name), text)
+        return root
+
+
+def _expand_link(folder: Path) -> None:
+    """Replace a link to a folder by a folder of links to its entries. A missing folder is created."""
+    entries = []
+    if folder.is_symlink():
+        entries = list(folder.resolve().glob("*"))
+        folder.unlink()
+    folder.mkdir(exist_ok=True)
+    for entry in entries:
+        (folder / entry.name).symlink_to(entry)
+
+
+def _vacate(root: Path, name: str) -> Path:
+    """Return a path in a folder of links, after making sure that writing to it follows no link."""
+    for parent in reversed(Path(name).parents):
+        _expand_link(root / parent)
+    (root / name).unlink(missing_ok=True)
+    return root / name
+
+
+def _existing(path: str | Path) -> Path:
+    return files.existing_path(Path(path).expanduser()).absolute()
+
+
+def _interpreter(python: str | Path) -> str:
+    name = os.path.expanduser(python)
+    program = shutil.which(os.path.join(name, "bin", "python") if os.path.isdir(name) else name)
+    if program is None:
+        raise UserError(f"--python {python} is not an executable; pass the bin/python of the method's environment")
+    return os.path.abspath(program)  # resolving its link would leave a virtual environment
+
+
+def _split(command: str) -> list[str]:
+    try:
+        arguments = shlex.split(command)
+    except ValueError as error:
+        raise UserError(f"the command {command!r} cannot be parsed ({error}); check its quotes") from error
+    if operator := next((argument for argument in arguments if argument in SHELL_OPERATORS), None):
+        raise UserError(
+            f"the command {command!r} contains {operator}, but it is not run by a shell; put it into a script"
+        )
+    return arguments or [""]

@@ -1,0 +1,111 @@
+"""Descriptions of a method's script: where the user has installed it, and the recipe for calling it."""
+
+import os
+import re
+from dataclasses import dataclass, field, fields
+from pathlib import Path
+from typing import Annotated, Any, Self
+
+from oasis.errors import UserError
+from oasis.files.records import Field, parse_file
+
+RECIPES = {path.stem: path for path in sorted(Path(__file__).with_name("recipes").glob("*.yaml"))}
+
+
+@dataclass(frozen=True)
+class ScriptSpec:
+    """A method for `oasis.bench` that runs as a script, in its own folder and Python environment.
+
+    Attributes:
+        source: A command with placeholders, or a recipe, optionally followed by more arguments for its script. A recipe
+            is a published name, such as ``"dove"``, or a YAML file.
+        clone: The folder of the method's code, in which it runs.
+        python: The interpreter of its environment, or the environment's folder.
+        weights: Its checkpoint, or the folder of its checkpoints.
+        frame_multiple: Clips are padded to a length such as ``"8n+5"``, and outputs are cut back.
+        size_multiple: Height and width of the input are padded to a multiple of this, and outputs are cropped.
+    """
+
+    source: str
+    clone: str | Path | None = None
+    python: str | Path | None = None
+    weights: str | Path | None = None
+    frame_multiple: int | str | None = None
+    size_multiple: int | None = None
+
+    def __post_init__(self) -> None:
+        for name in ("source", "clone", "python", "weights"):
+            if not isinstance(value := getattr(self, name), str | os.PathLike | None):
+                raise UserError(f"{name} is {value!r:.80}; it must be a string or a path")
+
+    @classmethod
+    def from_options(cls, source: str, **options: Any) -> Self:
+        """Return a script with the options that follow its --method. Raises UserError for those of models only."""
+        if unknown := sorted(options.keys() - {entry.name for entry in fields(cls)}):
+            raise UserError(f"--{unknown[0].replace('_', '-')} does not apply to the script {source!r}; leave it out")
+        return cls(source, **options)
+
+
+def _inner_path(value: Field) -> str:
+    return value.text(r"(?!.*\.\.)(\./)?\w.*", "a relative path inside the clone")
+
+
+def _pattern(value: Field) -> str:
+    try:
+        return re.compile(value.text()).pattern
+    except re.error:
+        value.refuse("a regular expression")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScriptRecipe:
+    """How a published script is called. Paths are relative to its clone.
+
+    Attributes:
+        commit: The version of `repository` with which the recipe was tried.
+        weights: Where the script expects its weights. Those of the user are linked there.
+        weight_files: What the weights contain, if they are a folder.
+        scale: The only scale that the script supports, if there is one.
+        output_multiple: The input is padded so that the output's height and width are multiples of this.
+        untagged_bt601: Whether it writes BT.601 without a tag, as ffmpeg does. HD video would pass for BT.709.
+        copies: The source of each text file that the script needs in addition to the clone's.
+        replacements: Regular expressions, and what replaces them in the `copies`.
+        harmless_error: A regular expression for an error that is ignored if the output is complete.
+        caveat: A remark for the table's caption.
+    """
+
+    command: str
+    title: str = ""
+    repository: str = "its repository"
+    commit: str = ""
+    weights: Annotated[str, _inner_path] = ""
+    weight_files: tuple[str, ...] = ()
+    scale: int | None = None
+    output_multiple: int = 1
+    untagged_bt601: bool = False
+    copies: dict[str, str] = field(default_factory=dict)
+    replacements: dict[str, str] = field(default_factory=dict)
+    harmless_error: Annotated[str, _pattern] = ""
+    caveat: str = ""
+
+
+def is_script(text: str) -> bool:
+    """Return whether a method is a command or a recipe. A folder of outputs may have the name of a recipe."""
+    first = text.partition(" ")[0].lower()
+    is_recipe = first.endswith((".yaml", ".yml")) or (first in RECIPES and not os.path.exists(text))
+    return is_recipe or re.search(r"\{(input\w*|output)\}", text) is not None
+
+
+def load_recipe(name: str) -> ScriptRecipe | None:
+    """Return the recipe with a published name or in a YAML file, or None if `name` is neither."""
+    path = RECIPES.get(name.lower(), Path(name))
+    return parse_file(path.expanduser(), _parse_recipe) if path.suffix in (".yaml", ".yml") else None
+
+
+def _parse_recipe(content: Field) -> ScriptRecipe:
+    recipe = content.as_dataclass(ScriptRecipe, optional=tuple(entry.name for entry in fields(ScriptRecipe)[1:]))
+    for path in recipe.copies:
+        _inner_path(Field("copies", path))
+    for pattern in recipe.replacements:
+        _pattern(Field("replacements", pattern))
+    return recipe

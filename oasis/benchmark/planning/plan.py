@@ -1,0 +1,212 @@
+"""Turn what a benchmark still lacks into a list of jobs. This is a pure function: it reads and runs nothing."""
+
+import itertools
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.planning import previews
+from oasis.runs.placement import Needs
+from oasis.score import workload
+from oasis.score.metrics import costs
+
+FRAME = 720 * 1280
+"""The output pixels of the frame to which rates refer."""
+FILE_SECONDS = 0.05
+"""Seconds on one core to write such a frame, or to read and check it."""
+STORED_BYTES = 0.6 * FRAME
+JOB_SECONDS = 0.5
+"""What a job takes at any size."""
+SHARED_THREADS = 8
+"""The most threads of a network on a CPU that other jobs share. More gain little."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Inference:
+    """What it takes to make one output.
+
+    Attributes:
+        seconds: Estimated seconds per `FRAME`.
+        frames: How many frames are computed, if not all.
+        overhead: Estimated seconds per job, such as for starting a process.
+        memory: Estimated bytes on the device.
+        disk: Estimated bytes of temporary files.
+        is_copy: The output exists, and only some of its frames are copied.
+        in_caller: See `Needs`.
+    """
+
+    seconds: float
+    frames: int | None = None
+    overhead: float = JOB_SECONDS
+    memory: int = 0
+    disk: int = 0
+    is_copy: bool = False
+    in_caller: bool = False
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Item:
+    """One method on one clip, and what is not cached of it.
+
+    Attributes:
+        dataset: The name of the table.
+        method: The name of the method.
+        clip: The name of the clip.
+        size: The clip as the method gets it.
+        frames: The frames that the metrics read.
+        has_gt: Whether there is ground truth.
+        inference: None if the output is cached.
+        metrics: Those of the whole clip without a cached result.
+        sample: For each sampled metric, the frames or pairs without one.
+        lacks_previews: Whether its images for the report are missing.
+    """
+
+    dataset: str
+    method: str
+    clip: str
+    size: InputSize
+    frames: Sequence[int]
+    has_gt: bool = False
+    inference: Inference | None = None
+    metrics: tuple[str, ...] = ()
+    sample: Mapping[str, Sequence[int]] = field(default_factory=dict)
+    lacks_previews: bool = False
+
+    @property
+    def scored_size(self) -> tuple[int, int, int]:
+        """The frames, height and width that are scored."""
+        return len(self.frames), self.size.height * self.size.scale, self.size.width * self.size.scale
+
+    @property
+    def frame_area(self) -> float:
+        """The pixels of one output frame, in units of `FRAME`."""
+        return frame_area(self.size)
+
+    @property
+    def computed_frames(self) -> int:
+        """The number of frames that its inference computes."""
+        return (self.inference.frames or self.size.frames) if self.inference else 0
+
+
+def frame_area(size: InputSize) -> float:
+    """Return the pixels of one output frame, in units of `FRAME`."""
+    return size.height * size.width * size.scale**2 / FRAME
+
+
+@dataclass(frozen=True, eq=False)
+class PlannedJob:
+    """One step of an item. "align" finds its region for --align common; "finish" marks the end of its other jobs."""
+
+    kind: Literal["upscale", "align", "score", "preview", "finish"]
+    item: Item
+    after: tuple["PlannedJob", ...] = field(repr=False)
+    needs: Needs = field(default_factory=Needs)
+    seconds: float = 0.0
+    metrics: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Settings:
+    """What a plan depends on besides its items.
+
+    Attributes:
+        device: Where networks run.
+        workers: How many jobs can run at a time.
+        threads: The threads of a network that has the CPU to itself.
+        timed: The datasets whose table shows the time of inference, which then gets its device to itself.
+        common: Whether all methods are scored on their common region.
+        deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
+        skipped: Metrics without weights, which cost nothing.
+    """
+
+    device: str = "cpu"
+    workers: int = 1
+    threads: int = 1
+    timed: frozenset[str] = frozenset()
+    common: bool = False
+    deletes_outputs: bool = False
+    skipped: frozenset[str] = frozenset()
+
+
+def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
+    """Return the jobs for these items, in the order in which they should start.
+
+    Items are taken in batches: first their inference, which can use all cores, then their scoring, one core each.
+    """
+    jobs: list[PlannedJob] = []
+    finishes: list[PlannedJob] = []
+    for batch in _batches(items, settings):
+        batch_jobs: list[PlannedJob] = []
+        for number, group in enumerate(batch):
+            earlier = []
+            if settings.deletes_outputs:
+                earlier = finishes[number * len(group) : (number + 1) * len(group)] or finishes
+            batch_jobs += _jobs_of_group(group, tuple(earlier), settings)
+        finishes = [job for job in batch_jobs if job.kind == "finish"]
+        jobs += sorted(batch_jobs, key=lambda job: ("upscale", "align", "score", "preview", "finish").index(job.kind))
+    return jobs
+
+
+def _batches(items: Sequence[Item], settings: Settings) -> Iterator[list[list[Item]]]:
+    """Yield batches of groups. A group is one item or, under --align common, all methods on a clip."""
+    for _, table in itertools.groupby(items, key=lambda item: item.dataset):
+        by_key = defaultdict[object, list[Item]](list)
+        for item in table:
+            by_key[item.clip if settings.common else item].append(item)
+        groups = list(by_key.values())
+        size = 1 if settings.workers == 1 else max(1, 2 * settings.workers // len(groups[0]))
+        yield from (groups[start : start + size] for start in range(0, len(groups), size))
+
+
+def _jobs_of_group(group: Sequence[Item], earlier: tuple[PlannedJob, ...], settings: Settings) -> list[PlannedJob]:
+    jobs = [_upscale_job(item, item.inference, earlier, settings) for item in group if item.inference]
+    if len(group) > 1 and any(item.metrics for item in group):
+        jobs += [_reading_job("align", item, (*earlier, *jobs), len(item.frames)) for item in group]
+    ready = (*earlier, *jobs)
+    for item in group:
+        for names in (item.metrics, tuple(item.sample)):
+            jobs += [
+                _score_job(item, part, ready, settings) for part in workload.split_by_device(names, settings.device)
+            ]
+        if item.lacks_previews:
+            jobs.append(_reading_job("preview", item, ready, min(len(item.frames), previews.MAX_FRAMES)))
+    return jobs + [PlannedJob("finish", item, (*earlier, *jobs)) for item in group]
+
+
+def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:
+    seconds = inference.seconds
+    if inference.is_copy:
+        needs = Needs(memory=workload.WORKER_BYTES)
+    elif settings.device == "cpu":
+        is_timed = item.dataset in settings.timed
+        threads = settings.threads if is_timed else min(settings.threads, SHARED_THREADS)
+        seconds *= (settings.threads / threads) ** 0.7  # the speed-up is sublinear
+        memory = workload.WORKER_BYTES + inference.memory
+        needs = Needs(cpus=threads, memory=memory, alone=is_timed, in_caller=inference.in_caller)
+    else:
+        memory = workload.GPU_WORKER_BYTES
+        needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
+    frames = item.computed_frames * item.frame_area
+    return PlannedJob("upscale", item, after, needs, inference.overhead + frames * (seconds + FILE_SECONDS))
+
+
+def _score_job(item: Item, metrics: tuple[str, ...], after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:
+    computed = [name for name in metrics if name not in settings.skipped]
+    needs = workload.needs_of(computed, item.scored_size, settings.device, has_gt=item.has_gt)
+    seconds = _reading_seconds(item, len(item.frames)) + sum(
+        costs.seconds(name, len(item.sample.get(name, item.frames)), *item.scored_size[1:]) for name in computed
+    )
+    return PlannedJob("score", item, after, needs, seconds, metrics)
+
+
+def _reading_job(
+    kind: Literal["align", "preview"], item: Item, after: tuple[PlannedJob, ...], frames: int
+) -> PlannedJob:
+    needs = workload.needs_of((), item.scored_size, "cpu", has_gt=item.has_gt)
+    return PlannedJob(kind, item, after, needs, _reading_seconds(item, frames))
+
+
+def _reading_seconds(item: Item, frames: int) -> float:
+    return JOB_SECONDS + (1 + item.has_gt) * frames * item.frame_area * FILE_SECONDS

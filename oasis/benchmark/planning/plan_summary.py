@@ -1,0 +1,52 @@
+"""The sentences with which a run announces its data, devices, methods and duration."""
+
+from collections.abc import Iterator, Sequence
+
+from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.methods.base import Method, NetworkMethod
+from oasis.benchmark.planning.forecast import PlanForecast
+from oasis.benchmark.planning.planner import Planner
+from oasis.report.board.datasets import input_name
+from oasis.runs.formatting import format_duration
+from oasis.runs.placement import Resources
+from oasis.score.devices import describe_device
+
+HOUR = 3600
+
+
+def describe_dataset(prepared: PreparedDataset) -> str:
+    """Return the name, origin and size of a dataset."""
+    dataset = prepared.original
+    name = ", ".join(filter(None, (dataset.card.title, input_name(dataset.name))))
+    count = f"{len(dataset.clips)} of {dataset.card.clips.count} clips"
+    return f"{name}: {' '.join(filter(None, (count, dataset.description)))}; {prepared.frames} frames"
+
+
+def describe_resources(device: str, resources: Resources) -> str:
+    """Return the device, and how many jobs run at a time."""
+    jobs = "one job" if resources.workers == 1 else f"up to {resources.workers} jobs"
+    nodes = f" on each of {resources.machines:.3g} nodes" if resources.machines > 1 else ""
+    return f"device: {describe_device(device)}; {jobs} at a time within {resources.memory / 1e9:.0f} GB of RAM{nodes}"
+
+
+def describe_protocols(methods: Sequence[Method], *, is_sampled: bool) -> Iterator[str]:
+    """Yield how each method runs."""
+    for method in methods:
+        if method.protocol:
+            yield f"{method.title}: {method.protocol}"
+        if is_sampled and method.needs_whole_clips:
+            is_custom = method.protocol and not isinstance(method, NetworkMethod)
+            hint = " (pass --layout bchw if it upscales each frame alone)" if is_custom else ""
+            yield f"{method.title} needs whole clips, and gets them in a random order{hint}"
+
+
+def describe_duration(planned: PlanForecast, planner: Planner, methods: Sequence[Method]) -> Iterator[str]:
+    """Yield what limits the run's time or could limit it, and what makes the forecast uncertain."""
+    if budget := planner.request.budget:
+        yield f"the run ends after {format_duration(budget)}, with estimates if it is not complete"
+    elif planned.estimate().seconds > HOUR and planner.request.can_sample:
+        yield "that is over an hour; --budget 30m would end with estimates and their error bounds"
+    to_run = {job.item.method for job in planned.jobs if job.kind == "upscale"}
+    unknown = [method for method in methods if planner.seconds_per_frame(method) is None]
+    if titles := ", ".join(method.title for method in unknown if method.name in to_run):
+        yield f"the estimate is a guess until these methods have run: {titles}"

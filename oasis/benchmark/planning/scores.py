@@ -1,0 +1,98 @@
+"""Score the outputs of the methods of a benchmark, with the code behind `oasis score`."""
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from oasis.benchmark.datasets.discovery import BUILTIN, Dataset
+from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.request import BenchRequest
+from oasis.files import tables
+from oasis.report.board.columns import dataset_metrics
+from oasis.score import registry, workload
+from oasis.score.align.policy import parse_policy
+from oasis.score.clip import ClipScores, find_region
+from oasis.score.metrics import feature_cache
+from oasis.score.request import ClipJob, KnownClip, Plan, Region, plan_known_clips
+
+
+class CheckedScores(NamedTuple):
+    """The scores of a clip, and the misalignment in spite of which it was scored, if any."""
+
+    scores: ClipScores
+    mismatch: str = ""
+
+
+@dataclass(frozen=True)
+class Scored:
+    """The rows of one method on one dataset, with their fingerprint."""
+
+    rows: Sequence[tables.Score]
+    fingerprint: dict[str, Any]
+
+
+def metrics_for(dataset: Dataset, request: BenchRequest) -> tuple[str, ...]:
+    """Return a dataset's standard metrics, or those of the requested metrics that apply to it (possibly none)."""
+    if request.metrics is None:
+        return dataset_metrics(dataset.card)
+    requested = registry.parse_names(request.metrics)
+    return tuple(name for name in requested if dataset.card.has_gt or not registry.find(name).needs_gt)
+
+
+def plan_scoring(method: Method, prepared: PreparedDataset, clips: Sequence[BenchClip], request: BenchRequest) -> Plan:
+    """Return the scoring plan of a method on a dataset, still without the outputs."""
+    allowed = request.allowed
+    if prepared.original.name == BUILTIN and not allowed.unregistered:
+        allowed = replace(allowed, as_is=True)
+    known = [_known_clip(method, clip) for clip in clips]
+    card = prepared.original.card
+    names = metrics_for(prepared.original, request)
+    return plan_known_clips(method.name, card, known, names, align=str(allowed), device=request.device)
+
+
+def uncorrected(job: ClipJob) -> ClipJob:
+    """Return a job that accepts a shift or a colour change, and scores it as it is."""
+    allowed = parse_policy(job.policy)
+    return job if allowed.unregistered else replace(job, policy=str(replace(allowed, as_is=True)))
+
+
+def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScores:
+    """Score one output.
+
+    Args:
+        job: The clip, with the metrics of one device.
+        features: A folder in which the work on the ground truth is shared with other methods.
+        was_run: Whether the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
+            change is scored uncorrected. Outputs that the user supplied fail the alignment check instead.
+    """
+    with feature_cache.caching_in(features) if features else contextlib.nullcontext():
+        scores = workload.score_group(job)
+        if scores.mismatch and was_run and uncorrected(job) != job:
+            again = workload.score_group(uncorrected(job))
+            if not again.mismatch:
+                return CheckedScores(again, scores.mismatch)
+    return CheckedScores(scores)
+
+
+def find_output_region(job: ClipJob, *, was_run: bool) -> Region | None:
+    """Return the part of the reference that an output covers, under the policy by which `score` will accept it."""
+    return find_region(job) or (find_region(uncorrected(job)) if was_run else None)
+
+
+def _known_clip(method: Method, clip: BenchClip) -> KnownClip:
+    """Return the files of a clip; supplied outputs are checked against our input only without ground truth."""
+    lq = clip.lq if method.gets_input or clip.gt is None else None
+    return KnownClip(name=clip.name, output=None, truth=clip.gt, lq=lq, scale=clip.size.scale, frames=clip.size.frames)
+
+
+def with_reasons(scored: Scored, by_clip: Mapping[str, str], by_metric: Mapping[str, str]) -> Scored:
+    """Return scores with better reasons: why a method failed on a clip, and why a metric has no weights."""
+
+    def explained(row: tables.Score) -> tables.Score:
+        reason = by_clip.get(row.clip) if row.status == "failed" else by_metric.get(row.measure)
+        return replace(row, reason=reason) if reason and row.status != "ok" else row
+
+    return replace(scored, rows=[explained(row) for row in scored.rows])

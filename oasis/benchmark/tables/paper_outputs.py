@@ -1,0 +1,147 @@
+"""Outputs for a paper: the table's row order and reported results, and PDF figures."""
+
+import warnings
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from oasis import files, runs
+from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.request import BenchRequest, Log
+from oasis.benchmark.result import BenchResult
+from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
+from oasis.errors import UserError
+from oasis.report import charts, qualitative
+from oasis.report.board.datasets import dataset_name
+from oasis.report.board.rows import Rows
+from oasis.report.html import file_name
+from oasis.report.reported_rows import read_reported
+
+FOLDER = "figures"
+PLOT_SIZE = (3.3, 2.7)
+"""Inches: one column of a CVPR page."""
+
+
+class Paper:
+    """Checks `--reported` and `--figure` before any work, collects the outputs, and draws the figures at the end."""
+
+    def __init__(self, request: BenchRequest, datasets: Sequence[PreparedDataset], log: Log) -> None:
+        self.datasets, self.log = datasets, log
+        self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
+        self.regions = {prepared.dataset: list[FigureRegion]() for prepared in datasets}
+        self.outputs = defaultdict[tuple[str, str], dict[Method, Path]](dict)  # by dataset and clip
+        for text in request.figure:
+            self._add_region(FigureRegion.parse(text))
+        self._check_reported(request.reported)
+
+    def _add_region(self, region: FigureRegion) -> None:
+        matches = [
+            (prepared, clip)
+            for prepared in self.datasets
+            for clip in prepared.sizes
+            if region.clip in _names(prepared, clip)
+        ]
+        if not matches:
+            clips = ", ".join([clip for prepared in self.datasets for clip in prepared.sizes][:8])
+            raise UserError(f"--figure {region}: expected CLIP[:FRAME[:X,Y,WxH]] with a clip such as {clips}")
+        for prepared, clip in matches:
+            region.check(prepared.sizes[clip])
+            self.regions[prepared.dataset].append(region._replace(clip=clip))
+
+    def _check_reported(self, path: Path | None) -> None:
+        if len(self.regions) > 1 and not all(row.dataset for row in self.reported):
+            raise UserError(f"{path}: every row needs a dataset, because the benchmark has {', '.join(self.regions)}")
+        unused = {row.dataset for row in self.reported if not any(map(row.belongs_to, self.regions))}
+        if unused:
+            message = f"{path}: the rows for {', '.join(sorted(unused))} are not shown"
+            warnings.warn(f"{message}; this run has {', '.join(self.regions)}", stacklevel=2)
+
+    def shown_clips(self) -> set[tuple[str, str]]:
+        """Return the datasets and clips that figures show if outputs are deleted: the chosen ones, or the first."""
+        return {
+            (prepared.dataset, region.clip)
+            for prepared in self.datasets
+            for region in self.regions[prepared.dataset] or [FigureRegion(next(iter(prepared.sizes)))]
+        }
+
+    def with_figures(self, result: BenchResult, work: Path) -> BenchResult:
+        """Write the qualitative figures and the quality-against-runtime plot into OUT/figures.
+
+        Args:
+            result: The finished run.
+            work: The work folder, which records what each figure shows, so that it is drawn only once.
+
+        Returns:
+            The result with the paths of the figures. A figure that cannot be drawn becomes a warning.
+        """
+        paths = []
+        for prepared in self.datasets:
+            name = file_name(prepared.dataset)
+            regions: Sequence[FigureRegion | None] = self.regions[prepared.dataset] or [None]
+            for number, region in enumerate(regions, start=1):
+                path = result.out / FOLDER / f"qualitative-{name}{f'-{number}' if number > 1 else ''}.pdf"
+                with charts.errors_as_warnings(path.name):
+                    paths += self._write_comparison(prepared, region, result.order, path, runs.Store(work / "pictures"))
+            path = result.out / FOLDER / f"quality-time-{name}.pdf"
+            with charts.errors_as_warnings(path.name):
+                paths += _write_plot(result.rows, prepared.dataset, path)
+        return replace(result, figures=tuple(paths))
+
+    def _write_comparison(
+        self,
+        prepared: PreparedDataset,
+        region: FigureRegion | None,
+        order: Sequence[str],
+        path: Path,
+        store: runs.Store,
+    ) -> list[Path]:
+        comparisons, identities = {}, []
+        for clip in prepared.clips:
+            outputs = self.outputs[prepared.dataset, clip.name]
+            methods = sorted(outputs, key=lambda method: order.index(method.name))
+            is_complete = bool(outputs) and all(map(Path.exists, outputs.values()))
+            if is_complete and (region is None or region.clip == clip.name):
+                titled = {_title(method, methods): outputs[method] for method in methods}
+                comparisons[clip.name] = FigureClip(
+                    name=clip.name, size=clip.size, lq=clip.lq, gt=clip.gt, outputs=titled
+                )
+                identities.append([[method.title, method.identity_on(prepared.original)] for method in methods])
+        if not comparisons:
+            self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
+            return []
+        key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region))
+
+        def draw() -> dict[str, str]:
+            chosen = complete_region(list(comparisons.values()), region)
+            _write(path, comparisons[chosen.clip].as_pdf(chosen))
+            return {"place": str(chosen)}
+
+        is_missing = not path.exists()
+        record = store.refresh(path.name, draw, lambda _: {"of": key, "sha256": files.sha256(path)}, force=is_missing)
+        self.log(f"{path.name} shows --figure {record['place']}")
+        return [path]
+
+
+def _write_plot(rows: Rows, dataset: str, path: Path) -> list[Path]:
+    """Plot quality against runtime if at least two methods have both."""
+    from oasis.report.board import figures
+
+    points = figures.quality_and_time(rows.of_files(set(rows.scores["file"][rows.scores["dataset"] == dataset])))
+    return [] if points.empty else [_write(path, qualitative.as_pdf(figures.draw_quality(points, PLOT_SIZE)))]
+
+
+def _names(prepared: PreparedDataset, clip: str) -> tuple[str, ...]:
+    return clip, f"{prepared.dataset}/{clip}", f"{dataset_name(prepared.dataset)}/{clip}"
+
+
+def _title(method: Method, methods: Sequence[Method]) -> str:
+    """Return a method's title, or its unique name where two methods have the same title."""
+    return method.title if sum(other.title == method.title for other in methods) == 1 else method.name
+
+
+def _write(path: Path, content: bytes) -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    files.write_bytes(path, content)
+    return path
