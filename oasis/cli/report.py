@@ -73,7 +73,7 @@ def _check_overwrite(out: Path, frames: Path) -> None:
     leaderboard = out / "leaderboard.csv"
     is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
     names = ["leaderboard.md", "leaderboard.csv", "leaderboard.tex", "comparisons.csv", "printed.md", "index.html"]
-    names += ["rows", "data", "site", "oasis-paper", "pictures"]
+    names += ["leaderboard-fragments.md", "rows", "data", "site", "oasis-paper", "pictures"]
     if frames.resolve() != (out / "frames").resolve():
         names.append("frames")
     files.check_overwrite([out / name for name in names], may_replace=lambda path: is_ours)

@@ -393,6 +393,7 @@ NAMES = {
     "redundancy.reducing.reduction": {"MAX_TIME_RATIO": "runs.timing.comparison:MAX_TIME_RATIO"},
     "redundancy.ranking.head_importance": {"HeadProbe": "ImportanceProbe"},
     "redundancy.inputs.original_model": {"Network": "OriginalModel"},
+    "report.board.cells": {"Cell": "TableCell"},
     "report.board.columns": {
         "measure_columns": "metric_columns",
         "measures_of_set": "dataset_metrics",
@@ -404,11 +405,13 @@ NAMES = {
         "leading_measure": "sort_column_of",
         **{name: f"report.board.scored_dataset:{name}" for name in _MOVED_TO_SCORED_DATASET.split()},
     },
+    "report.board.scored_dataset": {"MAX_NOTES": "report.board.captions:MAX_CLIPS"},
     "report.board.statistics": {"group_by_measure": "group_by_metric"},
-    "report.board.tables": {"unmeasured_sets": "unmeasured_datasets"},
+    "report.board.tables": {"Cell": "TableCell", "unmeasured_sets": "unmeasured_datasets"},
     "report.charts": {"is_oasis_picture": "is_oasis_figure"},
     "report.paper": {"write_pictures": "write_figures"},
     "report.paper_table": {"markdown_cell": "report.table_formats:markdown_cell"},
+    "report.qualitative": {"Box": "CropBox"},
     "report.sections": {
         "Chapter": "Section",
         "read_chapter": "read_section",

@@ -10,17 +10,18 @@ from markupsafe import Markup
 
 from oasis import files
 from oasis.files import cells
-from oasis.report.board import tables
-from oasis.report.board.cells import SIGNS, BoardTable, with_unit_prefix
+from oasis.report.board import captions, tables
+from oasis.report.board.cells import BoardTable, with_unit_prefix
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_tables
 from oasis.report.board.rows import KINDS, Rows
 from oasis.report.board.site import write_site
 from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
-from oasis.report.table_formats import latex_cell, markdown_board
+from oasis.report.table_formats import full_caption, latex_cell, markdown_board
 from oasis.score import registry
 
+FRAGMENTS = "leaderboard-fragments.md"
 COLUMNS_PER_PAGE = 7
 COLUMNS = [
     *("kind", "dataset", "measure", "protocol", "method", "mean", "low", "high", "n_ok", "n_expected"),
@@ -46,8 +47,8 @@ def write_leaderboard(rows: Rows, out: Path, frames: Path, home: Path | None = N
 def write_tables(rows: Rows, out: Path) -> list[Path]:
     """Write leaderboard.md, .csv, .tex and comparisons.csv into `out`, each atomically, and return all paths.
 
-    Results reported in papers go into printed.md, and figures into pictures/. If the rows include the numbers of the
-    OASIS paper, its table and teaser figure go into oasis-paper/.
+    Fragments go into `FRAGMENTS`, results reported in papers into printed.md, and figures into pictures/. If the rows
+    include the numbers of the OASIS paper, its table and teaser figure go into oasis-paper/.
     """
     from oasis.report import paper  # matplotlib and seaborn are slow to import
     from oasis.report.board import figures
@@ -58,6 +59,10 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
         "leaderboard.tex": latex(rows),
         "comparisons.csv": _comparisons_csv(rows.comparisons),
     }
+    if any(table.is_aside for table in measured_tables(rows)):
+        texts[FRAGMENTS] = markdown(rows, fragments=True)
+    else:
+        (out / FRAGMENTS).unlink(missing_ok=True)
     if not (rows.reported.empty and rows.efficiency.empty):
         texts["printed.md"] = markdown(rows, "printed.md.j2")
     out.mkdir(parents=True, exist_ok=True)
@@ -71,8 +76,8 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     return written
 
 
-def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
-    """Return the leaderboard as Markdown; the template printed.md.j2 gives the reported results instead."""
+def markdown(rows: Rows, template: str = "leaderboard.md.j2", *, fragments: bool = False) -> str:
+    """Return the leaderboard or its `fragments` as Markdown; the template printed.md.j2 gives reported results."""
     from oasis.report.board.figures import find_plots
 
     return render_template(
@@ -86,6 +91,7 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
         measured_here=KINDS["measured"],
         board=markdown_board,
         meanings=_describe_columns,
+        fragments=fragments,
     )
 
 
@@ -97,14 +103,14 @@ def latex(rows: Rows) -> str:
         measured=measured_tables(rows),
         papers=published_tables(rows),
         columns_per_page=COLUMNS_PER_PAGE,
-        signs=SIGNS,
+        full_caption=full_caption,
         latex_cell=latex_cell,
     )
 
 
 def _describe_columns(board_tables: list[BoardTable]) -> list[str]:
-    """Return the name and note of every distinct column."""
-    return list(dict.fromkeys(f"{column.name}: {column.note}" for table in board_tables for column in table.columns))
+    """Return every distinct note of a column, after the names that have it."""
+    return list(captions.grouped((column.name, column.note) for table in board_tables for column in table.columns))
 
 
 def _values_csv(rows: Rows) -> str:

@@ -2,7 +2,6 @@
 
 import math
 import re
-import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -10,9 +9,9 @@ from typing import Any
 import pandas as pd
 from markupsafe import Markup
 
-from oasis.files import cells, tables
-from oasis.report.board import datasets
-from oasis.report.board.cells import SIGNS, BoardTable, Cell, Column, Line
+from oasis.files import cells
+from oasis.report.board import captions, datasets
+from oasis.report.board.cells import BoardTable, Column, TableCell
 from oasis.report.board.columns import WON_BY_BLUR, family
 from oasis.report.board.estimates import NOT_SAMPLED
 from oasis.report.board.measured import measured_tables
@@ -21,7 +20,7 @@ from oasis.report.board.scored_dataset import IS_MISSING
 from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
 from oasis.report.reported_rows import COST_COLUMNS, KIND, ReportedRow, with_reported
-from oasis.report.table_formats import latex_cell, markdown_board
+from oasis.report.table_formats import full_caption, latex_cell, markdown_board, text_board
 from oasis.score import registry
 
 FIRST = ("psnr", "ssim", "lpips", "dists")
@@ -36,8 +35,7 @@ _COSTS = (
     (Column("Runtime (s/frame)", "time"), 1.0),
 )
 """The efficiency columns, with their units."""
-_WIDTH = 120
-_ColumnWithCells = tuple[Column, list[Cell]]
+_ColumnWithCells = tuple[Column, list[TableCell]]
 
 
 def paper_tables(
@@ -52,7 +50,7 @@ def paper_tables(
         reported: Results from other papers, which go on top.
 
     Returns:
-        The tables; the `caveats` of each are the sentences of its caption.
+        The tables; the `caveats` and `remarks` of each are the sentences of its caption.
     """
     ranks = {name: index for index, name in enumerate(order)}
     boards = []
@@ -77,7 +75,10 @@ def _for_paper(table: BoardTable, all_metrics: bool) -> BoardTable:
         line._replace(cells=tuple(values[index] for _, values in visible)) for index, line in enumerate(table.lines)
     ]
     narrowed = replace(table, columns=tuple(column for column, _ in visible), lines=tuple(lines))
-    return replace(narrowed, caveats=tuple(_caption(narrowed)))
+    caveats = list(table.caveats)
+    if missing := [note.partition(IS_MISSING)[0] for note in table.notes]:
+        caveats.insert(len(table.warnings), f"Not scored: {', '.join(missing)} (table.csv says why)")
+    return replace(narrowed, caveats=tuple(caveats), remarks=tuple(_method_remarks(narrowed)))
 
 
 def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_ColumnWithCells]:
@@ -90,10 +91,10 @@ def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_Colum
 
 def _columns_of_extent(table: BoardTable) -> Iterator[_ColumnWithCells]:
     """Yield the numbers of scored clips and frames if they differ between methods; otherwise the caption has them."""
-    if not _has_one_extent(table):
+    if not (_has_one_extent(table) or table.name.endswith(datasets.ESTIMATES)):
         total = datasets.clip_count(table.name) or max(line.clips for line in table.lines)
-        yield Column("Clips"), [Cell(f"{line.clips}/{total}") for line in table.lines]
-        yield Column("Frames"), [Cell(str(line.frames)) for line in table.lines]
+        yield Column("Clips"), [TableCell(f"{line.clips}/{total}") for line in table.lines]
+        yield Column("Frames"), [TableCell(str(line.frames)) for line in table.lines]
 
 
 def _has_one_extent(table: BoardTable) -> bool:
@@ -105,7 +106,7 @@ def _column_rank(column: Column) -> int:
     return FIRST.index(name) if name in FIRST else len(FIRST)
 
 
-def _in_unit(cell: Cell, unit: float) -> Cell:
+def _in_unit(cell: TableCell, unit: float) -> TableCell:
     """Return a cell with three significant digits and no exponent."""
     if math.isnan(cell.value):
         return cell
@@ -114,25 +115,13 @@ def _in_unit(cell: Cell, unit: float) -> Cell:
     return cell._replace(text=f"{value:.{decimals}f}")
 
 
-def _caption(table: BoardTable) -> Iterator[str]:
-    """Yield the sentences that a reader of the paper needs."""
+def _method_remarks(table: BoardTable) -> Iterator[str]:
+    """Yield how the numbers were measured."""
     if _has_one_extent(table) and not table.name.endswith(datasets.ESTIMATES):
         count, frames = table.lines[0].clips, table.lines[0].frames
         yield f"Metrics are averaged over {count} clip{'s' * (count != 1)} ({frames} frame{'s' * (frames != 1)})"
-    else:
-        yield "Metrics are averaged over clips"
-    yield from table.caveats
-    missing = [note.partition(IS_MISSING)[0] for note in table.notes if IS_MISSING in note]
-    if missing:
-        yield f"Not scored: {', '.join(missing)} (table.csv says why)"
-    names_by_remark: dict[str, list[str]] = {}
-    for column in table.columns:
-        for remark in _remarks(column):
-            names_by_remark.setdefault(remark, []).append(column.name)
-    for remark, names in names_by_remark.items():
-        yield f"{', '.join(names)}: {remark}"
-    used = {sign for line in table.lines for cell in line.cells for sign in cell.sign}
-    yield from (f"{sign} {meaning[:1].upper()}{meaning[1:]}" for sign, meaning in SIGNS.items() if sign in used)
+    yield from table.remarks
+    yield from captions.grouped((column.name, remark) for column in table.columns for remark in _remarks(column))
 
 
 def _remarks(column: Column) -> Iterator[str]:
@@ -155,32 +144,18 @@ def _remarks(column: Column) -> Iterator[str]:
 
 def as_text(boards: Sequence[BoardTable]) -> str:
     """Return tables for a terminal, where * marks the best."""
-    parts = []
-    for table in boards:
-        head = ["Method", *(f"{column.head}  " for column in table.columns)]
-        lines = tables.align_columns([head, *map(_plain_line, table.lines)], right=True)
-        has_best = any(cell.best for line in table.lines for cell in line.cells)
-        sentences = ["* Best", *table.caveats] if has_best else table.caveats
-        caption = textwrap.wrap(" ".join(f"{sentence}." for sentence in sentences), _WIDTH)
-        parts.append("\n".join([table.title, *lines, *caption]))
-    return "\n\n".join(parts).replace("\N{NO-BREAK SPACE}", " ")
-
-
-def _plain_line(line: Line) -> list[str]:
-    marks = [f"*{cell.sign}" if cell.best else cell.sign for cell in line.cells]
-    return [line.title, *(f"{cell.text or '-'}{mark:2}" for cell, mark in zip(line.cells, marks, strict=True))]
+    return "\n\n".join(map(text_board, boards))
 
 
 def as_markdown(boards: Sequence[BoardTable]) -> str:
     """Return tables in Markdown."""
-    return render_template("table.md.j2", escape_markdown, tables=boards, board=markdown_board)
+    return render_template("table.md.j2", escape_markdown, tables=boards, board=markdown_board, caption=full_caption)
 
 
 def as_latex(boards: Sequence[BoardTable]) -> str:
     r"""Return tables in LaTeX, in a file that compiles alone and that a paper can `\input`."""
-    return render_template(
-        "table.tex.j2", escape_latex, tables=boards, latex_cell=latex_cell, labels=_labels(boards), reported=KIND
-    )
+    helpers = {"latex_cell": latex_cell, "caption": full_caption, "reported": KIND}
+    return render_template("table.tex.j2", escape_latex, tables=boards, labels=_labels(boards), **helpers)
 
 
 def _labels(boards: Sequence[BoardTable]) -> list[Markup]:

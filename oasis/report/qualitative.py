@@ -19,7 +19,7 @@ _GAP, _LABEL = 0.04, 0.17  # inches
 _BOX_COLOR, _ROW_COLOR = "#e41a1c", "#ffd92f"
 
 
-class Box(NamedTuple):
+class CropBox(NamedTuple):
     """A region in pixels of the output."""
 
     x: int
@@ -36,7 +36,7 @@ class Panel(NamedTuple):
 
 
 @matplotlib.rc_context(charts.STYLE)
-def draw_comparison(frame: np.ndarray, box: Box, panels: Mapping[str, Panel], title: str) -> Figure:
+def draw_comparison(frame: np.ndarray, box: CropBox, panels: Mapping[str, Panel], title: str) -> Figure:
     """Draw the frame on the left, and a grid of crops on the right, each above its x-t slice.
 
     Args:
@@ -84,7 +84,7 @@ def draw_comparison(frame: np.ndarray, box: Box, panels: Mapping[str, Panel], ti
     return figure
 
 
-def _mark(axes: Axes, box: Box, has_slices: bool) -> None:
+def _mark(axes: Axes, box: CropBox, has_slices: bool) -> None:
     left, top = box.x - 0.5, box.y - 0.5
     axes.add_patch(Rectangle((left, top), box.width, box.height, fill=False, edgecolor=_BOX_COLOR, linewidth=1))
     if has_slices:

@@ -8,7 +8,7 @@ import pandas as pd
 from oasis.errors import UserError
 from oasis.files.markdown import markdown_table
 from oasis.report.board import datasets
-from oasis.report.board.cells import BUSY, OTHER_HARDWARE, Cell
+from oasis.report.board.cells import BUSY, TableCell
 from oasis.report.board.columns import family
 from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
@@ -46,7 +46,7 @@ def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
     return {} if current == text else {path: current}
 
 
-def _column(rows: Rows, name: str) -> tuple[str, dict[str, Cell]]:
+def _column(rows: Rows, name: str) -> tuple[str, dict[str, TableCell]]:
     """Return the heading of the leaderboard's column DATASET:METRIC, and its values by method in the table's order.
 
     Methods with fewer clips than others are left out, because the README has no caption that would say so.
@@ -77,8 +77,8 @@ def _short_leaderboard(rows: Rows, names: list[str]) -> str:
     return markdown_table(["Method", *map(escape_markdown, headings)], lines, "lr")
 
 
-def _unranked(cell: Cell) -> str:
-    return escape_markdown(cell.text) + "".join(sign for sign in cell.sign if sign in (BUSY, OTHER_HARDWARE))
+def _unranked(cell: TableCell) -> str:
+    return escape_markdown(cell.text) + BUSY * (BUSY in cell.sign)
 
 
 def _speed_table(rows: Rows, names: list[str]) -> str:

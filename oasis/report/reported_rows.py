@@ -10,7 +10,7 @@ from pathlib import Path
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.report.board import datasets
-from oasis.report.board.cells import BoardTable, Cell, Column, Line
+from oasis.report.board.cells import BoardTable, Column, Line, TableCell
 from oasis.report.board.columns import family, metric_label
 from oasis.score import registry
 
@@ -162,13 +162,14 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
     lines = []
     for row in matching:
         texts = {indices[name]: text.replace("-", "\N{MINUS SIGN}") for name, text in row.values.items()}
-        cells = tuple(Cell(texts.get(index, "")) for index in range(len(columns)))
+        cells = tuple(TableCell(texts.get(index, "")) for index in range(len(columns)))
         lines.append(Line("", f"{row.method}{MARK}", "", KIND, cells))
-    padding = (Cell(),) * (len(columns) - len(table.columns))
+    padding = (TableCell(),) * (len(columns) - len(table.columns))
     lines += [line._replace(cells=line.cells + padding) for line in table.lines]
     sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
     note = f"{MARK} Reported {f'in {sources}' if sources else 'by others'}, not measured here and not ranked"
-    return replace(table, columns=tuple(columns), lines=tuple(lines), caveats=(*table.caveats, note))
+    caveats = (*table.warnings, note, *table.caveats[len(table.warnings) :])
+    return replace(table, columns=tuple(columns), lines=tuple(lines), caveats=caveats)
 
 
 def _column_index(name: str, columns: list[Column]) -> int:

@@ -13,7 +13,7 @@ from oasis.data.weights import WEIGHTS
 from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
 from oasis.report.board import tables
-from oasis.report.board.tables import BoardTable, Cell, Column, Line
+from oasis.report.board.tables import BoardTable, Column, Line, TableCell
 from oasis.report.html import TEMPLATES, link_address, render_template
 from oasis.runs.formatting import format_duration
 from oasis.score import registry
@@ -127,16 +127,16 @@ def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
         cells = _cells_of_time(output, frames)
         for metric in metrics:
             value = output.values.get(metric.name)
-            cells.append(Cell() if value is None else Cell(tables.three_digits(value), "", value))
+            cells.append(TableCell() if value is None else TableCell(tables.three_digits(value), "", value))
         lines.append(Line(output.name, output.name, "", "", tuple(cells)))
     origins = [f"{output.name} is {output.origin}." for output in outputs if output.origin]
     notes = (NOTE, *origins, NOTE_ON_OTHERS) if origins else (NOTE,)
     return BoardTable(name="", title="Upscalers", columns=tuple(columns), lines=tuple(lines), notes=notes)
 
 
-def _cells_of_time(output: UpscaledExcerpt, frames: int) -> list[Cell]:
+def _cells_of_time(output: UpscaledExcerpt, frames: int) -> list[TableCell]:
     """Return the cells for time per frame and total time, marking times that were not measured here."""
     if output.seconds is None:
-        return [Cell(), Cell()]
+        return [TableCell(), TableCell()]
     texts = tables.three_digits(output.seconds), format_duration(output.seconds * frames)
-    return [Cell(f"{text} (stated)" if output.origin else text, "", output.seconds) for text in texts]
+    return [TableCell(f"{text} (stated)" if output.origin else text, "", output.seconds) for text in texts]

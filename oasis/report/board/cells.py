@@ -1,24 +1,25 @@
 """The columns, cells and rows of leaderboard tables, and number formatting."""
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from oasis.report.board.datasets import ESTIMATES
 from oasis.score.registry import Metric
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
 NOT_SIGNIFICANT, BUSY = "†", "‡"
 CAPTION_SENTENCES = 3
 UNDECIDED = "?"
-OTHER_HARDWARE = "¶"
+OTHER_HARDWARE = "other machine"
 SIGNS = {
-    UNDECIDED: "the sample cannot decide this lead (95 % bound of the difference on paired frames)",
-    NOT_SIGNIFICANT: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
-    BUSY: "timed while other programs were running",
-    OTHER_HARDWARE: "timed on other hardware than the rest of the table",
+    "±": "95 % bound of the sampling error",
+    "≈": "estimate without a bound",
+    UNDECIDED: "lead undecided by the sample",
+    NOT_SIGNIFICANT: "lead not significant (paired t-test over clips, 5 %)",
+    BUSY: "timed on a busy machine",
 }
-"""Footnote marks and their meanings."""
+"""The marks in cells, and their meanings."""
 
 
 class Column(NamedTuple):
@@ -41,7 +42,7 @@ class Column(NamedTuple):
         return f"{self.name}\N{NO-BREAK SPACE}{ARROWS[self.better]}" if self.better else self.name
 
 
-class Cell(NamedTuple):
+class TableCell(NamedTuple):
     """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
     `best` and `second` rank it within its column, by the displayed digits. `sign` holds its marks from `SIGNS`.
@@ -68,7 +69,7 @@ class Line(NamedTuple):
     title: str
     venue: str
     kind: str
-    cells: tuple[Cell, ...]
+    cells: tuple[TableCell, ...]
     clips: int = 0
     frames: int = 0
 
@@ -83,11 +84,12 @@ class BoardTable:
         columns: The columns.
         lines: The rows.
         notes: Background information; for a dataset, why a column is left out.
-        caveats: Sentences that must accompany the numbers wherever they are shown.
+        caveats: Sentences that accompany the numbers, the most important first.
+        warnings: The first `caveats`, which cast doubt on a score.
         sorted_by: The key of the column that orders the rows.
         is_partial: Whether the table covers only some clips or frames of its dataset.
-        is_aside: Whether it is a fragment that follows the main tables.
-        remarks: Further sentences for the leaderboard: what it covers, and why scores are missing.
+        is_aside: Whether it is a fragment or a minor dataset, which is kept off the main page.
+        remarks: How the methods were run and timed.
     """
 
     name: str
@@ -96,6 +98,7 @@ class BoardTable:
     lines: tuple[Line, ...]
     notes: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     sorted_by: str = ""
     is_partial: bool = False
     is_aside: bool = False
@@ -103,22 +106,27 @@ class BoardTable:
 
     @property
     def caption(self) -> list[str]:
-        """The first sentences below the table in the leaderboard."""
-        return self._sentences()[:CAPTION_SENTENCES]
+        """The sentences directly below the table: all warnings, and a few more."""
+        return list(self.caveats[: len(self.warnings) + CAPTION_SENTENCES])
 
     @property
     def details(self) -> list[str]:
-        """The other sentences, which are folded."""
-        return self._sentences()[CAPTION_SENTENCES:]
-
-    def _sentences(self) -> list[str]:
-        texts = (*self.caveats, *self.remarks) if self.name.endswith(ESTIMATES) else (*self.remarks, *self.caveats)
-        return list(texts)
+        """The other sentences."""
+        return [*self.caveats[len(self.caption) :], *self.remarks]
 
     @property
     def main_indices(self) -> list[int]:
         """The indices of the columns that are always shown."""
         return [index for index, column in enumerate(self.columns) if column.main]
+
+
+def legend(tables: Iterable[BoardTable], best: str = "Bold: best", second: str = "Underlined: second") -> list[str]:
+    """Explain the marks that appear in the main columns of some tables."""
+    cells = [line.cells[index] for table in tables for line in table.lines for index in table.main_indices]
+    shown = "".join(cell.text + cell.sign for cell in cells)
+    appears = {best: any(cell.best for cell in cells), second: any(cell.second for cell in cells)}
+    appears |= {f"{sign} {meaning}": sign in shown for sign, meaning in SIGNS.items()}
+    return [entry for entry in appears if entry and appears[entry]]
 
 
 def three_digits(value: float) -> str:

@@ -11,6 +11,8 @@ from oasis.data.cards import DatasetCard
 
 CORE_DATASETS = ("videolq", "reds4", "udm10")
 """The datasets that the leaderboard starts with, and mentions even if nothing was measured on them."""
+MAIN_DATASETS = (*CORE_DATASETS, "vid4")
+"""The datasets that stay on the first page, even if only a part of them was measured."""
 ESTIMATES = "+estimates"
 """What a report adds to the dataset of sampled scores, which never share a table with exact or published ones."""
 PROVISIONAL = "+provisional"

@@ -114,8 +114,7 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
         if len(points) > 1:
             name = f"estimated {column.name}" if scored.dataset.endswith(ESTIMATES) else column.name
             panel = f"{textwrap.fill(scored.table.title, 90)}\n{name}, {_DIRECTIONS[column.better]} is better"
-            elsewhere = points["method"].isin(scored.timed_elsewhere)
-            parts.append(points.assign(panel=panel, xlabel=label, timed_elsewhere=elsewhere))
+            parts.append(points.assign(panel=panel, xlabel=label))
     if not parts:
         return pd.DataFrame()
     short = {name: re.sub(r" \(.*?\)", "", card.title) for name, card in rows.cards.items()}
@@ -124,9 +123,7 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     both = pd.concat(parts, ignore_index=True)
     keys = zip(both["dataset"], both["measure"], both["method"], strict=True)
     templates = [rows.estimates[key].marked("{}") if key in rows.estimates else "{}" for key in keys]
-    both = both.assign(title=both["method"].map(titles), label_template=templates)
-    both.loc[both["timed_elsewhere"], "label_template"] += " (other hardware)"
-    return both
+    return both.assign(title=both["method"].map(titles), label_template=templates)
 
 
 def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
@@ -134,7 +131,7 @@ def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
     timed, label = costs.seconds_per_frame(scored.rows)[["p20", "p50", "p80"]], "seconds per frame"
     if with_io := {method: seconds for (method, _), seconds in scored.seconds_with_io.items()}:
         timed, label = pd.DataFrame(dict.fromkeys(timed.columns, with_io)), f"{label}, including file I/O"
-    return timed.rename_axis("method").reset_index(), label
+    return timed.drop(list(scored.timed_elsewhere)).rename_axis("method").reset_index(), label
 
 
 @matplotlib.rc_context(charts.STYLE)
@@ -154,7 +151,7 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
         axes.errorbar(
             table["p50"], table["mean"], table["sampling_error"], fmt="none", color="0.4", linewidth=1, zorder=0
         )
-    for _, pair in table.groupby([name for name in ("original", "timed_elsewhere") if name in table]):
+    for _, pair in table.groupby("original"):
         axes.plot(pair["p50"], pair["mean"], ":", color="0.5", linewidth=1, zorder=0)
     sns.scatterplot(table, x="p50", y="mean", hue="original", palette=colours, legend=False, s=45, ax=axes)
     for row in table.sort_values("mean").to_dict("records"):

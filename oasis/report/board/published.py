@@ -5,7 +5,7 @@ from typing import Any
 import pandas as pd
 
 from oasis.report.board import datasets
-from oasis.report.board.cells import BoardTable, Cell, Column, Line, fixed_decimals
+from oasis.report.board.cells import BoardTable, Column, Line, TableCell, fixed_decimals
 from oasis.report.board.rows import Rows
 from oasis.score import registry
 
@@ -27,7 +27,7 @@ def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
 def _opinion_table() -> BoardTable:
     study = registry.HUMAN_STUDY
     lines = tuple(
-        Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
+        Line("", method, "", "reported", (TableCell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
         for method, (score, low, high) in study["methods"].items()
     )
     inputs = f"36 inputs (360p and 720p) from {study['sources']} source videos"
@@ -48,7 +48,7 @@ def _published_table(part: pd.DataFrame) -> BoardTable:
         for metric, row in metrics.iterrows()
     ]
     cells = {
-        (row["method"], row["metric"]): Cell(f"{row['value']:g}".replace("-", "\u2212"), "", float(row["value"]))
+        (row["method"], row["metric"]): TableCell(f"{row['value']:g}".replace("-", "\u2212"), "", float(row["value"]))
         for row in part.to_dict("records")
     }
     venues = dict(zip(part["method"], part["venue"], strict=True))
@@ -57,10 +57,13 @@ def _published_table(part: pd.DataFrame) -> BoardTable:
         title=f"{first['dataset']}, {first['protocol']} protocol",
         columns=tuple(columns),
         lines=tuple(
-            Line("", method, venue, "reported", tuple(cells.get((method, column.key), Cell()) for column in columns))
+            Line(
+                "", method, venue, "reported", tuple(cells.get((method, column.key), TableCell()) for column in columns)
+            )
             for method, venue in venues.items()
         ),
         notes=(f"Input: {first['card_note']}.",),
+        is_aside=datasets.dataset_name(str(first["card"])) not in datasets.MAIN_DATASETS,
     )
 
 
@@ -93,11 +96,11 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
             value = row["factor"] * our_row["mean"]
             same = "same definition" if row["status"] == "same" else f"may differ: {row['note']}"
             cells = (
-                Cell(row["dataset"]),
-                Cell(row["metric"]),
-                Cell(f"{row['value']:g}", "", row["value"]),
-                Cell(fixed_decimals(value, registry.find(row["measure"]).digits), our_row["kind"], value),
-                Cell(f"{same}; input: {row['card_note']}"),
+                TableCell(row["dataset"]),
+                TableCell(row["metric"]),
+                TableCell(f"{row['value']:g}", "", row["value"]),
+                TableCell(fixed_decimals(value, registry.find(row["measure"]).digits), our_row["kind"], value),
+                TableCell(f"{same}; input: {row['card_note']}"),
             )
             lines.append(Line(card.name, card.title, card.venue, our_row["kind"], cells))
     columns = (Column("Dataset"), Column("Metric"), Column("Reported"), Column("Measured"), Column("Comparable?"))

@@ -11,7 +11,7 @@ import pandas as pd
 
 from oasis import files
 from oasis.report.board import tables
-from oasis.report.board.cells import ARROWS, BoardTable, Cell, fixed_decimals
+from oasis.report.board.cells import ARROWS, BoardTable, TableCell, fixed_decimals
 from oasis.report.board.datasets import title
 from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
@@ -85,15 +85,15 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
 
 
-def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
+def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, TableCell]]:
     """Return the cell of every clip and metric: its value, or why it has none."""
-    cells: dict[str, dict[str, Cell]] = {}
+    cells: dict[str, dict[str, TableCell]] = {}
     columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
     for clip, metric, status, value, reason in zip(*columns, strict=True):
         if status == "ok":
-            cell = Cell(fixed_decimals(value, registry.find(metric).digits), "", value)
+            cell = TableCell(fixed_decimals(value, registry.find(metric).digits), "", value)
         else:
-            cell = Cell(f"{status}: {reason}")
+            cell = TableCell(f"{status}: {reason}")
         cells.setdefault(clip, {})[metric] = cell
     return cells
 

@@ -3,11 +3,16 @@
 The `page` fixture fails a test that fetched, failed or complained of anything.
 """
 
+import io
 import re
 from pathlib import Path
 
+import board_rows
 import pytest
+from hostile import load
+from PIL import Image
 
+from oasis.report.board.site import write_site
 from oasis.score import registry
 
 pytestmark = pytest.mark.slow
@@ -72,9 +77,9 @@ def test_the_plot_follows_the_dataset_and_the_metric(page) -> None:
     page.get_by_role("tab", name="UDM10").click()
     assert page.locator("#speed").is_visible()  # one time holds for all data sets
     page.get_by_role("tab", name="toy's <set>").click()
-    assert output.inner_text().startswith("Best LPIPS")
+    assert output.inner_text().startswith("LPIPS")
     page.locator(f"{TABLE} th[data-measure='psnr@rgb'] button").click()
-    assert output.inner_text().startswith("Best PSNR")
+    assert output.inner_text().startswith("PSNR")
     assert page.locator("#speed circle").count() == 4  # one method is measured by others
     names = page.locator("#speed .name").all_text_contents()
     assert "Bicubic" in names and len(names) == len(set(names))
@@ -166,6 +171,25 @@ def test_frames_and_slices_of_hostile_names_are_shown(page) -> None:
     until(
         page, "[...document.querySelectorAll('#slices img')].filter(image => image.naturalWidth === 160).length === 3"
     )
+
+
+def test_the_viewer_opens_on_two_methods_and_shows_their_difference(page, tmp_path) -> None:
+    board_rows.board(tmp_path, {"bicubic": [31.0], "one": [30.0]})
+    colours = {"ground-truth": (0, 0, 0), "bicubic": (100, 100, 100), "one": (110, 95, 100)}
+    for clip, count in {"a": 2, "b": 3}.items():
+        folder = tmp_path / "frames" / "own-set" / clip
+        folder.mkdir(parents=True)
+        for method in list(colours)[:count]:
+            Image.new("RGB", (160, 90), colours[method]).save(folder / f"{method}.png")
+    write_site(load(tmp_path), tmp_path, tmp_path / "frames", tmp_path)
+    page.goto((tmp_path / "index.html").as_uri())
+    assert {page.input_value("#view-a"), page.input_value("#view-b")} == {"bicubic", "one"}
+    page.select_option("#view-gain", "4")
+    shown = Image.open(io.BytesIO(page.locator("#stage").screenshot())).convert("RGB")
+    for x in (100, shown.width - 100):
+        assert shown.getpixel((x, 100)) == pytest.approx((40, 20, 0), abs=1)
+    page.select_option("#view-clip", "0")
+    assert {page.input_value("#view-a"), page.input_value("#view-b")} == {"bicubic", "ground-truth"}
 
 
 def test_a_phone_needs_no_sideways_scrolling(page) -> None:

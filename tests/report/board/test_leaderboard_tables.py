@@ -66,10 +66,10 @@ def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[s
     assert "| Method | PSNR (Y) ↑ |\n" in page
     assert "too few clips" in page
     # What others measured says so, and is never marked.
-    (line,) = [line for line in page.splitlines() if "Their" in line]
+    (line,) = [line for line in page.splitlines() if line.startswith("| [Their")]
     assert "[Their\\_s &amp; co](https://x.org/a%20%28b%29%7Cc), Venue2025, measured by others" in line
     assert "| 40.00 |" in line
-    assert re.search(r"theirs .*--align crop:left=0,width=8", page)
+    assert re.search(r"Their.*--align crop:left=0,width=8", page)
     # Printed tables keep their digits, and say what is known, on a page of their own.
     assert "paper A" not in page and "(printed.md)" in page
     page = texts["printed.md"]
@@ -312,12 +312,11 @@ def test_the_core_datasets_come_first_then_the_fullest_complete_table_and_fragme
     result = list(measured_tables(loaded))
     assert [table.name for table in result] == ["reds4-bi", "vid4-real", "vid4-bi", "reds4-bi+015", "spmcs"]
     assert [table.is_partial for table in result] == [True, False, False, True, True]
-    assert "(clip 011)" in result[0].remarks[0] and not result[1].remarks
-    assert [table.name for table in result if "demonstration" in " ".join(table.caveats)] == ["reds4-bi"]
+    assert "(clip 011)" in result[0].caption[0] and "clip" not in " ".join(result[1].caption)
     page = leaderboard.markdown(loaded)
-    assert re.findall(r"^(#+) (\w+)", page, re.MULTILINE)[1:7] == [
-        *(("##", "REDS4"), ("##", "Vid4"), ("##", "Vid4"), ("##", "Other"), ("###", "REDS4"), ("###", "SPMCS"))
-    ]
+    assert re.findall(r"\n## (\w+)", page) == ["REDS4", "Vid4", "Vid4", "Notes"]
+    assert f"({leaderboard.FRAGMENTS})" in page
+    assert re.findall(r"\n## (\w+)", written(tmp_path)[leaderboard.FRAGMENTS]) == ["REDS4", "SPMCS", "Notes"]
     assert page.count("47 %") == 1  # agreement with viewers is stated once
 
 
@@ -336,7 +335,7 @@ def test_every_cell_without_a_value_says_why(tmp_path: Path) -> None:
     write_rows(root / "results" / "timings" / "a.csv", Timing, [board_rows.timing("one", "10x48x80", 7.0)], {})
     page = leaderboard.markdown(rows.load(root / "results", root / "methods"))
     assert [cells(page, name)[::2] for name in ("Two", "Three")] == [["*not scored*", "*not timed*"]] * 2
-    assert "LPIPS of Two: crashed" in page
+    assert re.search("Two: LPIPS .*crashed", page)
 
 
 def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_path: Path) -> None:
@@ -349,9 +348,9 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
     write_rows(tmp_path / "results" / "timings" / "a.csv", Timing, timings, {})
     sections = leaderboard.markdown(rows.load(tmp_path / "results", tmp_path / "methods")).split("\n## ")[1:4]
     assert [(section[:5], re.findall(r"pictures/(.*)\.png", section)) for section in sections] == [
-        *(("Video", ["quality-time"]), ("REDS4", ["quality-time-2"]), ("Other", []))
+        *(("Video", ["quality-time"]), ("REDS4", ["quality-time-2"]), ("Notes", []))
     ]
-    assert all("another run" in section for section in sections)
+    assert "another run" in sections[-1]
 
 
 def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
@@ -363,7 +362,7 @@ def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
     (plot,) = figures.find_plots(loaded)
     lines = [sorted(line.get_xydata().tolist()) for line in plot.draw(plot.rows).axes[0].lines]
     assert [line for line in lines if len(line) > 1] == [[[1.0, 29.9], [4.0, 30.0]]]
-    assert ["no plot" in section for section in leaderboard.markdown(loaded).split("\n## ")[1:3]] == [True, False]
+    assert ["pictures/" not in section for section in leaderboard.markdown(loaded).split("\n## ")[1:3]] == [True, False]
 
 
 def test_no_label_lies_on_the_line_to_a_reduced_copy(tmp_path: Path) -> None:
@@ -413,8 +412,8 @@ def test_an_alignment_option_of_all_methods_is_stated_once(tmp_path: Path) -> No
         board_rows.scores(tmp_path, f"{method}.csv", board_rows.of_values(method, [30.0, 31.0], align=align))
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     common, exception = table.caveats
-    assert matrix in common and not re.search("first|second|shifted|as-is", common)
-    assert "shifted" in exception and "as-is" in exception and matrix not in exception
+    assert matrix in common and not re.search("First|Second|Shifted|as-is", common)
+    assert "Shifted" in exception and "as-is" in exception and matrix not in exception
 
 
 def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
@@ -451,7 +450,7 @@ def test_real_video_comes_first_with_its_main_metrics_and_time_per_frame(tmp_pat
     ]
     write_rows(root / "results" / "timings" / "a.csv", Timing, [*small, *large], {})
     texts = written(root)
-    real, rendered = texts["leaderboard.md"].split("\n## ")[1:3]
+    real, rendered = (texts[name].split("\n## ")[1] for name in ("leaderboard.md", leaderboard.FRAGMENTS))
     assert real.startswith("Vid4, blurred") and rendered.startswith("Built-in clips")
     assert "| Method | LPIPS ↓ | SSIM (Y) ↑ | Time ↓ |\n" in real and "SSIM (Y): `ssim@y`" in real
     for table in (real, rendered):  # one definition of time
@@ -465,8 +464,8 @@ def test_a_column_without_any_value_is_left_out_with_its_reason(tmp_path: Path) 
     board_rows.scores(tmp_path, "one.csv", [*board_rows.of_values("one", [30.0, 31.0]), *missing])
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert [column.key for column in table.columns] == ["psnr@y"]
-    (line,) = (line for line in written(tmp_path)["leaderboard.md"].splitlines() if "DOVER" in line)
-    assert "no weights" in line and not line.startswith("|")
+    lines = [line for line in written(tmp_path)["leaderboard.md"].splitlines() if "DOVER" in line]
+    assert lines and all("no weights" in line and not line.startswith("|") for line in lines)
 
 
 @pytest.mark.parametrize(("dataset", "is_tuned"), [("vid4-bi", True), ("reds4-bi", False)])
@@ -475,8 +474,7 @@ def test_the_tiny_model_is_marked_on_the_dataset_it_was_tuned_on(tmp_path: Path,
     clip = cards.load(dataset).clips.names[0]
     board_rows.scores(tmp_path, "tiny.csv", [board_rows.score(method="oasis-tiny-dense", dataset=dataset, clip=clip)])
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
-    assert ("tuned" in table.lines[0].venue) == is_tuned
-    assert any("tuned" in caveat for caveat in table.caveats) == is_tuned
+    assert any("tuned" in warning for warning in table.warnings) == is_tuned
 
 
 def test_the_plot_states_the_ideal_value_of_a_metric_that_has_one(tmp_path: Path) -> None:

@@ -43,13 +43,12 @@ def test_rows_of_too_few_clips_say_so_and_follow_the_others(tmp_path):
     assert "clip" not in labels[31]
 
 
-def test_the_caption_compares_unequal_samples_on_their_shared_frames(tmp_path):
+def test_the_caption_says_that_unequal_samples_are_not_comparable(tmp_path):
     write_estimates(tmp_path, "all", 30.0, 8, rise=1.0)
     write_estimates(tmp_path, "two", 32.0, 2)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert [line.cells[0].value for line in table.lines] == [33.5, 32.0]
-    (caveat,) = (caveat for caveat in table.caveats if "share" in caveat)
-    assert re.findall(r"(\w+), a network[^≈]*≈ ([\d.]+)", caveat) == [("two", "32.00"), ("all", "30.50")]
+    assert any("not comparable" in sentence for sentence in table.caption)
 
 
 def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
@@ -57,7 +56,7 @@ def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
         write_estimates(tmp_path, method, 30.0, clips)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     (caveat,) = (caveat for caveat in table.caveats if caveat.startswith("Sample"))
-    assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "1 clip", "slow"]
+    assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "slow", "1 clip"]
 
 
 def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
@@ -65,7 +64,7 @@ def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
         write_estimates(tmp_path, f"all-{number}", 0.6, 8, metric=metric)
     write_estimates(tmp_path, "two", 30.0, 2)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
-    reasons = dict(caveat.split(": ≈") for caveat in table.caveats if "without ±" in caveat)
+    reasons = dict(remark.split(": ≈") for remark in table.remarks if "≈" in remark)
     assert set(reasons) == {"PSNR (Y)", "Warping error"}
     assert "6" in reasons["PSNR (Y)"]
     assert "temporal" in reasons["Warping error"]
