@@ -153,9 +153,17 @@ def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
     return PATTERNS if config is None else config.dit.local_patterns
 
 
-def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, ...]:
-    """Parse pattern names and add the model's text tokens; UserError unless all are local and distinct."""
+def parse_local_patterns(names: Sequence[str], text: int = 0, *, summaries: bool = False) -> tuple[Pattern, ...]:
+    """Parse pattern names and add the model's text tokens; UserError unless all are local and distinct.
+
+    Patterns with a summary need `summaries`, because statistics of the mass inside a pattern cannot judge them.
+    """
     patterns = [parse_pattern(name) for name in names]
+    if not summaries and (summarised := [pattern.name for pattern in patterns if pattern.summary]):
+        raise UserError(
+            f"the KL divergence cannot judge the summary of {summarised[0]}; list the pattern without +summary, and "
+            "use `oasis profile --summaries` or profile_summaries()"
+        )
     are_local = all(pattern.kind != "global" and not pattern.text for pattern in patterns)
     if not patterns or not are_local or len(set(patterns)) < len(patterns):
         raise UserError(

@@ -11,6 +11,7 @@ from jaxtyping import Bool, Float, Int
 from torch import Tensor, nn
 
 from oasis.errors import UserError
+from oasis.heads import summary_limits
 from oasis.heads.streaming import Cache
 from oasis.heads.tokens import Contents as Contents
 from oasis.heads.tokens import Tokens
@@ -18,9 +19,11 @@ from oasis.model import attention
 from oasis.model.attention.biased import MASKED, Bias, attend_in_biased_cells
 from oasis.model.attention.folded import dense_attention
 from oasis.model.attention.masked import Heads, mask_between
+from oasis.model.attention.summary import attend_with_summary
 from oasis.model.layers import at_least_float32
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
+from oasis.routing.pairs import check_summary_backend
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -272,21 +275,40 @@ class AttentionCall:
             The output of shape (batch, heads, tokens, channels of values).
 
         Raises:
-            UserError: If the pattern is local and no grid is known.
+            UserError: If the pattern is local and no grid is known, or for the reasons of `check_summary`.
         """
         if pattern.kind == GLOBAL.kind:
             return self._attend_densely(heads)
         order, grid = self._video_last, self.grid
         pattern = replace(pattern, text=int(self.query.shape[2]) - grid.tokens)
+        if pattern.summary:
+            self.check_summary(backend)
         if self.has_own_scores or self.cache is not None:
             return self._attend_to_logits(pattern, heads)
         query, key, value, bias = self.for_kernels(heads) if backend == "folded" else (*self.ordered(heads), None)
         if bias is None:
             output = attention.attend(query, key, value, (pattern,) * query.shape[1], grid, backend=backend)
+        elif pattern.summary:
+            key_bias = bias.of_queries(slice(1), query.dtype)[:, :, 0]
+            output = attend_with_summary(dense_attention, query, key, value, pattern, grid, key_bias)
         else:
             (output,) = attend_in_biased_cells(dense_attention, query, key, value, pattern, grid, bias)
         output = output[..., : self.value.shape[-1]].to(self.value)
         return output if order is None else output[:, :, order.argsort()]
+
+    def check_summary(self, backend: str = "folded") -> None:
+        """Raise UserError unless summary keys can stand in for this call's keys.
+
+        That needs fused attention without a cache, in which all queries have the same mask or bias.
+        """
+        if self.causal:
+            raise summary_limits.refusal(self.module, summary_limits.CAUSAL)
+        if self.cache is not None:
+            raise summary_limits.refusal(self.module, summary_limits.CACHED)
+        if self.has_own_scores:
+            raise summary_limits.refusal(self.module, summary_limits.WRITTEN_OUT)
+        if (mask := self._mask_by_head) is not None:
+            summary_limits.check_mask(self.module, mask, backend)
 
     def _attend_densely(self, heads: slice | list[int]) -> Float[Tensor, "b h n e"]:
         """Return the unchanged attention of some heads without computing that of the others."""
@@ -370,6 +392,7 @@ def change(patterns: Mapping[tuple[int, int], Pattern | str], *, backend: str = 
         if not is_head or not isinstance(pattern, Pattern | str):
             raise UserError(f"cannot change {key!r}; map (layer from 0, head) to a pattern, as in {{(1, 0): 'frame'}}")
         by_layer.setdefault(key[0], {})[key[1]] = parse_pattern(pattern) if isinstance(pattern, str) else pattern
+    check_summary_backend((pattern for heads in by_layer.values() for pattern in heads.values()), backend)
 
     def observe(call: AttentionCall) -> Tensor | None:
         heads, count = by_layer.get(call.layer, {}), call.query.shape[1]

@@ -8,6 +8,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.heads import summary_limits
 from oasis.heads.calls import AttentionCall, attend_by_head
 from oasis.heads.tokens import Tokens, check_text_tokens, warn_if_far
 from oasis.model.attention.biased import MASKED
@@ -108,6 +109,8 @@ def _tokens_of(module: str, layout: Layout | None, count: int) -> Tokens:
 def _check_cache(
     module: str, heads: Sequence[Pattern], layout: Layout | None, queries: int, keys: int, limit: int | None
 ) -> None:
+    if any(pattern.summary for pattern in heads):
+        raise summary_limits.refusal(module, summary_limits.CACHED)
     if layout is not None or keys < queries:
         raise UserError(
             f"{module} has {queries} queries and {keys} keys. A KV cache can be routed for tokens='text' only; "

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
+from oasis.heads import summary_limits
 from oasis.heads.hooks import PROCESSORS
 from oasis.heads.kernel import Layout, routed_attention
 from oasis.heads.routing_config import RoutingSettings
@@ -120,6 +121,8 @@ class ProcessorRouting:
             )
         for number, (name, module) in enumerate(modules.items()):
             patterns = table.layer_patterns(number)
+            if getattr(module, "is_causal", False) and any(pattern.summary for pattern in patterns):
+                raise summary_limits.refusal(name, summary_limits.CAUSAL)
             if any(pattern.kind != GLOBAL.kind for pattern in patterns):
                 self.layers.append(kind(self, name, module, tuple(pattern.name for pattern in patterns)))
         for layer in self.layers:

@@ -23,6 +23,7 @@ from oasis.heads.weight_hash import check_weights_match, is_transformers_model, 
 from oasis.model.attention import check_backend
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable
+from oasis.routing.pairs import check_summary_backend
 
 Method = Literal["auto", "processor", "hook"]
 logger = logging.getLogger("oasis")
@@ -76,6 +77,7 @@ def route(
     else:
         settings = RoutingSettings(table, backend, tokens, names, order)
     check_backend(settings.backend)
+    check_summary_backend(settings.table.pattern_by_head.values(), settings.backend)
     if table is not None and check_weights:
         check_weights_match(model, table.weights_sha256, weights)
     _install(model, settings, method)

@@ -25,7 +25,7 @@ from oasis.model.dit import Tokens
 from oasis.model.oasis import Oasis
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
-from oasis.routing.pairs import executed_pairs
+from oasis.routing.pairs import check_summary_backend, executed_pairs
 
 ORDERED = "ordered"
 
@@ -33,10 +33,12 @@ ORDERED = "ordered"
 def set_attention_backend(model: Oasis, backend: str) -> Oasis:
     """Let a routed model use an attention backend: one of `oasis.model.attention`, or `ordered`; return the model.
 
-    UserError unless `ordered` finds exactly one window to order tokens by.
+    UserError unless `ordered` finds exactly one window to order tokens by, or if the backend lacks summary keys.
     """
+    patterns = [pattern for layer in model.dit.patterns for pattern in layer]
+    check_summary_backend(patterns, backend)
     if backend == ORDERED:
-        window = single_window(pattern for patterns in model.dit.patterns for pattern in patterns)
+        window = single_window(patterns)
         model.dit.make_tokens = functools.partial(WindowOrderedTokens, window=window)
     model.dit.backend = backend
     return model

@@ -323,6 +323,12 @@ def _lstm(sequence: Tensor, input_weight: Tensor, hidden_weight: Tensor, *_: Any
     return 2 * sequence.shape[:-1].numel() * (input_weight.numel() + hidden_weight.numel())
 
 
+def _weighted_bags(table: Tensor, indices: Tensor, *options: Any, **_: Any) -> int:
+    """Count an embedding bag with `per_sample_weights` as the sparse matrix product that it is; others only add."""
+    has_weights = len(options) > 4 and options[4] is not None
+    return 2 * indices.numel() * table.shape[1] if has_weights else 0
+
+
 _FORMULAS: dict[str, Callable[..., int]] = {
     "convolution": _any_convolution,
     "_scaled_dot_product_flash_attention_for_cpu": _attention,
@@ -330,6 +336,8 @@ _FORMULAS: dict[str, Callable[..., int]] = {
     "mkldnn_convolution": _convolution,
     "oasis::int8_conv2d": _convolution,
     "mkldnn_rnn_layer": _lstm,
+    "_embedding_bag": _weighted_bags,
+    "_embedding_bag_forward_only": _weighted_bags,
     "mv": lambda matrix, *_, **__: 2 * matrix.numel(),
     "dot": lambda vector, *_, **__: 2 * vector.numel(),
     "addmv": lambda _, matrix, *__, **___: 2 * matrix.numel(),

@@ -2,7 +2,7 @@
 
 The OASIS paper has three patterns: global, frame and window. Its public reviews mention windows of 3x5x5 tokens
 (frames, rows, columns). A second-hand summary centres them on the query (`sliding-r1x2x2`); non-overlapping windows are
-`window-3x5x5`.
+`window-3x5x5`. Summary keys (`window-8x8+summary`) are our addition; see `oasis.model.attention.summary`.
 """
 
 import json
@@ -18,6 +18,10 @@ from oasis.files import records
 from oasis.files.records import Field
 
 FORMAT = 1
+DEFAULT_SUMMARY = 128
+"""The number of summary keys of `+summary` without a size."""
+SUMMARY_KINDS = ("frame", "window")
+"""The kinds that can have a summary: their queries fall into groups that see the same keys."""
 Kind = Literal["global", "frame", "window", "neighbour", "sliding"]
 _NUMBERS_OF_KIND = {"window": ("size", (2, 3), 1), "neighbour": ("frames", (1,), 0), "sliding": ("radius", (2, 3), 0)}
 """For each kind with parameters: the field name, the allowed numbers of integers, and their minimum."""
@@ -48,6 +52,8 @@ class Pattern:
         radius: The largest distance along each axis of `sliding`.
         text: The number of prompt tokens before the video tokens, in models with joint attention. They attend to all
             tokens, and all tokens attend to them.
+        summary: The number of summary keys, which stand in for all keys outside a `frame` or `window`; 0 drops those
+            keys. A grid with no more tokens than this is attended to exactly.
 
     Raises:
         UserError: If a field is invalid or does not apply to `kind`.
@@ -59,6 +65,7 @@ class Pattern:
     frames: int | None = None
     radius: Sides | None = None
     text: int = 0
+    summary: int = 0
 
     def __post_init__(self) -> None:
         if self.kind not in get_args(Kind):
@@ -75,6 +82,9 @@ class Pattern:
             numbers = (self.frames,) if needed_field == "frames" else getattr(self, needed_field)
             _check_integers(needed_field, numbers, *_NUMBERS_OF_KIND[self.kind][1:])
         _check_integers("text", (self.text,), (1,), minimum=0)
+        _check_integers("summary", (self.summary,), (1,), minimum=0)
+        if self.summary and self.kind not in SUMMARY_KINDS:
+            raise UserError(f"pattern kind {self.kind!r} cannot have a summary; use {' or '.join(SUMMARY_KINDS)}")
 
     @property
     def numbers(self) -> tuple[int, ...]:
@@ -88,10 +98,12 @@ class Pattern:
 
     @property
     def name(self) -> str:
-        """A short name with the parameters, such as `window-3x5x5`, `sliding-r2x2` or `frame+text226`."""
+        """A short name with the parameters, such as `window-3x5x5`, `sliding-r2x2` or `frame+summary64+text226`."""
         numbers = "x".join(map(str, self.numbers))
         shape = f"-{'r' if self.radius else ''}{numbers}" if numbers else ""
-        return self.kind + shape + ("-shift" if self.shift else "") + (f"+text{self.text}" if self.text else "")
+        summary = f"+summary{self.summary}" if self.summary else ""
+        text = f"+text{self.text}" if self.text else ""
+        return self.kind + shape + ("-shift" if self.shift else "") + summary + text
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that are set, as in routing.json."""
@@ -102,7 +114,7 @@ class Pattern:
     @classmethod
     def read(cls, file: Field) -> "Pattern":
         """Parse the output of `to_json`; UserError names an invalid field."""
-        entries = file.record(("kind",), ("size", "shift", "frames", "radius", "text"))
+        entries = file.record(("kind",), ("size", "shift", "frames", "radius", "text", "summary"))
         if "shift" in entries:
             entries["shift"].boolean()
         arguments: dict[str, Any] = {name: entry.value for name, entry in entries.items()}
@@ -284,18 +296,21 @@ def _by_line(left: str, items: Iterable[str], right: str) -> str:
 
 
 def parse_pattern(name: str) -> Pattern:
-    """Return the pattern of a name such as `global`, `window-3x5x5`, `window-8x8-shift` or `frame+text226`."""
-    video, separator, text = name.partition("+text")
+    """Return the pattern of a name such as `global`, `window-3x5x5-shift`, `frame+summary64` or `frame+text226`."""
+    video = name.partition("+")[0]
+    suffixes = _SUFFIXES.fullmatch(name.removeprefix(video))
     for expression, build in _PATTERN_PARSERS.items():
         match = re.fullmatch(expression, video)
-        if match and (not separator or re.fullmatch("[1-9][0-9]*", text)):
-            return replace(build(match), text=int(text or 0))
+        if match and suffixes:
+            summary = int(suffixes["size"] or DEFAULT_SUMMARY) if suffixes["summary"] else 0
+            return replace(build(match), summary=summary, text=int(suffixes["text"] or 0))
     raise UserError(
         f"unknown pattern {name!r}; use global, frame, window-[Tx]AxC[-shift], neighbour-K or sliding-r[Tx]RxS, "
-        "optionally followed by +textL"
+        "optionally followed by +summary[N] and +textL"
     )
 
 
+_SUFFIXES = re.compile(r"(?P<summary>\+summary(?P<size>[1-9][0-9]*)?)?(?:\+text(?P<text>[1-9][0-9]*))?")
 _PATTERN_PARSERS: dict[str, Callable[[re.Match[str]], Pattern]] = {
     "global": lambda _: GLOBAL,
     "frame": lambda _: FRAME,

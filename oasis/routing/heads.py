@@ -32,6 +32,8 @@ MOSTLY = 0.5
 """The fraction of attention mass above which a head attends mostly inside a pattern."""
 KL_ROUNDING = 1e-4
 """How far below zero, in nats, the difference of two float32 log-sum-exps may fall."""
+ColumnForm = tuple[Callable[[str], Any], Callable[[Any], object], str]
+"""A parser, a validator and a description of the valid values."""
 
 
 def read_heads(path: Path) -> pd.DataFrame:
@@ -55,7 +57,7 @@ def read_heads_by_shape(path: Path) -> dict[str, pd.DataFrame]:
     sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
     with prefixed(path):
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
-        columns = {name: _parse_column(name, column, sheet.lines) for name, column in texts}
+        columns = {name: parse_column(name, column, sheet.lines) for name, column in texts}
         _check_columns(list(sheet.header))
         return split_by_shape(pd.DataFrame(columns, columns=sheet.header))
 
@@ -154,8 +156,9 @@ def column_array(
     return ordered[column].to_numpy(np.float64).reshape([rows[axis].nunique() for axis in axes])
 
 
-def _parse_column(name: str, column: tuple[str, ...], lines: list[int]) -> list[Any]:
-    convert, is_valid, meaning = _COLUMN_FORMS.get(name, (float, math.isfinite, "a finite number"))
+def parse_column(name: str, column: tuple[str, ...], lines: list[int], form: ColumnForm | None = None) -> list[Any]:
+    """Return the values of a column, by default in the form that it has in heads.csv; UserError names a bad line."""
+    convert, is_valid, meaning = form or _COLUMN_FORMS.get(name, (float, math.isfinite, "a finite number"))
     values = []
     for line, text in zip(lines, column, strict=True):
         try:
@@ -182,10 +185,10 @@ def _describe_head(key: Iterable[Any]) -> str:
 
 def _is_local_pattern(name: str) -> bool:
     pattern = parse_pattern(name)
-    return pattern.name == name and pattern.kind != "global"
+    return pattern.name == name and pattern.kind != "global" and not pattern.summary
 
 
-_COLUMN_FORMS: dict[str, tuple[Callable[[str], Any], Callable[[Any], object], str]] = {
+_COLUMN_FORMS: dict[str, ColumnForm] = {
     **dict.fromkeys(("model", "weights_sha256", "clip", "dtype", "backend"), (str, str.strip, "a non-empty string")),
     **dict.fromkeys(("T", "H", "W", "queries"), (records.parse_integer, lambda n: n > 0, "a positive integer")),
     **dict.fromkeys(("layer", "head"), (records.parse_integer, lambda n: n >= 0, "a non-negative integer")),
@@ -202,4 +205,4 @@ _COLUMN_FORMS: dict[str, tuple[Callable[[str], Any], Callable[[Any], object], st
         "+textL)",
     ),
 }
-"""For each column, a parser, a validator and a description of the valid values. The default is a finite number."""
+"""The form of each column. The default is a finite number."""

@@ -3,9 +3,10 @@
 import itertools
 import math
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from oasis.errors import UserError
 from oasis.routing import Pattern, RoutingTable
 from oasis.routing.axes import Tile as Tile
 from oasis.routing.axes import pattern_axes, sliding_tiles
@@ -13,12 +14,36 @@ from oasis.routing.grid import Grid
 
 EXACT = Tile()
 """The tile of kernels that do not pad."""
+CLUSTERING_QUERIES = 128
+"""The number of sampled queries by whose scores keys are clustered for a summary."""
 
 
 def attended_pairs(pattern: Pattern, grid: Grid) -> int:
-    """Return the number of (query, key) pairs that the pattern allows, ragged borders and text tokens included."""
+    """Return the number of (query, key) pairs that the pattern allows, ragged borders and text tokens included.
+
+    A summary adds its keys, and the work of computing them in units of one pair.
+    """
     video = math.prod(sum(axis.keys) for axis in pattern_axes(pattern, grid))
-    return video + pattern.text * (2 * grid.tokens + pattern.text)
+    summary = grid.tokens * summary_keys(pattern, grid) + summarising_pairs(pattern, grid)
+    return video + summary + pattern.text * (2 * grid.tokens + pattern.text)
+
+
+def summary_keys(pattern: Pattern, grid: Grid) -> int:
+    """Return the number of summary keys that each query of the grid sees."""
+    return min(pattern.summary, grid.tokens)
+
+
+def summarising_pairs(pattern: Pattern, grid: Grid) -> int:
+    """Return the work of computing one head's summary keys, in pairs. A pair is two products of the head's width."""
+    clusters = summary_keys(pattern, grid)
+    if not clusters:
+        return 0
+    windows = math.prod(len(set(axis.cells)) for axis in pattern_axes(pattern, grid))
+    products = 3 * windows * grid.tokens  # weights, mean keys and mean values
+    products += 2 * (grid.tokens + windows * pattern.text)  # exact keys and values are copied as means of one
+    if clusters < grid.tokens:
+        products += clusters * (2 * min(CLUSTERING_QUERIES, grid.tokens) + grid.tokens)  # metric and assignment
+    return -(-products // 2)
 
 
 def uniform_kl(pattern: Pattern, grid: Grid) -> float:
@@ -43,12 +68,22 @@ def routing_ratio(table: RoutingTable, grid: Grid) -> float:
 
 def executed_pairs(pattern: Pattern, grid: Grid, backend: str, tile: Tile = EXACT) -> int:
     """Return the pairs of one head that a kernel of `KERNELS` multiplies."""
-    return KERNELS[backend].pairs(pattern, grid, tile)
+    check_summary_backend([pattern], backend)
+    return KERNELS[backend].pairs(pattern, grid, tile) + summarising_pairs(pattern, grid)
+
+
+def check_summary_backend(patterns: Iterable[Pattern], backend: str) -> None:
+    """Raise UserError if a pattern has a summary and the attention backend cannot compute one."""
+    for pattern in patterns:
+        if pattern.summary and backend not in ("folded", "masked"):
+            raise UserError(
+                f"attention backend {backend!r} does not support the summary of {pattern.name}; use 'folded'"
+            )
 
 
 def _all_pairs(pattern: Pattern, grid: Grid, tile: Tile) -> int:
     tokens = pattern.text + grid.tokens
-    return padded_pairs(Tile(tokens, tokens), tile)
+    return padded_pairs(Tile(tokens, tokens + summary_keys(pattern, grid)), tile)
 
 
 def _block_pairs(pattern: Pattern, grid: Grid, tile: Tile) -> int:
@@ -96,7 +131,7 @@ def folded_calls(pattern: Pattern, grid: Grid) -> Counter[Tile]:
     for cells in itertools.product(*parts):
         sizes, counts = zip(*cells, strict=True)
         queries, keys = (math.prod(sides) for sides in zip(*sizes, strict=True))
-        calls[Tile(queries, pattern.text + keys)] += math.prod(counts)
+        calls[Tile(queries, pattern.text + keys + summary_keys(pattern, grid))] += math.prod(counts)
     if pattern.text:
         calls[Tile(pattern.text, pattern.text + grid.tokens)] += 1
     return calls

@@ -105,6 +105,7 @@ class Choices:
 
     def index(self, name: str) -> int:
         """Return the index of a pattern, given its name (`+text` is optional) or an unambiguous kind."""
+        name = parse_pattern(name).name if "+summary" in name else name  # its size is optional, too
         same_name = [i for i, p in enumerate(self.patterns) if name in (p.name, replace(p, text=0).name)]
         matches = same_name or [i for i, p in enumerate(self.patterns) if p.kind == name]
         if not matches and name == "window":  # a sliding window is a window, too
@@ -289,8 +290,8 @@ def apportion(shares: Sequence[Fraction], heads: int) -> list[int]:
     return counts
 
 
-def _pattern_sort_key(pattern: Pattern) -> tuple[int, tuple[int, ...], bool]:
-    return get_args(Kind).index(pattern.kind), pattern.numbers, pattern.shift
+def _pattern_sort_key(pattern: Pattern) -> tuple[int, tuple[int, ...], bool, int]:
+    return get_args(Kind).index(pattern.kind), pattern.numbers, pattern.shift, pattern.summary
 
 
 class RuleEntry(NamedTuple):

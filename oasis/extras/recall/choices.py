@@ -167,6 +167,8 @@ def _choose_by_patterns(
             problem = "its token grid is unknown; pass it with --tokens"
         raise UserError(f"{call.module}: the patterns cannot be applied, because {problem}")
     patterns = patterns_of_layer(call.layer)
+    if any(pattern.summary for pattern in patterns):
+        raise UserError("recall counts the keys inside a pattern and cannot judge a summary; leave out +summary")
     if len(patterns) not in (1, call.query.shape[1]):
         raise UserError(
             f"{call.module}: has {call.query.shape[1]} heads, but the routing table has {len(patterns)}; use a table "

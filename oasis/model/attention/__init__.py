@@ -3,7 +3,7 @@
 There is one module per backend: `masked` is the reference and `folded` the default. All take the same queries, keys and
 values, and keep the order of the heads; `ordered` needs its tokens in window order. `sliding` is the sliding-window
 path of `folded`, `lse` serves head profiling, `biased` supports models with their own masks, and `limits` handles the
-restrictions of CUDA kernels.
+restrictions of CUDA kernels. `summary` and `clustering` compute the patterns of `folded` that have a summary.
 
 Pitfalls of torch:
 

@@ -8,11 +8,9 @@ from jaxtyping import Float, Int
 from torch import Tensor
 
 from oasis.model.attention.folded import CellAttention, attend_in_cells
+from oasis.model.attention.masked import MASKED as MASKED
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
-
-MASKED = -1e4
-"""The score of a masked key. Its exponential is 0, but unlike -inf it can be multiplied by 0 without giving NaN."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -16,6 +16,7 @@ from oasis.routing import Pattern
 from oasis.routing.axes import pattern_axes
 from oasis.routing.blocks import BLOCK, needed_blocks
 from oasis.routing.grid import Grid
+from oasis.routing.pairs import check_summary_backend
 
 if TYPE_CHECKING:
     from torch.nn.attention.flex_attention import BlockMask
@@ -30,6 +31,7 @@ def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) 
     The first call with a new shape compiles for up to a minute. UserError where FlexAttention cannot run: gradients or
     float64 on the CPU, or no C++ compiler there; and for patterns with text tokens.
     """
+    check_summary_backend(patterns, "flex")
     if any(pattern.text for pattern in patterns):
         raise UserError("attention backend 'flex' does not support patterns with text tokens; use 'folded'")
     if q.device.type == "cpu":

@@ -9,10 +9,12 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
+from oasis.errors import UserError
 from oasis.model.attention import limits, sdpa
 from oasis.model.attention.masked import Heads
 from oasis.model.attention.sliding import CellAttention as CellAttention
 from oasis.model.attention.sliding import attend_in_tiles
+from oasis.model.attention.summary import attend_with_summary
 from oasis.routing import Pattern
 from oasis.routing.axes import AxisCells, pattern_axes
 from oasis.routing.grid import Grid
@@ -23,9 +25,13 @@ PatternAttention = Callable[[Tensor, Tensor, Tensor, Pattern], Tensor]
 
 def folded(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
     """Return routed attention, one pattern per head; neighbouring heads of equal pattern share their calls."""
-    return attend_by_pattern(
-        lambda q, k, v, pattern: attend_in_cells(dense_attention, q, k, v, pattern, grid)[0], q, k, v, patterns
-    )
+    return attend_by_pattern(partial(_attend_under_pattern, grid=grid), q, k, v, patterns)
+
+
+def _attend_under_pattern(q: Heads, k: Heads, v: Heads, pattern: Pattern, grid: Grid) -> Heads:
+    if pattern.summary:
+        return attend_with_summary(dense_attention, q, k, v, pattern, grid)
+    return attend_in_cells(dense_attention, q, k, v, pattern, grid)[0]
 
 
 def attend_by_pattern(attention: PatternAttention, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern]) -> Heads:
@@ -54,6 +60,8 @@ def attend_in_cells(
     that slides over rows or columns is cut into masked tiles (see `sliding`), so memory stays linear in tokens. Text
     keys join those of every cell, and text queries take one call with all keys. `chunked`: see `attend_in_tiles`.
     """
+    if pattern.summary:
+        raise UserError(f"attention inside a pattern ignores the summary of {pattern.name}; use it without +summary")
     if not pattern.text:
         return _attend_in_video_cells(attention, q, k, v, pattern, grid, chunked)
     text = slice(pattern.text)
@@ -135,7 +143,7 @@ def fastest_backends(layers: Sequence[Sequence[Pattern]], grid: Grid, d: int, li
     for pattern, heads in group_sizes.items():
         shape = (3, 1, grid.tokens, heads, d)  # as a projection leaves tokens
         q, k, v = torch.randn(shape, generator=generator, device=like.device, dtype=like.dtype).transpose(2, 3)
-        call = partial(attend_in_cells, dense_attention, q, k, v, pattern, grid)
+        call = partial(_attend_under_pattern, q, k, v, pattern, grid)
         backends[pattern] = sdpa.fastest_backend(call, like.device)
     return backends
 

@@ -8,11 +8,17 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
+from oasis.model.attention.clustering import cluster_keys, sampled_queries
+from oasis.model.layers import at_least_float32
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
 
 Heads = Float[Tensor, "b heads n d"]
 """Queries, keys, values or outputs of attention: a vector of `d` numbers for each head and token."""
+MASKED = -1e4
+"""The score of a masked key. Its exponential is 0, but unlike -inf it can be multiplied by 0 without giving NaN."""
+LOWEST_LOG_WEIGHT = -40.0
+"""The floor of a key's weight in a summary, relative to the highest, so that no cluster's weights underflow."""
 
 
 def pattern_mask(pattern: Pattern, grid: Grid, device: torch.device | str = "cpu") -> Bool[Tensor, "n n"]:
@@ -54,4 +60,45 @@ def masked(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid
     masks = {pattern: pattern_mask(pattern, grid, q.device) for pattern in patterns}
     scores = torch.einsum("bhid,bhjd->bhij", q, k) / q.shape[-1] ** 0.5
     allowed = torch.stack([masks[pattern] for pattern in patterns])
-    return torch.einsum("bhij,bhjd->bhid", scores.masked_fill(~allowed, -torch.inf).softmax(-1), v)
+    output = torch.einsum("bhij,bhjd->bhid", scores.masked_fill(~allowed, -torch.inf).softmax(-1), v)
+    for head, pattern in enumerate(patterns):
+        for item in range(len(q)) if pattern.summary else ():
+            query, key, value = (x[item, head].to(at_least_float32(x)) for x in (q, k, v))
+            output[item, head] = summarised(query, key, value, pattern, grid)
+    return output
+
+
+def summarised(
+    q: Float[Tensor, "n d"],
+    k: Float[Tensor, "n d"],
+    v: Float[Tensor, "n d"],
+    pattern: Pattern,
+    grid: Grid,
+    key_bias: Float[Tensor, "n"] | None = None,
+) -> Float[Tensor, "n d"]:
+    """Return one head's attention under a pattern with a summary, window by window; see `summary` for the method."""
+    bias = q.new_zeros(len(k)) if key_bias is None else key_bias
+    scale, video = q.shape[1] ** -0.5, slice(pattern.text, None)
+    visible = bias[video] > MASKED / 2
+    same_window = pattern_mask(replace(pattern, text=0), grid, q.device)
+    mean_queries = F.normalize((same_window & visible).to(q), p=1, dim=1) @ q[video]
+    count = min(pattern.summary, grid.tokens)
+    residuals = (q[video] - mean_queries)[sampled_queries(q[None, video], visible[None])]
+    labels = cluster_keys(k[None, video], residuals, count, visible[None])[0]
+
+    output = (scale * q @ k.T + bias).softmax(1) @ v  # stays for the text's queries
+    for first_token in same_window.int().argmax(1).unique():
+        inside = same_window[first_token]
+        members = (labels == torch.arange(count, device=q.device)[:, None]) & visible & ~inside
+        members = members[members.any(1)]
+        scores = scale * k[video] @ mean_queries[first_token] + bias[video]
+        log_weights = (scores - scores.max()).clamp(min=LOWEST_LOG_WEIGHT).masked_fill(~members, MASKED).log_softmax(1)
+        weights = log_weights.exp()
+        entropy = -(weights * log_weights).sum(1)
+
+        exact = F.pad(inside, (pattern.text, 0), value=True)
+        keys = torch.cat([k[exact], weights @ k[video]])
+        values = torch.cat([v[exact], weights @ v[video]])
+        biases = torch.cat([bias[exact], weights @ bias[video] + entropy])
+        output[video][inside] = ((scale * q[video][inside] @ keys.T + biases).softmax(1) @ values).to(output)
+    return output

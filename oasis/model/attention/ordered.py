@@ -22,6 +22,7 @@ from oasis.model.cache import cached
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.axes import AxisCells, pattern_axes
 from oasis.routing.grid import Grid
+from oasis.routing.pairs import check_summary_backend
 
 
 class Cells(NamedTuple):
@@ -76,6 +77,7 @@ def attend_in_window_order(
     q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid, window: Pattern
 ) -> Heads:
     """Return routed attention, one pattern per head; tokens come and go in the order of the cells of `window`."""
+    check_summary_backend(patterns, "ordered")
 
     def attend(q: Tensor, k: Tensor, v: Tensor, pattern: Pattern) -> Heads:
         if pattern == GLOBAL:

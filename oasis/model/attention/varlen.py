@@ -22,6 +22,7 @@ from oasis.model.attention.ordered import cells_of_pattern, is_partition
 from oasis.model.cache import cached
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
+from oasis.routing.pairs import check_summary_backend
 
 PackedAttention = Callable[[Tensor, Tensor, Tensor, Tensor, int], Tensor]
 """Attention inside sequences: of q, k, v "rows 1 d", their bounds ("sequences+1") and the length of the longest."""
@@ -55,6 +56,7 @@ def attend_packed(
     attention: PackedAttention, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid
 ) -> Heads:
     """Return routed attention by one call of `attention` for all heads but global ones, and a dense call for those."""
+    check_summary_backend(patterns, "varlen")
     sliding = [pattern.name for pattern in patterns if not is_partition(pattern, grid)]
     if sliding:
         raise UserError(

@@ -1,8 +1,9 @@
 """Importance of attention heads from gradients, for any model that `oasis.heads.watch` can hook into."""
 
+import contextlib
 import functools
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -51,7 +52,7 @@ class ImportanceProbe:
             for pattern in self.patterns:
                 site = Site(call.layer, call.module, pattern)
                 deltas[site] = call.attend(pattern) - output
-                if self.with_kl and call.query.shape[2] <= MAX_KL_TOKENS:
+                if self.with_kl and not pattern.summary and call.query.shape[2] <= MAX_KL_TOKENS:
                     self.kl[site].append(_kl_to_pattern(call, pattern))
         return tap(output, functools.partial(self._record, deltas)).clone()
 
@@ -93,7 +94,7 @@ def head_importance(
     Args:
         model: Any module whose self-attention `oasis.heads.watch` can record.
         run: Calls the model once, with gradients allowed, and returns the output tensor that matters.
-        patterns: Local attention patterns, such as "frame" or "window-4x4".
+        patterns: Local attention patterns, such as "frame" or "window-4x4+summary".
         tokens: The layout of the token sequence, as for `oasis.heads.watch`.
         passes: Backward passes to average; more of them reduce the noise of the estimate.
         seed: Seed of the random cotangents.
@@ -114,10 +115,17 @@ def head_importance(
         with watch(model, probe, tokens=tokens):
             return run()
 
+    with frozen(model):
+        return estimate_importance(observed, parse_local_patterns(patterns, summaries=True), seed, passes)
+
+
+@contextlib.contextmanager
+def frozen(model: nn.Module) -> Iterator[None]:
+    """Keep backward passes from computing gradients of a model's weights."""
     trainable = [parameter for parameter in model.parameters() if parameter.requires_grad]
     try:
         model.requires_grad_(False)
-        return _estimate(observed, parse_local_patterns(patterns), seed, passes)
+        yield
     finally:
         for parameter in trainable:
             parameter.requires_grad_(True)
@@ -133,7 +141,7 @@ def with_importance(
             return adapter.run(frames, probe)
 
     tables = [
-        _estimate(functools.partial(run, frames), patterns, seed, PASSES).assign(clip=name)
+        estimate_importance(functools.partial(run, frames), patterns, seed, PASSES).assign(clip=name)
         for seed, (name, frames) in enumerate(clips)
     ]
     keys = ["clip", "layer", "head", "pattern"]
@@ -141,9 +149,10 @@ def with_importance(
     return heads.merge(importance, on=keys, how="left").fillna({"importance": 0.0})
 
 
-def _estimate(
+def estimate_importance(
     run: Callable[[ImportanceProbe], Any], patterns: Sequence[Pattern], seed: int, passes: int
 ) -> pd.DataFrame:
+    """Return the table of `head_importance`; `run` calls the model with an observer and returns its output."""
     effects = Effects()
     with torch.inference_mode(False), torch.enable_grad():
         backpropagate_noise(run(ImportanceProbe(patterns, effects)), [effects], seed, passes)

@@ -82,6 +82,8 @@ class Heads(Axis):
         if not calls:
             raise NotApplicable("no self-attention runs over a known grid of pixels (channel attention has none)")
         self.pattern = parse_pattern(network.options.pattern or _default_pattern(model, calls[0].grid))
+        if self.pattern.summary:
+            _check_summaries(calls)
         self.saved, self._attention_flops = Counter[str](), Counter[str]()
         for call in calls:
             pairs = call.query.shape[:3].numel() * call.key.shape[2]
@@ -89,7 +91,8 @@ class Heads(Axis):
             self.saved[call.module] += flops_saved_per_head(call, self.pattern)
         self.saved = +self.saved  # drops the modules in which the pattern saves nothing
         if not self.saved:
-            raise NotApplicable(f"{self.pattern.name} covers the whole token grid {calls[0].grid}; set --pattern")
+            problem = "costs more than dense attention on the" if self.pattern.summary else "covers the whole"
+            raise NotApplicable(f"{self.pattern.name} {problem} token grid {calls[0].grid}; set --pattern")
         self.sites = {
             Site(call.layer or 0, call.module, self.pattern): call.query.shape[1]
             for call in calls
@@ -161,6 +164,14 @@ class Heads(Axis):
         if capabilities_of(model).is_oasis:
             return restrict_heads(model, step)
         return RestrictedHeads(model, step.units, parse_pattern(step.settings["pattern"]))
+
+
+def _check_summaries(calls: Sequence[AttentionCall]) -> None:
+    try:
+        for call in calls:
+            call.check_summary()
+    except UserError as error:
+        raise NotApplicable(str(error)) from error
 
 
 def _default_pattern(model: Any, grid: Grid) -> str:
