@@ -1,0 +1,186 @@
+"""Candidate patterns with summary keys: which to try on a grid, their measurements (summaries.csv), and the choice."""
+
+import itertools
+import math
+import warnings
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+from oasis import files
+from oasis.errors import UserError, prefixed
+from oasis.files import records
+from oasis.routing import GLOBAL, SUMMARY_KINDS, Pattern, RoutingTable, decide, parse_pattern, window
+from oasis.routing.grid import Grid
+from oasis.routing.heads import KEY_COLUMNS, ColumnForm, check_complete, column_array, parse_column
+from oasis.routing.pairs import attended_pairs
+from oasis.routing.rules import Choices, Rule
+
+ROUTING_FILE = "routing-summaries.json"
+CANDIDATES_FILE = "summaries.csv"
+COLUMNS = ("model", "weights_sha256", "clip", "T", "H", "W", "layer", "head", "pattern", "statistic", "error", "time")
+_TEXT_COLUMNS = ("model", "weights_sha256", "clip", "pattern", "statistic")
+_CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "statistic")
+MAX_COST = 0.6
+"""The largest share of dense FLOPs at which a summary is tried; above it, overhead takes most of the saving."""
+
+
+def candidate_patterns(patterns: Sequence[Pattern], grid: Grid) -> tuple[Pattern, ...]:
+    """Return the given patterns and windows that suit the grid, each without and with summaries of three sizes.
+
+    Larger windows cost attention, and more windows cost summaries. The two balance near the square root of the number
+    of tokens, so sizes grow with that.
+
+    Raises:
+        UserError: If the grid is too small for any summary to save work.
+    """
+    text, root = patterns[0].text, math.sqrt(grid.tokens)
+    windows = [_window_of(4.5 * root, grid, grid.t), _window_of((4.5 if grid.t > 1 else 12) * root, grid, 1)]
+    given = dict.fromkeys([*patterns, *(replace(pattern, text=text) for pattern in windows)])
+    middle = 2 ** round(math.log2(2 * root))
+    bases = [pattern for pattern in given if pattern.kind in SUMMARY_KINDS and not pattern.summary]
+    summaries = [replace(base, summary=size) for base in bases for size in (max(1, middle // 4), middle, 4 * middle)]
+    dense = attended_pairs(replace(GLOBAL, text=text), grid)
+    candidates = [pattern for pattern in given if attended_pairs(pattern, grid) < dense]
+    candidates += [pattern for pattern in summaries if attended_pairs(pattern, grid) <= MAX_COST * dense]
+    if not any(pattern.summary for pattern in candidates):
+        raise UserError(
+            f"summary keys save no work on a token grid of {grid}; use a larger input, or patterns without a summary"
+        )
+    return tuple(dict.fromkeys(candidates))
+
+
+def _window_of(tokens: float, grid: Grid, frames: int) -> Pattern:
+    """Return a window of about so many tokens: nearly square, and if possible without slow ragged borders."""
+
+    def misfit(sides: tuple[int, int]) -> float:
+        rows, columns = sides
+        ragged = bool(grid.h % rows) + bool(grid.w % columns)
+        return abs(math.log(frames * rows * columns / tokens)) + 0.3 * abs(math.log(rows / columns)) + 0.3 * ragged
+
+    heights, widths = (sorted({-(-length // parts) for parts in range(1, length + 1)}) for length in (grid.h, grid.w))
+    rows, columns = min(itertools.product(heights, widths), key=misfit)
+    return window(rows, columns, frames=None if frames == grid.t else frames)
+
+
+def budget_of(rule: Rule) -> float:
+    """Return the ratio of a budget rule; UserError for other rules, which are stated in KL or in named patterns."""
+    if rule.name != "budget":
+        raise UserError(f"summaries are chosen within a budget, not by the rule {rule}; use --rule budget:ratio=R")
+    return float(rule.parameters["ratio"])
+
+
+def is_candidates_file(path: Path) -> bool:
+    """Return whether a CSV file has the columns of summaries.csv."""
+    try:
+        return bool(_read_texts(path).rows)
+    except UserError:
+        return False
+
+
+def _read_texts(path: Path) -> records.TextTable:
+    return records.read_csv_texts(Path(path), {name: name not in _TEXT_COLUMNS for name in COLUMNS})
+
+
+@dataclass(frozen=True, eq=False)
+class Candidates:
+    """The error and time of every head under every candidate pattern, from which a routing is chosen.
+
+    Attributes:
+        rows: One row per clip, layer, head and pattern. `error` is the value of the `statistic`, and `time` the
+            measured time of the pattern as a share of dense attention's.
+
+    Raises:
+        UserError: If the rows are incomplete, or from several models or token grids.
+    """
+
+    rows: pd.DataFrame
+
+    def __post_init__(self) -> None:
+        for name in _CONSTANT_COLUMNS:
+            if self.rows[name].nunique() != 1:
+                raise UserError(f"column {name!r} must have one value; keep separate runs in separate files")
+        shape = int(self.rows["layer"].max()) + 1, int(self.rows["head"].max()) + 1
+        check_complete(self.rows, shape, sorted(set(self.rows["pattern"])), sorted(set(self.rows["clip"])))
+
+    def route(self, budget: float = 0.5) -> RoutingTable:
+        """Choose the patterns with the least total error within a budget.
+
+        No head gets a pattern that is slower than a more exact one, unless the budget leaves no other way, which is
+        warned about.
+
+        Args:
+            budget: The share of the dense self-attention FLOPs, clustering included.
+
+        Returns:
+            The routing, for `oasis.adapters.route`.
+
+        Raises:
+            UserError: If no choice of patterns is as cheap as the budget.
+        """
+        rule, choices = Rule(name="budget", parameters={"ratio": budget}), self._choices()
+        by_name = self.rows.groupby("pattern")["time"].mean()
+        time = np.array([1.0, *(by_name[pattern.name] for pattern in choices.patterns[1:])])
+        is_more_exact = choices.loss[..., None, :] <= choices.loss[..., None]
+        is_dominated = (is_more_exact & (time < time[:, None])).any(axis=-1)
+        lowest_cost = np.where(is_dominated, choices.cost.max(), choices.cost).min(axis=-1).sum()
+        if lowest_cost <= choices.limit(budget):
+            return decide.route(replace(choices, loss=np.where(is_dominated, np.inf, choices.loss)), rule)
+        table = decide.route(choices, rule)
+        warnings.warn(
+            f"on a token grid of {choices.grid}, the budget {budget} needs patterns that are slower than more exact "
+            "ones; raise the budget, or use a larger input",
+            stacklevel=2,
+        )
+        return table
+
+    def save(self, path: Path) -> None:
+        """Write the rows as CSV, which `load` and `oasis route` read.
+
+        Args:
+            path: The output file. Its folder is created if needed.
+        """
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        files.write_csv(Path(path), self.rows[list(COLUMNS)], digits=None)
+
+    @classmethod
+    def load(cls, path: Path) -> "Candidates":
+        """Read a summaries.csv.
+
+        Args:
+            path: A file that `save` or `oasis profile --summaries` wrote.
+
+        Returns:
+            The candidates.
+
+        Raises:
+            UserError: If the file is invalid. The message names the line or the missing row.
+        """
+        sheet = _read_texts(path)
+        with prefixed(path):
+            if not sheet.rows:
+                raise UserError(f"the table needs rows with the columns {', '.join(COLUMNS)}")
+            texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True)
+            columns = {name: parse_column(name, cells, sheet.lines, _FORMS.get(name)) for name, cells in texts}
+            return cls(pd.DataFrame(columns))
+
+    def _choices(self) -> Choices:
+        names, first = sorted(set(self.rows["pattern"])), self.rows.iloc[0]
+        sides = [int(first[axis]) for axis in ("T", "H", "W")]
+        errors = column_array(self.rows, "error", names, KEY_COLUMNS).mean(axis=-1)
+        return replace(
+            Choices.of_patterns([parse_pattern(name) for name in names], Grid(*sides), errors),
+            model=str(first["model"]),
+            weights_sha256=str(first["weights_sha256"]),
+            record={"clips": sorted(set(self.rows["clip"])), "grid": sides, "statistic": str(first["statistic"])},
+        )
+
+
+_FORMS: dict[str, ColumnForm] = {
+    "pattern": (lambda name: parse_pattern(name).name, lambda name: not name.startswith("global"), "a local pattern"),
+    "statistic": (str, str.strip, "a non-empty string"),
+    **dict.fromkeys(("error", "time"), (float, lambda value: 0 <= value < math.inf, "a finite, non-negative number")),
+}

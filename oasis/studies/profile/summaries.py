@@ -1,0 +1,219 @@
+"""Choose a routing with summary keys: `oasis profile --summaries`, and `profile_summaries` for any model.
+
+The KL divergence measures the attention mass outside a pattern, which says nothing about how well a summary replaces
+it. So every candidate is computed, and judged by its effect on the model's output.
+"""
+
+import time
+import warnings
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import torch
+from torch import Tensor, nn
+from tqdm import tqdm
+
+from oasis.errors import UserError, one_line
+from oasis.heads import AttentionCall, ModelAdapter, Observer, parse_local_patterns, watch
+from oasis.heads.adapters import PATTERNS
+from oasis.heads.hooks import unwrap
+from oasis.heads.tokens import Contents
+from oasis.heads.weight_hash import weights_sha256
+from oasis.redundancy.ranking.gradients import NoGradient, memory_limit
+from oasis.redundancy.ranking.head_importance import PASSES, estimate_importance, frozen
+from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing.candidates import CANDIDATES_FILE, ROUTING_FILE, Candidates, budget_of, candidate_patterns
+from oasis.routing.heads import IMPORTANCE
+from oasis.routing.pairs import check_summary_backend
+from oasis.routing.rules import Rule
+from oasis.runs import timing
+from oasis.runs.limits import available_memory
+from oasis.studies.profile.output_change import OUTPUT_CHANGE, output_changes
+
+__all__ = ["Candidates", "profile_summaries"]
+
+MAX_CLIPS = 4
+"""`oasis profile` takes this many clips, evenly spaced; each costs about ten dense forward passes."""
+BACKWARD_PASSES = 8
+"""The backward passes of all clips together; each clip gets at least one, and at most `PASSES`."""
+TIMED_HEADS, TIMED_ROUNDS = 2, 7
+ObservedRun = Callable[[Observer], Any]
+"""Calls a model on one input with an observer, and returns its output."""
+
+
+def profile_summaries(
+    model: nn.Module,
+    run: Callable[[], Tensor] | Sequence[Callable[[], Tensor]],
+    patterns: Sequence[str] | str = PATTERNS,
+    *,
+    gradients: bool = True,
+    weights: Path | str | None = None,
+    tokens: Contents | None = None,
+    layers: Sequence[str | nn.Module] | None = None,
+    order: Sequence[int] | None = None,
+) -> Candidates:
+    """Measure the error and time of every attention head under local patterns, with and without summary keys.
+
+    Args:
+        model: Any module whose self-attention `oasis.heads.watch` can record. It is left unchanged.
+        run: Calls the model and returns the output tensor that matters, or a list of such functions, one per input.
+            Use inputs of the size that you will run.
+        patterns: Local patterns to try. Windows that suit the token grid are added, and summaries of three sizes.
+        gradients: Estimate each error's effect on the model's output from backward passes. Otherwise, or with a
+            warning if they fail or do not fit into memory, the change of each head's projected output is used.
+        weights: The file or folder that the model was loaded from, as for `oasis.adapters.route`.
+        tokens: The layout of the sequence, as for `oasis.heads.watch`.
+        layers: The attention modules or their names, as for `oasis.heads.watch`.
+        order: The order of the tokens, as for `oasis.heads.watch`.
+
+    Returns:
+        The measurements; their method `route` chooses a routing for any budget.
+
+    Raises:
+        UserError: If the attention cannot have summaries, as causal attention, or if layers or inputs differ in size.
+
+    Example:
+        >>> routing = profile_summaries(vit, lambda: vit(image)[0]).route(budget=0.3)  # doctest: +SKIP
+    """
+    functions = run if isinstance(run, Sequence) else [run]
+    if not functions or not all(map(callable, functions)):
+        raise UserError("run must be a function that calls the model, such as `lambda: model(x)`, or a list of them")
+    given = parse_local_patterns(patterns.split(",") if isinstance(patterns, str) else patterns, summaries=True)
+    name, digest = type(unwrap(model)).__name__, weights_sha256(model, weights)
+
+    def observed(function: Callable[[], Tensor], observe: Observer) -> Tensor:
+        with watch(model, observe, tokens=tokens, layers=layers, order=order):
+            return function()
+
+    runs = {f"input {number}": partial(observed, function) for number, function in enumerate(functions)}
+    with frozen(model):
+        return Candidates(_measure(runs, given, gradients).assign(model=name, weights_sha256=digest))
+
+
+def profile_adapter(
+    adapter: ModelAdapter, clips: Sequence[tuple[str, Tensor]], patterns: Sequence[Pattern], *, gradients: bool = True
+) -> Candidates:
+    """Return what `profile_summaries` does for a model adapter, from at most `MAX_CLIPS` clips (name, frames)."""
+    count, description = min(len(clips), MAX_CLIPS), adapter.description
+    chosen = [clips[number * len(clips) // count] for number in range(count)]
+    rows = _measure({name: partial(adapter.run, frames) for name, frames in chosen}, patterns, gradients)
+    return Candidates(rows.assign(model=description.name, weights_sha256=description.weights_sha256))
+
+
+def check(adapter: ModelAdapter, frames: Tensor, patterns: Sequence[Pattern], rule: Rule) -> None:
+    """Raise UserError if `write_routing` would refuse this model, clip size or rule."""
+    budget_of(rule)
+    candidates = _Layers([partial(adapter.run, frames)]).candidates(patterns)
+    if adapter.description.backend != "sdpa":  # which stands for a model's own attention
+        check_summary_backend(candidates, adapter.description.backend)
+
+
+def write_routing(
+    adapter: ModelAdapter, clips: Sequence[tuple[str, Tensor]], patterns: Sequence[Pattern], rule: Rule, folder: Path
+) -> RoutingTable:
+    """Write summaries.csv and routing-summaries.json into a folder, and return the routing."""
+    candidates = profile_adapter(adapter, clips, patterns)
+    table = candidates.route(budget_of(rule))
+    candidates.save(folder / CANDIDATES_FILE)
+    table.save(folder / ROUTING_FILE)
+    return table
+
+
+class _Layers:
+    """The self-attention layers of a model, checked in one quick forward pass per input that skips their attention.
+
+    Attributes:
+        first: The call of the first layer.
+        numbers: The numbers of all layers.
+        output_bytes: The size of the outputs of all layers for one input.
+    """
+
+    def __init__(self, runs: Sequence[ObservedRun]) -> None:
+        self._by_shape: dict[str, AttentionCall] = {}
+        self.numbers: set[int] = set()
+        for run in runs:
+            self.output_bytes = 0
+            with torch.no_grad():
+                run(self._observe)
+        if not self._by_shape:
+            raise UserError("no self-attention runs over a known token grid; pass the layout as tokens=")
+        (self.first,) = self._by_shape.values()
+
+    def _observe(self, call: AttentionCall) -> Tensor | None:
+        if call.layer is None:
+            return None
+        call.check_summary()
+        self._by_shape.setdefault(f"{call.query.shape[1]} heads over {call.query.shape[2]} tokens ({call.grid})", call)
+        if len(self._by_shape) > 1:
+            raise UserError(
+                f"a routing needs layers of one shape, but there are {' and '.join(self._by_shape)}; use inputs of one "
+                "size, and select layers with layers="
+            )
+        self.numbers.add(call.layer)
+        self.output_bytes += call.value.nbytes
+        return call.value.clone()
+
+    def candidates(self, patterns: Sequence[Pattern]) -> tuple[Pattern, ...]:
+        text = self.first.query.shape[2] - self.first.grid.tokens
+        return candidate_patterns([replace(pattern, text=text) for pattern in patterns], self.first.grid)
+
+
+def _measure(runs: Mapping[str, ObservedRun], patterns: Sequence[Pattern], gradients: bool) -> pd.DataFrame:
+    """Return the rows of `Candidates`, without the model's name and hash."""
+    layers = _Layers(list(runs.values()))
+    candidates, grid = layers.candidates(patterns), layers.first.grid
+    rows = None
+    if gradients:
+        try:
+            rows = _by_clip(runs, IMPORTANCE, partial(_importance, layers, candidates, len(runs)))
+        except (NoGradient, MemoryError, RuntimeError) as error:  # such as an operator without a derivative
+            warnings.warn(
+                f"summaries are chosen by the change of each head's output, not by importance: {one_line(error, 200)}",
+                stacklevel=3,
+            )
+    if rows is None:
+        rows = _by_clip(runs, OUTPUT_CHANGE, lambda run, _: output_changes(run, candidates))
+    if not np.isfinite(rows["error"]).all():
+        raise UserError("the attention's output contains NaN or infinity; check the weights and the input range")
+    times = _relative_times(layers.first, candidates)
+    return rows.assign(T=grid.t, H=grid.h, W=grid.w, time=rows["pattern"].map(times))
+
+
+def _by_clip(
+    runs: Mapping[str, ObservedRun], statistic: str, measure: Callable[[ObservedRun, int], pd.DataFrame]
+) -> pd.DataFrame:
+    clips = tqdm(runs.items(), desc="trying summaries", unit="clip", disable=None, leave=False)
+    tables = [measure(run, seed).assign(clip=name) for seed, (name, run) in enumerate(clips)]
+    return pd.concat(tables, ignore_index=True).assign(statistic=statistic)
+
+
+def _importance(layers: _Layers, patterns: Sequence[Pattern], clips: int, run: ObservedRun, seed: int) -> pd.DataFrame:
+    needed = layers.output_bytes * len(patterns)  # every candidate's output waits for the backward pass
+    if layers.first.query.is_cpu and needed > available_memory() // 4:
+        raise MemoryError(f"the backward pass needs more than {needed / 2**30:.1f} GiB")
+    with memory_limit():
+        table = estimate_importance(run, patterns, seed, passes=min(PASSES, -(-BACKWARD_PASSES // clips)))
+    if unreached := layers.numbers - set(table["layer"]):
+        raise NoGradient(f"no gradient reaches layer {min(unreached)}")
+    return table.rename(columns={IMPORTANCE: "error"}).drop(columns="module")
+
+
+@torch.no_grad()
+def _relative_times(call: AttentionCall, patterns: Sequence[Pattern]) -> dict[str, float]:
+    """Return the time of each pattern as a share of dense attention's: the median of interleaved rounds."""
+    functions = {pattern.name: partial(call.attend, pattern, slice(TIMED_HEADS)) for pattern in (GLOBAL, *patterns)}
+    clock = _thread_clock if call.query.is_cpu else None
+    times = timing.measure(functions, TIMED_ROUNDS, device=call.query.device, clock=clock)
+    return {name: round(phases[timing.TOTAL].ratio or 1.0, 3) for name, phases in times.items()}
+
+
+def _thread_clock(function: Callable[[], Any]) -> dict[str, float]:
+    """Return this thread's CPU time. It takes part in all of torch's work, and other processes do not count."""
+    start = time.thread_time()
+    function()
+    return {timing.TOTAL: time.thread_time() - start}
