@@ -15,7 +15,7 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.model.checkpoint import save
-from oasis.model.loading import load_model, packaged_routing
+from oasis.model.loading import load_model, select_routing
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
 from oasis.upscale import Tiling, upscale
@@ -63,8 +63,8 @@ class OasisPipeline:
         Args:
             source: A checkpoint folder, or the name of a built-in model such as "tiny" or "tiny-routed".
             torch_dtype: Precision of the network.
-            routing: A routing table or its routing.json. By default all heads are dense, except in "tiny-routed",
-                which has its own table.
+            routing: A routing table, its routing.json, or "none". By default all heads are dense, unless the model was
+                trained with a routing.
 
         Returns:
             The pipeline.
@@ -73,10 +73,8 @@ class OasisPipeline:
             UserError: If the checkpoint is invalid, or the routing table belongs to other weights.
             FileNotFoundError: If a file is missing.
         """
-        if source == "tiny-routed" and routing is None:
-            routing = packaged_routing("tiny-routed")
-        table = RoutingTable.load(Path(routing)) if isinstance(routing, str | Path) else routing
-        loaded = load_model(source, table)
+        table = select_routing(source, routing)
+        loaded = load_model(source, table, dense=True)
         if not loaded.trained:
             warnings.warn(f"{source}: these weights were not trained for super-resolution", stacklevel=2)
         return cls(loaded.model.to(torch_dtype), trained=loaded.trained, routing=table)

@@ -4,7 +4,6 @@ import importlib.resources
 import json
 import re
 import shutil
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,7 +21,7 @@ from oasis.model import loading
 from oasis.model.attention.masked import pattern_mask
 from oasis.model.checkpoint import LoadedWeights, save
 from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
-from oasis.model.loading import load_model
+from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, RoutingTable, decide, window
 from oasis.routing.heads import read_heads, share_of_specialised_heads
@@ -56,7 +55,7 @@ def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeig
         digits = load_model(name).weights_sha256
         assert digits.startswith(name.partition("@")[2]) and digits != tiny.weights_sha256
         table = loading.packaged_routing("tiny-routed@c6a45b96")
-        result = load_model(name.partition("@")[0], replace(table, weights_sha256=digits))
+        result = load_model(name.partition("@")[0], mark_as_trained(table, digits))
         assert result.weights_sha256 == digits and FRAME in result.model.dit.patterns[0]
 
 
@@ -95,8 +94,7 @@ def test_the_routed_model_was_trained_on_the_routing_of_the_dense_one() -> None:
     routed = load_model("tiny-routed")
     dense, routed_table = (RoutingTable.load(ASSETS / name / "routing.json") for name in TRAINED)
     assert (
-        routed_table == replace(dense, weights_sha256=routed.weights_sha256)
-        and routed.weights_sha256 != dense.weights_sha256
+        routed_table == mark_as_trained(dense, routed.weights_sha256) and routed.weights_sha256 != dense.weights_sha256
     )
     assert routed_table.rule["attention_flops_ratio"] <= 0.45
     assert [len(set(layer)) > 1 for layer in routed.model.dit.patterns].count(True) > 0

@@ -3,6 +3,7 @@
 import argparse
 import os
 from dataclasses import asdict
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import __version__, files
@@ -55,7 +56,8 @@ def add(commands: Commands) -> None:
         --backend {"|".join(BACKENDS)}  {BACKEND_HELP} (default: folded)
         --kernel-tile QxK   also count the padding to the tiles of a fused attention kernel, such as 64x64
         [either]
-        --routing FILE      routing.json of an OASIS model (default: all heads are dense)
+        --routing ROUTING   routing.json of an OASIS model, or none for dense attention (default: the routing that the
+                            model was trained with, if any)
         --rule RULE         instead of --routing, a rule that needs no measured heads: uniform:pattern=NAME or
                             random:seed=N,NAME=SHARE,...
     """)
@@ -123,7 +125,7 @@ def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") 
     print(cost.format_table(operations, itemsize=itemsize, per_layer=args.per_layer))
     print(f"\n{_explain_counts(args, config)}", *([latency] if latency else []), sep="\n\n")
     if args.csv:
-        name = args.routing.stem if args.routing else args.rule
+        name = Path(args.routing).stem if args.routing else args.rule
         subject = f"{args.model}/{name}" if name else args.model
         rows = cost.cost_rows(operations, subject=subject, case=args.size, itemsize=itemsize)
         settings = {"backend": args.backend, "dtype": args.dtype, "kernel_tile": args.kernel_tile, "tile": args.tile}
@@ -150,7 +152,7 @@ def _time_oasis(args: argparse.Namespace, size: "Size", table: RoutingTable | No
 
     device = choose_device(args.device)
     has_no_weights = args.model in PRESETS and args.model not in MODELS
-    model = load_model(f"random-{args.model}" if has_no_weights else args.model).model
+    model = load_model(f"random-{args.model}" if has_no_weights else args.model, dense=True).model
     if table is not None:
         model.dit.route(table)
     model.dit.backend = args.backend
@@ -161,20 +163,18 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
     """Return the routing table of --routing or --rule; without them, that of the model, if it has one."""
     import numpy as np
 
-    from oasis.model.loading import packaged_routing
+    from oasis.model.loading import select_routing
     from oasis.routing import decide
     from oasis.routing.rules import Choices
 
-    if args.routing:
-        table = RoutingTable.load(args.routing)
-        if table.model not in (config.name, f"random-{args.model}"):
+    if args.rule is None:
+        table = select_routing(args.model, args.routing)
+        if table and table.model not in (config.name, f"random-{args.model}"):
             raise UserError(
                 f"{args.routing}: the routing table is for model {table.model!r}, but --model is {config.name!r}; "
                 "pass the matching model"
             )
         return table
-    if args.rule is None:
-        return packaged_routing(args.model) if args.model == "tiny-routed" else None
     rule = decide.parse_rule(args.rule)
     if rule.name not in UNMEASURED_RULES:
         allowed = f"{' or '.join(UNMEASURED_RULES)}, or pass --routing FILE"
@@ -186,7 +186,7 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
 
 
 def _heading(args: argparse.Namespace, config: OasisConfig, table: RoutingTable | None) -> str:
-    routed = f"routed by {args.routing or args.rule or 'its own table'}" if table else "dense"
+    routed = f"routed by {args.routing or args.rule or 'the routing that it was trained with'}" if table else "dense"
     tiles = f"in tiles of {args.tile}" if args.tile else "one call of the network"
     size = f"LQ {args.size} (frames x height x width)"
     return f"{config.name}, {routed}; {size}, {tiles}; attention {args.backend}; {args.dtype}\n"

@@ -55,8 +55,8 @@ OPTIONS = f"""
                             - tiny, tiny-routed, random-tiny, random-wan-1.3b[-fast], or the folder of an OASIS model
                             - your own code as file.py:Name or package.module:Name (see --weights)
                             - a weights file that spandrel supports, a reduced-model folder, or DOVE's folder
-    --routing FILE          routing.json, which gives every attention head its pattern (default: none, all heads are
-                            dense; tiny-routed has its own)
+    --routing ROUTING       routing.json, which gives every attention head its pattern, or none for dense attention
+                            (default: the routing that the model was trained with, if any)
     --scale INT             output scale: the model's scale or a divisor of it, such as 2 (default: the model's scale,
                             usually 4)
     --key-frames            run the network on key frames only, and make the other frames from them; faster, but not
@@ -241,7 +241,6 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.key_frames import with_key_frames
     from oasis.networks.loader import kind_of
-    from oasis.routing import RoutingTable
     from oasis.runs.precision import disable_tf32
     from oasis.stack.capabilities import capabilities_of
     from oasis.upscale.network import load_network
@@ -252,8 +251,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     disable_tf32()
     if target_device == "cuda" and process is not None and process.world > 1:
         target_device = f"cuda:{process.rank % torch.cuda.device_count()}"
-    routing = RoutingTable.load(args.routing) if args.routing else None
-    loaded = load_network(model_spec(args, name), target_device, args.dtype, routing)
+    loaded = load_network(model_spec(args, name), target_device, args.dtype, args.routing)
     loaded = with_key_frames(loaded, _wants_key_frames(args))
     if process is None or process.is_first:
         print_assumed(getattr(loaded, "assumed", ()))
@@ -336,8 +334,9 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
     return f"{job.out}  {'; '.join(parts)}; {job.record}"
 
 
-def _describe_routing(table: Path | None, layers: list[str]) -> str:
+def _describe_routing(table: Path | str | None, layers: list[str]) -> str:
     """Describe the routing of a model for the summary line; `layers` are the patterns from its record."""
-    if table:
+    if isinstance(table, Path):
         return f"routed by {table}"
-    return "dense" if all(set(layer.split(", ")) == {"global"} for layer in layers) else "with its built-in routing"
+    is_dense = all(set(layer.split(", ")) == {"global"} for layer in layers)
+    return "dense" if is_dense else "with the routing that it was trained with"

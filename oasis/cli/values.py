@@ -137,6 +137,11 @@ def parse_numbers(text: str, maximum: float) -> tuple[float, ...]:
     raise UserError(f"{text!r} is invalid; expected comma-separated numbers from 0 to {maximum:g}")
 
 
+def parse_routing(text: str) -> Path | str:
+    """Return the path of a routing.json, or "none"."""
+    return text if text == "none" else existing_path(text)
+
+
 ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
     **dict.fromkeys(("IN", "PATH", "FILE", "FOLDER", "BASE", "FAST"), existing_path),
     **dict.fromkeys(("OUT", "WORK"), functools.partial(parse_output_path, folder=True)),
@@ -155,6 +160,7 @@ ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
     "NETWORK": parse_any_model,
     "NETWORKS": parse_network_names,
     "PATTERNS": parse_pattern_names,
+    "ROUTING": parse_routing,
     "RULE": check_rule,
 }
 """Converters by metavar in `Parser.add_usage`. Other metavars stay strings. N must be at least 1."""

@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import os
 from importlib import metadata
 from pathlib import Path
 from urllib.parse import urlparse
@@ -10,14 +11,19 @@ from urllib.request import url2pathname
 import torch
 
 from oasis.errors import UserError
-from oasis.files import weights_folder
+from oasis.files import existing_path, weights_folder
 from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, LoadedWeights, load, read_config
 from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
 
+NO_ROUTING = "none"
+"""The value of --routing that makes every head dense."""
 _ROUTED_MODEL = "tiny-routed"
+_TRAINED_MARK = "trained_with"
+_LEGACY_TRAINED_MARKS = ("The weights were trained with it", "which these weights were trained on")
+"""Earlier versions recorded only in the model card that a model was trained with its routing."""
 _SEED = 0
 _ASSETS = Path(__file__).parents[1] / "assets"
 
@@ -55,13 +61,14 @@ def route(model: Oasis, table: RoutingTable, weights_sha256: str | None) -> None
     model.dit.route(table)
 
 
-def load_model(source: str | Path, table: RoutingTable | None = None) -> LoadedWeights[Oasis]:
+def load_model(source: str | Path, table: RoutingTable | None = None, *, dense: bool = False) -> LoadedWeights[Oasis]:
     """Load an OASIS model for inference: in eval mode, without gradients, and with constants folded.
 
     Args:
         source: "tiny" (the bundled model), "tiny-routed" (fine-tuned with a routing, which it uses by default),
             "random-tiny" or "random-wan-1.3b[-fast]" (seeded random weights), or the folder of a checkpoint.
         table: A routing to apply. A table for a legacy "tiny" (see `LEGACY_MODELS`) loads those legacy weights.
+        dense: Leave "tiny-routed" without its routing.
 
     Returns:
         The model, the hash of its weights, and whether they are trained.
@@ -72,13 +79,49 @@ def load_model(source: str | Path, table: RoutingTable | None = None) -> LoadedW
     if table is not None and (legacy_name := f"{source}@{table.weights_sha256[:8]}") in LEGACY_MODELS:
         source = legacy_name
     loaded = _load_unrouted(source)
-    if table is None and str(source).partition("@")[0] == _ROUTED_MODEL:
+    if table is None and not dense and str(source).partition("@")[0] == _ROUTED_MODEL:
         table = packaged_routing(str(source))
     if table is not None:
         route(loaded.model, table, loaded.weights_sha256)
     loaded.model.eval().requires_grad_(False)
     loaded.model.fold_constants()
     return loaded
+
+
+def select_routing(source: str | Path, routing: RoutingTable | str | Path | None) -> RoutingTable | None:
+    """Return the routing with which a model runs, or None if it runs dense.
+
+    Args:
+        source: The name or path of any model.
+        routing: A table, its file, `NO_ROUTING`, or None for the routing that the model was trained with.
+
+    Raises:
+        UserError: If the file is not a routing.
+        FileNotFoundError: If it does not exist.
+    """
+    if routing is None:
+        return trained_routing(source)
+    if isinstance(routing, RoutingTable):
+        return routing
+    return None if routing == NO_ROUTING else RoutingTable.load(existing_path(Path(routing).expanduser()))
+
+
+def trained_routing(source: str | Path) -> RoutingTable | None:
+    """Return the routing that an OASIS model was trained with. A dense model may have a routing.json too."""
+    if source in (*MODELS, *LEGACY_MODELS):
+        return packaged_routing(str(source)) if str(source).partition("@")[0] == _ROUTED_MODEL else None
+    path, card, config = (Path(source, name) for name in ("routing.json", "README.md", CONFIG))
+    if not (os.path.isfile(path) and config.is_file()):
+        return None
+    table = RoutingTable.load(path)
+    text = card.read_text(encoding="utf-8", errors="replace") if card.is_file() else ""
+    is_marked = table.rule.get(_TRAINED_MARK) or any(mark in text for mark in _LEGACY_TRAINED_MARKS)
+    return table if is_marked and table.weights_sha256 == read_config(config)[0].weights_sha256 else None
+
+
+def mark_as_trained(table: RoutingTable, weights_sha256: str) -> RoutingTable:
+    """Return the routing.json of weights that were trained with a routing."""
+    return dataclasses.replace(table, weights_sha256=weights_sha256, rule={**table.rule, _TRAINED_MARK: True})
 
 
 def find_config(source: str | Path) -> OasisConfig | None:

@@ -12,7 +12,7 @@ from oasis import networks
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model import tensors
-from oasis.model.loading import load_model
+from oasis.model.loading import NO_ROUTING, load_model, select_routing, trained_routing
 from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.building import UserCode
@@ -29,6 +29,7 @@ from oasis.runs.arguments import check_arguments
 __all__ = ["Convention", "LoadedModel", "Model", "ModelSpec", "kind_of", "load"]
 
 Model: TypeAlias = str | Path | ModelSpec | LoadedModel | nn.Module | Callable[..., Any]
+Routing: TypeAlias = RoutingTable | str | Path
 
 
 def load(
@@ -37,7 +38,7 @@ def load(
     weights: str | Path | None = None,
     device: str | torch.device = "cpu",
     dtype: str | torch.dtype | None = None,
-    routing: RoutingTable | None = None,
+    routing: Routing | None = None,
     weights_key: str | None = None,
     name: str | None = None,
     key_frames: bool | None = None,
@@ -53,7 +54,7 @@ def load(
         weights: A checkpoint for a module or for a published architecture, or an ONNX file exported from it.
         device: Where the model runs.
         dtype: ``"float32"``, ``"bfloat16"`` or ``"float16"``. By default the model keeps its precision.
-        routing: A routing table for an OASIS model that is given by name or path.
+        routing: A routing table, its file, or ``"none"``, for an OASIS model that is given by name or path.
         weights_key: Selects one of several state dicts in the checkpoint.
         name: What messages and tables call user code. Defaults to the name of its class or function.
         key_frames: Run the network on key frames only, and make the other frames of a clip from them. By default only
@@ -98,7 +99,7 @@ def _dtype_name(dtype: str | torch.dtype) -> str:
 
 
 def _load_spec(
-    spec: ModelSpec, device: str | torch.device, dtype: str | None, routing: RoutingTable | None, name: str | None
+    spec: ModelSpec, device: str | torch.device, dtype: str | None, routing: Routing | None, name: str | None
 ) -> LoadedModel:
     kind = kind_of(spec.source)
     if routing is not None and kind != "oasis":
@@ -122,11 +123,30 @@ def _load_spec(
         loaded = LoadedModel(pipeline, pipeline.name, pipeline.weights_sha256)
     elif spec.weights is not None:
         loaded = _load_architecture(spec, Path(spec.weights))
+    elif kind == "oasis":
+        loaded = _load_oasis(spec.source, routing)
     else:
-        model, sha256, trained = load_model(spec.source, routing) if kind == "oasis" else networks.load(spec.source)
+        model, sha256, trained = networks.load(spec.source)
         loaded = LoadedModel(model, model.name, sha256, trained, assumed=getattr(model, "assumed", ()))
     loaded.model.to(device)
     return replace(loaded, spec=with_absolute_paths(spec))
+
+
+def _load_oasis(source: str, routing: Routing | None) -> LoadedModel:
+    """Load an OASIS model. Without a routing a folder stays dense, as the analyses of its heads need it."""
+    table = None if routing is None else select_routing(source, routing)
+    model, sha256, trained = load_model(source, table, dense=routing == NO_ROUTING)
+    path = Path(source, "routing.json")
+    warnings = []
+    if routing is None and path.is_file() and trained_routing(source):
+        warnings.append(f"warning: {model.name} was trained with a routing, but runs dense; that routing is {path}")
+    return LoadedModel(model, model.name, sha256, trained, assumed=tuple(warnings))
+
+
+def default_routing(model: Model) -> RoutingTable | None:
+    """Return the routing that a model was trained with, if it is an OASIS model that is given by name or path."""
+    source = model.source if isinstance(model, ModelSpec) else model
+    return trained_routing(source) if isinstance(source, str | Path) else None
 
 
 def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:

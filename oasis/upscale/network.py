@@ -9,7 +9,6 @@ from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loader import LoadedModel
-from oasis.routing import RoutingTable
 
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
@@ -18,10 +17,13 @@ LoadedNetwork: TypeAlias = LoadedModel | LoadedWeights
 
 
 def load_network(
-    name: loader.Model, device: str, dtype: str | None = None, routing: RoutingTable | None = None
+    name: loader.Model, device: str, dtype: str | None = None, routing: loader.Routing | None = None
 ) -> LoadedModel:
-    """Load anything that `oasis.networks.loader` takes. On CUDA, OASIS models, also reduced, default to bfloat16."""
-    loaded = loader.load(name, device=device, dtype=dtype, routing=routing)
+    """Load anything that `oasis.networks.loader` takes.
+
+    A model that was trained with a routing defaults to it. On CUDA, OASIS models, also reduced, default to bfloat16.
+    """
+    loaded = loader.load(name, device=device, dtype=dtype, routing=routing or loader.default_routing(name))
     is_named = not isinstance(name, LoadedModel)
     is_stored = is_named and loaded.spec and loader.kind_of(loaded.spec.source) in ("oasis", "reduced")
     if dtype is None and is_stored and (default := default_dtype(loaded.model, device)):

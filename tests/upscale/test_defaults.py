@@ -88,7 +88,7 @@ def test_the_command_reports_the_chosen_network(tmp_path: Path, capsys: pytest.C
     output = capsys.readouterr()
     assert output.err.splitlines()[0] == f"tiny-routed: {defaults.ADVICE}"
     assert "oasis fetch realesr-general-x4v3" in defaults.ADVICE
-    assert "built-in routing" in output.out
+    assert "trained with" in output.out
     assert main(["upscale", video_file, "--model", "bicubic"]) == 0
     first_output = out.read_bytes()
     assert main(["upscale", video_file]) == 0
