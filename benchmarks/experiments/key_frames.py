@@ -4,21 +4,22 @@
     python benchmarks/experiments/key_frames.py --gt VIDEOS --frames 100:133 --reduced runs/atlas/span-48/reduced
     python benchmarks/experiments/key_frames.py --lq VideoLQ --frames 17 --rounds 1 --reduced runs/real/reduced
 
-Run it on idle cores. Each folder must be in the result folder of a published single-image network's analysis. Ground
+Run it on idle cores, or with --cpu-time.
+
+Each folder must be in the result folder of a published single-image network's analysis. Ground
 truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
 from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
-models upscale the next part of it, so that they see each frame once.
+models upscale the next part of it, so that they see each frame once. The models take turns after every frame.
 
 Each clip's row replaces the stored one, and its worst tile is drawn into --work: the original, every frame, key frames
 and the ground truth, at three consecutive frames.
 """
 
 import argparse
-import itertools
 import json
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +46,7 @@ MAX_CLIPS, FEW_FRAMES = 30, 3
 SCORED = slice(3, None, 4)
 """The frames that are scored without ground truth; key frames fall on them least often."""
 REDUCED = ("every_frame", "key_frames")
+Clock = Callable[[], float]
 Outputs = dict[str, torch.Tensor]
 
 
@@ -63,27 +65,32 @@ def load_models(network: str, folder: Path, *, lossless: bool) -> dict[str, Netw
 
 
 def upscale_in_turns(
-    models: dict[str, Network], clip: Sample, rounds: int, *, is_unchanged: bool
+    models: dict[str, Network], clip: Sample, rounds: int, *, is_unchanged: bool, clock: Clock = time.perf_counter
 ) -> tuple[Outputs, Seconds, list[float]]:
     """Return the output of each model, its seconds per round for the whole clip, and the shares with key frames.
 
     If the reduced network `is_unchanged`, its output stands for the original's, which is timed on a few frames only.
     """
     for name, model in models.items():  # reduced models compile the sizes of their regions
+        model.capabilities.takes_crops()  # a trial on first use
         list(run(model, clip if rounds > 1 and name in REDUCED else clip.part(slice(1))))
     streams = {name: run(model, clip) for name, model in models.items()}
     frames, seconds = {name: list[Any]() for name in models}, {name: list[float]() for name in models}
-    for number, part in enumerate(clip.lq.tensor_split(rounds)):
+    for part in clip.lq.tensor_split(rounds):
         streams["key_frames"], frames["key_frames"] = run(models["key_frames"], clip), []
         parts = {
             "key_frames": clip.lq,
             "lossless": part[:FEW_FRAMES],
             "original": part[:FEW_FRAMES] if is_unchanged else part,
         }
-        for name in list(models)[:: -1 if number % 2 else 1]:
-            count, start = len(parts.get(name, part)), time.perf_counter()
-            frames[name] += itertools.islice(streams[name], count)
-            seconds[name].append((time.perf_counter() - start) * len(clip.lq) / count)
+        counts = {name: len(parts.get(name, part)) for name in models}
+        for name in models:
+            seconds[name].append(0.0)
+        turns = [(index / count, name) for name, count in counts.items() for index in range(count)]
+        for _, name in sorted(turns):
+            start = clock()
+            frames[name].append(next(streams[name]))
+            seconds[name][-1] += (clock() - start) * len(clip.lq) / counts[name]
     if is_unchanged:
         frames["original"] = frames["every_frame"]
     outputs = {name: torch.stack([frame for frame, _ in frames[name]]) for name in ("original", *REDUCED)}
@@ -91,13 +98,26 @@ def upscale_in_turns(
 
 
 def compare(
-    models: dict[str, Network], clip: Sample, rounds: int, image: Path, *, is_unchanged: bool
+    models: dict[str, Network],
+    clip: Sample,
+    rounds: int,
+    image: Path,
+    *,
+    is_unchanged: bool,
+    clock: Clock = time.perf_counter,
+    scored: bool = True,
 ) -> dict[str, Any]:
     """Return the row of one clip, and draw its worst tile."""
     rounds = min(rounds, len(clip.lq))
-    outputs, seconds, shares = upscale_in_turns(models, clip, rounds, is_unchanged=is_unchanged)
+    outputs, seconds, shares = upscale_in_turns(
+        models, clip, rounds, is_unchanged=is_unchanged or not scored, clock=clock
+    )
     row: dict[str, Any] = {"clip": clip.name, "frames": len(clip.lq), "size": "x".join(map(str, clip.lq.shape[2:]))}
     row |= {"computed": statistics.fmean(shares), "rounds": rounds}
+    row |= {f"{name}_seconds": statistics.fmean(times) for name, times in seconds.items()}
+    row |= {f"{name}_rounds": " ".join(f"{value:.4g}" for value in seconds[name]) for name in REDUCED}
+    if not scored:
+        return row
     for name, frames in outputs.items():
         scores = quality.scores(frames / 255, clip.gt, "cpu", lpips_frames=8)
         row |= {f"{name}_{metric}": scores.get(metric) for metric in ("psnr", "lpips")}
@@ -105,8 +125,6 @@ def compare(
             row[f"{name}_niqe"] = oasis.evaluate(frames[SCORED], metrics=["niqe@basicsr"])["mean"].item()
             row[f"{name}_distance"] = quality.lpips(frames[SCORED] / 255, outputs["original"][SCORED], "cpu")
         row |= {f"{name}_flicker": quality.flicker(frames / 255, clip)}
-    row |= {f"{name}_seconds": statistics.fmean(times) for name, times in seconds.items()}
-    row |= {f"{name}_rounds": " ".join(f"{value:.4g}" for value in seconds[name]) for name in REDUCED}
     if (transferred := torch.tensor(shares) < 1).any():
         row["sharpness"] = quality.sharpness_ratio(outputs["key_frames"][transferred], outputs["original"][transferred])
     found = tiles.compare_tiles(outputs["key_frames"], outputs["every_frame"], clip)
@@ -138,9 +156,14 @@ def main() -> None:
     parser.add_argument("--frames", type=frame_range, default="50", help="of each clip: [START:]STOP[:STEP]")
     parser.add_argument("--rounds", type=int, default=6, choices=range(1, 9), help="six give a confidence interval")
     parser.add_argument("--lossless", action="store_true", help="also time the original as one graph in OpenVINO")
+    parser.add_argument("--cpu-time", action="store_true", help="count the CPU time of one thread, on a busy machine")
+    parser.add_argument("--no-scores", action="store_true", help="only measure the time")
     parser.add_argument("--work", type=Path, default=Path("runs/key-frames"), help="folder for the images")
     parser.add_argument("--out", type=Path, default=STORED, help="the table to update")
     args = parser.parse_args()
+    if args.cpu_time:
+        torch.set_num_threads(1)
+    options = {"clock": time.process_time if args.cpu_time else time.perf_counter, "scored": not args.no_scores}
     args.work.mkdir(parents=True, exist_ok=True)
     for folder in args.reduced:
         network = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))["model"]
@@ -153,7 +176,9 @@ def main() -> None:
             row = {"network": network, "start": args.frames.start or 0, "step": args.frames.step or 1}
             image = args.work / f"{network}-{clip.name}-{row['step']}.png"
             models = load_models(network, folder, lossless=args.lossless)
-            row |= compare(models, clip.part(args.frames), args.rounds, image, is_unchanged=not recipe["steps"])
+            row |= compare(
+                models, clip.part(args.frames), args.rounds, image, is_unchanged=not recipe["steps"], **options
+            )
             table = pd.DataFrame([row | {"processor": processor_name("cpu"), "threads": torch.get_num_threads()}])
             print(table.round(4).to_csv(index=False), flush=True)
             if args.out.exists():

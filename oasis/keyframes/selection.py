@@ -18,6 +18,7 @@ from torch import Tensor
 from oasis.keyframes import covering
 from oasis.keyframes.amplification import Amplification
 from oasis.keyframes.artefacts import ArtefactDetector, drawn_degree, outlines
+from oasis.keyframes.backoff import KEY_SHARE, MATCHING_SHARE, Backoff
 from oasis.keyframes.cells import cell_means
 from oasis.keyframes.device import pick, plain_float32
 from oasis.keyframes.fences import Fences
@@ -43,8 +44,6 @@ CONTEXT, MIN_CONTEXT = 8, 32
 """LQ pixels that the network sees around a region, and at least in all."""
 MAX_FRAME_COST = 0.7
 """With `local`, regions that cost more than this share make a key frame: the transfer takes time too."""
-MATCHING_SHARE = 0.4
-"""Matching a frame takes this share of the settings' `overhead`, and transferring it takes the rest."""
 CALL_CELLS = 30
 """Calling the network on a region and blending it in takes as long as the overhead of so many cells."""
 REGION_OVERHEAD, REGION_SLOWDOWN = 3000, 1.3
@@ -88,28 +87,45 @@ def select(
         key_frame: Runs the network on a frame. It is asked for the key frame that was yielded last, and for the next
             one that is certain. Without it, the steps follow from the LQ frames alone.
     """
+    if len(numbers) < 3 or min(frames.shape[2:]) < MIN_SIDE:
+        yield from numbers
+        return
     yield numbers[0]
     bounds = group_bounds(len(numbers))
     ends = sorted({*bounds, *(min(first + 2, bounds[-1]) for first in bounds)})
     with plain_float32(frames.device):  # one read shows the black bars of all groups
         grey = grey_levels(pick(frames, (numbers[index] for index in ends)).float()).cpu()
 
-    def decide(first: int, last: int) -> tuple[list[Step], bool]:
+    def group(first: int, last: int, is_hard: bool) -> _Group:
         known = [first, last] if settings.local_gain and last in bounds else [first]
         keys = [key_frame(numbers[index]) for index in known] if key_frame else []
         with plain_float32(frames.device):
             area = active_area(grey[ends.index(first) : ends.index(last) + 1])
-            return _Group(frames, numbers[first : last + 1], area, settings, keys, is_hopeless).decide()
+            return _Group(frames, numbers[first : last + 1], area, settings, keys, is_hard)
 
+    backoff = Backoff(settings.overhead)
     is_hopeless = False
     for first, last in itertools.pairwise(bounds):
         steps: list[Step] = list(numbers[first + 1 : last + 1])
-        saves_time = False
-        # Where no time could be saved, one frame is tried before all are.
-        if len(steps) > 1 and min(frames.shape[2:]) >= MIN_SIDE and (not is_hopeless or decide(first, first + 2)[1]):
-            steps, saves_time = decide(first, last)
-        is_hopeless = not saves_time
+        if settings.backs_off and settings.local:
+            steps = _search_if_worthwhile(group, first, last, backoff) or steps
+            backoff.advance(len(steps))
+        elif not is_hopeless or group(first, first + 2, True).decide()[1]:  # one frame is tried before all are
+            steps, saves_time = group(first, last, is_hopeless).decide()
+            is_hopeless = not saves_time
         yield from steps
+
+
+def _search_if_worthwhile(
+    group: Callable[[int, int, bool], "_Group"], first: int, last: int, backoff: Backoff
+) -> list[Step] | None:
+    """Return the steps of a group, or None if it is not searched."""
+    if not backoff.may_search:
+        return None
+    is_hard = backoff.needs_trial
+    if is_hard and not backoff.passes_trial(group(first, first + 2, True).trial_cost()):
+        return None
+    return group(first, last, is_hard).search(backoff)
 
 
 class _Group:
@@ -150,7 +166,18 @@ class _Group:
         self.measured: dict[tuple[int, int, int], tuple[Match, Float[np.ndarray, "4 rows columns"]]] = {}
         self.matching_cost = MATCHING_SHARE * settings.overhead
         self.transfer_cost = settings.overhead - self.matching_cost
+        self.key_cost = KEY_SHARE * settings.overhead if settings.backs_off else 0.0
         self.tried = 0
+
+    def trial_cost(self) -> float:
+        """Return what the regions of the second frame cost if its neighbours are key frames."""
+        return self._local_regions((1, 0, 2))[0]
+
+    def search(self, backoff: Backoff) -> list[Step]:
+        """Return the steps after the first frame, and book what they save."""
+        cost, steps = self.cheapest_steps(0, len(self.numbers) - 1)
+        backoff.book(len(steps) - cost, len(self.numbers), self.tried)
+        return steps
 
     def decide(self) -> tuple[list[Step], bool]:
         """Return the steps after the first frame, and whether they save more time than it took to find them."""
@@ -179,7 +206,7 @@ class _Group:
             before, after = self.cheapest_steps(first, middle), self.cheapest_steps(middle, last)
             return before[0] + after[0], before[1] + after[1]
 
-        total = 1 + self.transfer_cost * len(inner)
+        total = 1 + self.key_cost + self.transfer_cost * len(inner)
         least_if_bisected = 2 + self.settings.overhead * (len(inner) - 1)
         steps = {}
         # The middle frame is the hardest, and often shows that the others need not be matched.
@@ -226,8 +253,11 @@ class _Group:
 
     def _measure(self, wanted: Sequence[tuple[int, int, int]]) -> None:
         """Match frames, each followed by its key frames, and read the energies in their cells."""
-        if not (wanted := [one for one in wanted if one not in self.measured]):
-            return
+        if wanted := [one for one in wanted if one not in self.measured]:
+            with plain_float32(self.finest.device):
+                self._measure_new(wanted)
+
+    def _measure_new(self, wanted: Sequence[tuple[int, int, int]]) -> None:
         matches, indices = self.matcher.match(wanted, self.noise), [index for index, _, _ in wanted]
         errors = torch.cat([match.error for match in matches])
         smooth = blur(errors)

@@ -21,6 +21,8 @@ class KeyFrameSettings:
             frame. It needs `local`. Folders without it keep their output.
         overhead: The time to match and transfer a frame, as a share of the network's time for a frame. With `local`, a
             frame is transferred only if that is estimated to save time.
+        backs_off: Whether the search for such frames pauses after it has lost time. It needs `local`. Folders without
+            it keep their output.
     """
 
     tolerance: float = 1.0
@@ -31,6 +33,7 @@ class KeyFrameSettings:
     local: bool = False
     local_gain: bool = False
     overhead: float = 0.0
+    backs_off: bool = False
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
@@ -38,5 +41,5 @@ class KeyFrameSettings:
                 raise TypeError(f"the {name} of key frames is {value!r}, not a finite number of at least 0")
 
 
-SELF_FITTING = KeyFrameSettings(adaptive=True, local=True, local_gain=True, overhead=0.1)
+SELF_FITTING = KeyFrameSettings(adaptive=True, local=True, local_gain=True, overhead=0.1, backs_off=True)
 """Settings for any network and video, which need no calibration. An analysis measures the `overhead`."""

@@ -69,13 +69,19 @@ class KeyFrameStream:
             number = step if isinstance(step, int) else step.number
             if frame is not None:
                 yield from [Output(frame, 0.0)] * (number - count)
-            output = Output(self.key_frame(step).output, 1.0) if isinstance(step, int) else self.transferred(step)
+            output = Output(self._computed(step).output, 1.0) if isinstance(step, int) else self.transferred(step)
             count, frame = number + 1, output.frame
             yield output
         if frame is not None:
             yield from [Output(frame, 0.0)] * (len(self.frames) - count)
 
     def key_frame(self, number: int) -> KeyFrame:
+        """Return a key frame in the memory layout that transfers need."""
+        key = self._computed(number)
+        key.output = key.output.contiguous()
+        return key
+
+    def _computed(self, number: int) -> KeyFrame:
         """Return a key frame. It is kept with the latest one before it, and with the next one after it."""
         if number not in self._keys:
             earlier = sorted(key for key in self._keys if key < number)
@@ -83,8 +89,8 @@ class KeyFrameStream:
             self._keys = {key: self._keys[key] for key in earlier[-1:] + later[:1]}
             output = self.network(number, None)
             with plain_float32(self.frames.device):
-                frame = self._new_frame().copy_(output.permute(1, 2, 0))
-                self._keys[number] = KeyFrame(self.frames[number, None].float(), frame.clamp_(-1, 1))
+                frame = output.float().clamp(-1, 1).permute(1, 2, 0)
+                self._keys[number] = KeyFrame(self.frames[number, None].float(), frame)
         return self._keys[number]
 
     def _new_frame(self) -> Float[Tensor, "y x 3"]:

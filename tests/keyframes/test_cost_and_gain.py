@@ -13,6 +13,7 @@ import torch.nn.functional as F
 from oasis import video
 from oasis.keyframes import flow, matching, overhead
 from oasis.keyframes.amplification import Amplification
+from oasis.keyframes.backoff import MATCHING_SHARE
 from oasis.keyframes.settings import SELF_FITTING
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import KeyFrame
@@ -58,13 +59,27 @@ def test_a_fast_network_gets_busy_frames_whole_and_easy_ones_are_still_transferr
     assert run(pan(17), overhead=0.8)[0].count(1) == 3
 
 
-def test_after_a_group_that_lost_time_only_one_frame_of_each_is_matched(monkeypatch):
+def test_format_6_matches_one_frame_of_each_group_after_one_that_lost_time(monkeypatch):
     matched, match = [], matching.Matcher.match
     monkeypatch.setattr(matching.Matcher, "match", lambda *call: matched.extend(call[1]) or match(*call))
-    run(pan(9, spots=2), overhead=1.5)
+    run(pan(9, spots=2), overhead=1.5, backs_off=False)
     first_group = len(matched)
-    run(pan(33, spots=2), overhead=1.5)
+    run(pan(33, spots=2), overhead=1.5, backs_off=False)
     assert first_group >= 7 and len(matched) == 2 * first_group + 3
+
+
+@pytest.mark.parametrize("share", [0.05, 0.15, 0.3, 0.8])
+def test_a_fruitless_search_takes_at_most_a_fiftieth_of_the_time(monkeypatch, share):
+    matched, match = [], matching.Matcher.match
+    monkeypatch.setattr(matching.Matcher, "match", lambda *call: matched.extend(call[1]) or match(*call))
+    assert run(pan(33, spots=60), overhead=share)[0] == [1] * 33
+    assert 0 < len(matched) * MATCHING_SHARE * share <= 33 / 50
+
+
+def test_the_search_resumes_when_the_video_calms_down():
+    gt = torch.cat([pan(8, spots=60), pan(33)[8:]])
+    shares, _ = run(gt, overhead=0.2)
+    assert set(shares[:17]) == {1} and shares[17:].count(1) == 2
 
 
 @pytest.mark.parametrize("flashes", [(), (4,), (2, 5, 6), (9, 10, 12, 15), range(1, 25, 2)])

@@ -70,7 +70,8 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
     rows = report.variants.query("variant == 'key frames'").set_index("selection")
     assert rows.loc["importance", "psnr_change"] > rows.loc["repeat", "psnr_change"] + 1 and "bicubic" in rows.index
     reduced = json.loads((tmp_path / "out/reduced/reduced.json").read_text())
-    assert reduced["format"] == 6 and 0 < reduced["key_frames"]["overhead"] < 0.5
+    assert reduced["format"] == 7 and reduced["key_frames"]["backs_off"]
+    assert 0 < reduced["key_frames"]["overhead"] < 0.5
     share, (ratio, _, _) = reduced["measured"]["key_frames"].values()
     assert share == pytest.approx(report.loss_by_frame.query("group == 'held-out'")["computed"].mean())
     assert share <= ratio < 0.7 and report.variants.iloc[-1]["within_tolerance"]

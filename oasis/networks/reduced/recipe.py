@@ -31,9 +31,10 @@ from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.reduced.steps import HALF_TYPES, STORED_AXES, Step, apply_stored_steps, has_kernels
 from oasis.networks.reduced.wrappers import Wrapped
 
-FORMAT = 6
+FORMAT = 7
 """Format 1 had no `folds` and no `runtime`, and its int8 was dynamic. Format 2 had no `key_frames`; those of
-format 3 were not `adaptive`, those of format 4 not `local`, and those of format 5 had no `local_gain` or `overhead`."""
+format 3 were not `adaptive`, those of format 4 not `local`, and those of format 5 had no `local_gain` or `overhead`.
+Those of format 6 did not back off."""
 RECIPE, WEIGHTS_FILE = "reduced.json", "model.safetensors"
 _MISFITS = (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError)
 
