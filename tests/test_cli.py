@@ -253,13 +253,13 @@ def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
 
 
-def test_profile_ends_with_the_findings_of_its_page_and_one_path(world, tmp_path, monkeypatch, capsys):
+def test_profile_ends_with_the_findings_of_its_page_and_its_path(world, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("oasis.report.charts.write_figures", lambda *_: [])
     assert main([*world(PROFILE), "--out", str(tmp_path / "run"), "--time"]) == 0
     output = capsys.readouterr().out
     answers = json.loads((tmp_path / "run" / "chapter.json").read_text())["answer"]
-    assert len(answers) == 3 and all(answer in " ".join(output.split()) for answer in answers)
-    assert output.count(str(tmp_path)) == 1 and str(tmp_path / "run" / "index.html") in output.splitlines()[-1]
+    assert len(answers) == 1 and all(answer in " ".join(output.split()) for answer in answers)
+    assert str(tmp_path / "run" / "index.html") in output.splitlines()[-1]
     record = json.loads((tmp_path / "run" / "run.json").read_text())
     counted = record["savings"]["routed_flops"] / record["savings"]["dense_flops"]
     saved = 1 - RoutingTable.load(tmp_path / "run" / "routing.json").ratio
@@ -346,9 +346,11 @@ def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monk
     out = tmp_path / "deep" / "run"
     assert main([*world(PROFILE), "--out", str(out), "--rule", "threshold:tau=0.5"]) == 0
     output = capsys.readouterr().out.splitlines()
-    assert [line[:1] for line in output[:3]] == ["G", "F", "W"] and output[3].startswith("attention FLOPs  ")
-    assert output[4:] == ["", f"Results: {out}"]  # without a page
+    assert [line.split()[0] for line in output[:4]] == ["model", "dense", "routed", "random"]
+    assert [line[:1] for line in output[-6:-3]] == ["G", "F", "W"] and output[-3].startswith("attention FLOPs  ")
+    assert output[-2:] == ["", f"Results: {out}"]  # without a page
     assert {path.name for path in out.iterdir()} == {
+        "explorer",
         "heads.csv",
         "looks.npz",
         "profiles.csv",

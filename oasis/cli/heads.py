@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import sys
 import textwrap
 import warnings
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
-from oasis.cli.models import add_model_options, model_text
+from oasis.cli.models import add_model_options, model_options, model_text
 from oasis.cli.options import (
     BACKEND_HELP,
     DATA_HELP,
@@ -34,6 +35,7 @@ from oasis.errors import UserError
 from oasis.files import records, tables
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
 from oasis.routing import RoutingTable
+from oasis.runs import allocator
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
 from oasis.studies import import_study
@@ -45,6 +47,7 @@ if TYPE_CHECKING:
 
     from oasis.routing.rules import Choices
 
+TEXT_WIDTH = 100
 COUNTED_PRESETS = "tiny|wan-1.3b|wan-1.3b-fast"
 """Presets whose cost can be counted from their configuration."""
 
@@ -70,9 +73,13 @@ def add(commands: Commands) -> None:
         --steps TIMESTEPS    also write density.csv, the attention density of each head in the format of SVOO and
                              SparseVideo, at these comma-separated timesteps, noisiest first
         --run-steps N        write density.csv for a sampling run of N steps, of which --steps lists a subset
-        --time               also time the dense and the routed model on one clip (always done for models other than
-                             OASIS)
+        --rounds INT=1       how often the dense and the routed model are timed on held-out frames; 0 skips that
+        --explorer-clip NAME  the clip that the head explorer shows (default: the one with most colour and motion)
+        --explorer-detail NUMBER=1  scales the number of stored attention weights, at most 0.5 MB per head at 1; 0
+                             leaves the explorer out
         [for experts]
+        --time               also count and time the dense and the routed forward pass on a profiled clip, for run.json
+                             (always done for models other than OASIS)
         --queries N=48       queries sampled per latent frame for density, entropy and distances
         --workers N={available_cpus()}        clips processed in parallel, for small models on a CPU
         --backend {"|".join(BACKENDS)}=folded  {BACKEND_HELP}
@@ -106,13 +113,16 @@ def add(commands: Commands) -> None:
 def _profile(args: argparse.Namespace) -> None:
     """Measure where each attention head attends, and route it to a local pattern.
 
-    Writes the statistics (heads.csv), a routing table (routing.json), figures and a report page (index.html).
+    Prints the time that the routing saves and how much it changes the output. Writes the statistics (heads.csv), the
+    routing (routing.json), and a page with an explorer of all heads (index.html).
     """
     print(f"measuring the heads of {args.model} on {args.data}", file=sys.stderr)  # before the slow imports
+    allocator.keep_freed_memory()  # as in `oasis bench`, and before torch makes its first tensor
     with ExitStack() as stack:
         render_ahead = args.data == "builtin" and args.workers > 1 and startup.is_fresh_process()
         rendered = stack.enter_context(startup.rendering_builtin_clips()) if render_ahead else dict
         table, out = _run_profile(args, rendered)
+    _print_answer(out)
     _print_routing(table)
     _print_findings(out)
 
@@ -133,6 +143,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
         crop=crop_size(args, "48x80", "192x320"),
         diffusers=diffusers_options(args),
         time=args.time or kind_of(args.model) != "oasis",
+        bench=_bench_command(args),
     )
     model = model_text(args).removeprefix(PREFIX)
     inputs = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
@@ -145,6 +156,23 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
         return profiling.profile(profile_request, out, pool, rendered), out
 
 
+def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:
+    """Return the command that scores the profiled model dense and routed, up to the path of the routing."""
+    options = []
+    for name, value in model_options(args).items():
+        flag = "--stateless" if name == "stateful" else f"--{name.replace('_', '-')}"
+        options += [flag] if isinstance(value, bool) else [flag, str(value)]
+    unrouted = ["--routing", "none"] if os.path.isfile(Path(args.model, "routing.json")) else []
+    dense = ["--method", f"dense={args.model}", *options, *unrouted]
+    return ("oasis", "bench", *dense, "--method", f"routed={args.model}", *options, "--routing")
+
+
+def _print_answer(out: Path) -> None:
+    from oasis.studies.profile.answer import read_answer
+
+    print(*read_answer(out).lines(TEXT_WIDTH), "", sep="\n")
+
+
 def _print_findings(out: Path) -> None:
     """Print the findings at the top of a run's page and where to open it; without a page, where the tables are."""
     from oasis.report.sections import SECTION_FILE, read_section
@@ -154,7 +182,7 @@ def _print_findings(out: Path) -> None:
         return
     section = read_section(out)
     untrained = [] if section.trained else ["UNTRAINED WEIGHTS: these numbers say nothing about a trained model."]
-    findings = [textwrap.fill(text, 100, break_on_hyphens=False) for text in (*untrained, *section.answer)]
+    findings = [textwrap.fill(text, TEXT_WIDTH, break_on_hyphens=False) for text in (*untrained, *section.answer)]
     print("", *findings, "", f"Open {out / 'index.html'} (heads.csv and routing.json are next to it)", sep="\n")
 
 

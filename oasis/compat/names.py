@@ -414,6 +414,7 @@ NAMES = {
     "report.qualitative": {"Box": "CropBox"},
     "report.sections": {
         "Chapter": "Section",
+        "Finding": "SectionFinding",
         "read_chapter": "read_section",
         "tell": "write_section",
         "write_chapter": "write_section",

@@ -14,6 +14,7 @@ from oasis.heads.adapters import (
 )
 from oasis.heads.calls import AttentionCall, Observer, change
 from oasis.heads.dit import OasisAdapter
+from oasis.heads.explorer import HeadExplorer
 from oasis.heads.table import HeadTable
 from oasis.heads.tokens import Tokens
 from oasis.heads.trace import AttentionTrace
@@ -27,6 +28,7 @@ __all__ = [
     "AttentionTrace",
     "DenseForward",
     "DiffusersOptions",
+    "HeadExplorer",
     "HeadTable",
     "ModelAdapter",
     "OasisAdapter",

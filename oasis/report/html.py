@@ -25,7 +25,7 @@ def render_template(template: str, escape: Callable[[object], str] | None = None
 @lru_cache
 def _template_environment(escape: Callable[[object], str] | None) -> Environment:
     environment = Environment(
-        loader=FileSystemLoader(TEMPLATES),
+        loader=FileSystemLoader([TEMPLATES, TEMPLATES.parents[1]]),  # other templates by their path in the package
         autoescape=escape is None,  # names come from files: escape, whatever the template's suffix
         finalize=escape and (lambda value: value if isinstance(value, Markup) else escape(value)),
         undefined=StrictUndefined,

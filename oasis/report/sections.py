@@ -46,7 +46,7 @@ _SENTENCES.filters["verdict"] = _interval_verdict
 
 
 @dataclass(frozen=True)
-class Finding:
+class SectionFinding:
     """A sentence with an effect size and its confidence interval, and the verdict on it."""
 
     text: str
@@ -69,7 +69,7 @@ class Section:
 
     title: str
     question: str
-    findings: Sequence[Finding]
+    findings: Sequence[SectionFinding]
     answer: Sequence[str] = ()
     terms: Mapping[str, str] = field(default_factory=dict)
     pictures: Sequence[Mapping[str, str]] = ()
@@ -91,16 +91,16 @@ def fill_paragraphs(template: str, values: Mapping[str, object]) -> list[str]:
     return [line for paragraph in paragraphs if (line := " ".join(paragraph.split()))]
 
 
-def fill_findings(template: str, values: Mapping[str, object]) -> list[Finding]:
+def fill_findings(template: str, values: Mapping[str, object]) -> list[SectionFinding]:
     """Return the findings of a template with paragraphs of the form "VERDICT: SENTENCE"."""
     parts = [paragraph.partition(": ") for paragraph in fill_paragraphs(template, values)]
-    return [Finding(text, cast(Verdict, verdict)) for verdict, _, text in parts]
+    return [SectionFinding(text, cast(Verdict, verdict)) for verdict, _, text in parts]
 
 
 def write_section(
     folder: Path,
     name: str,
-    findings: Iterable[Finding] = (),
+    findings: Iterable[SectionFinding] = (),
     figures: Mapping[str, charts.Drawing] | None = None,
     record: Mapping[str, Any] | None = None,
     *,
@@ -127,7 +127,7 @@ def write_section(
         trained: Whether the weights were trained. Defaults to `record["trained"]`.
         tables: Tables to write as CSV, by name. Empty ones are not written.
         digits: Significant digits in those tables.
-        **values: Variables for the templates.
+        **values: Variables for the templates. `page_template` names one that extends chapters.html.j2.
 
     Returns:
         The section that was written.
@@ -141,7 +141,7 @@ def write_section(
             path.unlink(missing_ok=True)  # left by a previous run
     texts = read_texts(name)
     answers = list[str]()
-    sentences = list[Finding]()
+    sentences = list[SectionFinding]()
     with charts.errors_as_warnings(f"{name}: some sentences"):
         answers += fill_paragraphs(texts.get("answer", ""), values)
         answers.extend(answer)
@@ -174,7 +174,7 @@ def write_section(
     with charts.errors_as_warnings(f"{name}: index.html"):
         content = json.dumps({"format": FORMAT, **asdict(section)}, indent=1, ensure_ascii=False, allow_nan=False)
         files.write_text(folder / SECTION_FILE, content + "\n")
-        _write_page(folder, section.title, {folder: section}, [folder])
+        _write_page(folder, section.title, {folder: section}, [folder], **values)
     return section
 
 
@@ -188,7 +188,7 @@ def read_section(folder: Path) -> Section:
 
     def parse(file: Field) -> Section:
         entries = file.record(("title", "question", "findings"), tuple(part.name for part in fields(Section)[3:]))
-        findings = [finding.as_dataclass(Finding) for finding in entries["findings"].items()]
+        findings = [finding.as_dataclass(SectionFinding) for finding in entries["findings"].items()]
         return Section(**{name: entry.value for name, entry in entries.items()} | {"findings": findings})
 
     return records.parse_file(folder / SECTION_FILE, parse, FORMAT)
@@ -213,7 +213,9 @@ def write_report(folder: Path, title: str, sections: Sequence[Path], opening: Se
     return _write_page(folder, title, contents, opening)
 
 
-def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], opening: Sequence[Path]) -> Path:
+def _write_page(
+    folder: Path, title: str, sections: Mapping[Path, Section], opening: Sequence[Path], /, **values: Any
+) -> Path:
     """Write index.html. Each section's anchor is the name of its folder, as in index.html#harm."""
     anchors = file_names(path.name for path in sections)
     parts = {
@@ -232,10 +234,8 @@ def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], open
     featured = parts[first[-1]] if answers and sections[first[-1]].pictures else None
     trained = all(section.trained for section in sections.values())
     summary = [(sentence, parts[path]) for path, sentence in answers]
-    page = render_template(
-        "chapters.html.j2", title=title, parts=list(parts.values()), trained=trained, answers=summary, featured=featured
-    )
-    files.write_text(folder / "index.html", page)
+    values.update(title=title, parts=list(parts.values()), trained=trained, answers=summary, featured=featured)
+    files.write_text(folder / "index.html", render_template(values.get("page_template", "chapters.html.j2"), **values))
     return folder / "index.html"
 
 

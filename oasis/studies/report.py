@@ -140,7 +140,11 @@ def _write_index(out: Path) -> Path:
         if candidates:
             summarised.append(max(candidates, key=lambda path: len(records[path].get("clips", ()))))
     names = dict.fromkeys([model_names[0], *(str(records[path]["model"]) for path in summarised if not of_model[path])])
-    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, summarised)
+    index = write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, summarised)
+    for path, record in records.items():
+        if record.keys() & {"explorer", "comparison"}:  # `write_report` gave this run of `oasis profile` a plain page
+            studies.import_study("profile", "page").write_page(path)
+    return index
 
 
 def _records_of_sections(folder: Path) -> dict[Path, Mapping[str, Any]]:

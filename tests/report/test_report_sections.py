@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 from messages import raises_about
 
 from oasis.report import sections
-from oasis.report.sections import Finding, Section
+from oasis.report.sections import Section, SectionFinding
 
 TEXTS = {
     "question": "Whether & why.",
@@ -36,7 +36,7 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def _write(folder: Path, name: str = "first", model: str = "tiny", **kwargs: Any) -> Section:
     folder.mkdir()
     (folder / "rows 1.csv").write_text("clip,value\n<i>,0.123456\nNA,3\n", encoding="utf-8")
-    findings = [Finding("rho 0.5 (0.2 to 0.7) <b>", "shown"), Finding("none", "not shown")]
+    findings = [SectionFinding("rho 0.5 (0.2 to 0.7) <b>", "shown"), SectionFinding("none", "not shown")]
     figure = Figure(figsize=(2, 1))
     figure.subplots().plot([0, 1])
     links = {"../other/index.html": "the heads"}
@@ -55,8 +55,8 @@ def test_a_section_is_read_back_as_it_was_written(tmp_path: Path) -> None:
 
 
 def test_a_failed_figure_or_sentence_does_not_affect_the_rest(tmp_path: Path) -> None:
-    def output() -> Iterator[Finding]:
-        yield Finding("first", "shown")
+    def output() -> Iterator[SectionFinding]:
+        yield SectionFinding("first", "shown")
         raise KeyError("second")
 
     (tmp_path / "rows 1.csv").write_text("clip,value\na,1\n", encoding="utf-8")

@@ -45,7 +45,7 @@ def test_the_findings_count_the_heads(make_run) -> None:
     rows.loc[(rows["layer"] == 1) & (rows["head"] == 1), "mass_mean"] = 0.6
     rows.to_csv(folder / "heads.csv", index=False)
     section = page.write_page(folder)
-    assert re.findall(r"\d+", section.findings[0].text)[:3] == ["1", "6", "2"]
+    assert re.findall(r"\d+", section.findings[1].text)[:3] == ["1", "6", "2"]
     body = (folder / "index.html").read_text(encoding="utf-8").split("<body>")[1]
     assert re.sub(r"<[^>]*>", "", body).lstrip().startswith("UNTRAINED WEIGHTS")
     means = pd.read_csv(folder / "means.csv").set_index(["layer", "head", "pattern"])
@@ -64,9 +64,10 @@ def test_the_headline_is_measured_and_does_not_depend_on_the_rule(make_run) -> N
     rows.to_csv(folder / "heads.csv", index=False)
     _json(folder / "routing.json", layers=["FFF", "FFF"])
     _json(folder / "run.json", attention_share=0.4)
-    headline, routing = page.write_page(folder).answer
-    assert re.findall(r"\d+", headline) == ["2", "6", "2", "90", "25"]  # two of six heads save 3/4 each
-    assert re.findall(r"\d+", routing) == ["75", "30", "6", "43"]
+    section = page.write_page(folder)
+    (headline,) = section.answer
+    assert re.findall(r"\d[\d.]*", headline) == ["2", "6", "2", "0.5", "90"]
+    assert re.findall(r"\d+", section.findings[0].text) == ["75", "30", "6", "43"]
 
 
 @pytest.mark.usefixtures("undrawn")

@@ -1,13 +1,18 @@
 """`oasis profile`: measure the attention heads of a model on clips, choose a routing, and write a report."""
 
+import contextlib
 import hashlib
+import itertools
 import json
+import math
+import os
+import shlex
 import sys
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -16,16 +21,15 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import torch
-from einops import rearrange
-from jaxtyping import Float, UInt8
-from PIL import Image
 from torch import Tensor
 from tqdm import tqdm
 
 import oasis
 from oasis import files, runs, video
 from oasis.data import builtin, clips
+from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
+from oasis.explorer import storage
 from oasis.heads import (
     DiffusersOptions,
     ModelAdapter,
@@ -37,6 +41,7 @@ from oasis.heads import (
     probe,
 )
 from oasis.heads.adapters import PATTERNS
+from oasis.heads.calls import CombinedObserver
 from oasis.heads.upscalers import UpscalerAdapter
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
@@ -45,8 +50,11 @@ from oasis.routing.heads import IMPORTANCE
 from oasis.routing.needs import Needs
 from oasis.routing.rules import Choices
 from oasis.studies.folders import replacing_results
-from oasis.studies.profile import page, savings
+from oasis.studies.profile import answer, comparison, page, savings
+from oasis.studies.profile.recording import MapRecorder, choose_clip
 from oasis.studies.profile.startup import RenderedClips
+from oasis.studies.profile.typical_heads import TypicalMaps
+from oasis.studies.profile.typical_heads import select_typical_heads as select_typical_heads
 from oasis.studies.report import Report, StudyRequest
 
 MAX_PARALLEL_WIDTH = 512
@@ -73,9 +81,13 @@ class ProfileRequest:
         device: Where the model runs.
         diffusers: How to run a diffusers model.
         command: The command line, for run.json.
-        time: Also run the dense and the routed model on one clip, and record their FLOPs and time.
+        time: Also count the FLOPs of the dense and the routed forward pass on one clip, and time it.
         statistic: The column of heads.csv that the rule minimises.
         importance: Add the column `importance` to heads.csv; implied if it is the `statistic`.
+        rounds: Timed rounds of the comparison of the dense and routed models on held-out frames; 0 skips it.
+        explorer_detail: Scales the number of attention weights that the head explorer stores; 0 leaves it out.
+        explorer_clip: The name of the explorer's clip; by default the one with the most colour and motion.
+        bench: The words of the command that scores a routing, up to the routing's path.
     """
 
     model: str = "tiny"
@@ -94,10 +106,17 @@ class ProfileRequest:
     time: bool = False
     statistic: str = "kl_mean"
     importance: bool = False
+    rounds: int = 0
+    explorer_detail: float = 0.0
+    explorer_clip: str | None = None
+    bench: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if self.statistic not in (allowed := (*decide.STATISTICS, IMPORTANCE)):
             raise UserError(f"--statistic is {self.statistic!r}, but must be one of: {', '.join(allowed)}")
+        for option, value in (("--rounds", self.rounds), ("--explorer-detail", self.explorer_detail)):
+            if not 0 <= value < math.inf:
+                raise UserError(f"{option} is {value}; pass a positive number, or 0 to turn it off")
 
     @property
     def needs_importance(self) -> bool:
@@ -153,9 +172,10 @@ def profile(
     """
     first, *others = _plans(request, pool, rendered)
     folders = [f"grid-{plan.grid}" + (f"+text{n}" if (n := plan.patterns[0].text) else "") for plan in others]
-    table = _write_profile(replace(first, other_grids=folders), out, pool)
+    grids = {str(first.grid): out} | {folder.removeprefix("grid-"): out / folder for folder in folders}
+    table = _write_profile(replace(first, other_grids=folders, grid_folders=grids), out, pool)
     for plan, folder in zip(others, folders, strict=True):
-        _write_profile(plan, out / folder, pool)
+        _write_profile(replace(plan, grid_folders=grids), out / folder, pool)
     return table
 
 
@@ -181,7 +201,8 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 class _Plan:
     """A validated request with its loaded model and clips (name, frames); `started` is when loading began.
 
-    `other_grids` are the subfolders for the layers on other token grids.
+    `other_grids` are the subfolders for the layers on other token grids, and `grid_folders` the folder of every grid.
+    `explored` is the clip of the head explorer.
     """
 
     request: ProfileRequest
@@ -192,7 +213,9 @@ class _Plan:
     rule: decide.Rule
     run_timesteps: Sequence[float]
     started: float
+    explored: LoadedClip
     other_grids: Sequence[str] = ()
+    grid_folders: Mapping[str, Path] = field(default_factory=dict)
 
     @property
     def settings_sha256(self) -> str:
@@ -231,7 +254,8 @@ def _plans(
         with adapter.at_timestep(timestep):  # raises if the model does not support it
             pass
     loaded_clips = _load_clips(request, pool, rendered())
-    cropped = [(clip.name, clips.crop_clip(clip, request.cut, adapter.description.clean).lq) for clip in loaded_clips]
+    selected = [clips.crop_clip(clip, request.cut, adapter.description.clean) for clip in loaded_clips]
+    cropped = [(clip.name, clip.lq) for clip in selected]
     parts = adapter.by_grid(cropped[0][1]) if every_grid and isinstance(adapter, UpscalerAdapter) else [adapter]
 
     def plan(part: ModelAdapter) -> _Plan:
@@ -245,6 +269,7 @@ def _plans(
             rule=_check_rule_is_feasible(rule, patterns, grid, part.description.shape),
             run_timesteps=run_timesteps,
             started=started,
+            explored=choose_clip(selected, request.explorer_clip),
         )
 
     return [plan(part) for part in parts]
@@ -268,43 +293,30 @@ def _load_clips(
 
 
 def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
-    adapter, grid = plan.adapter, plan.grid
-    # The attention maps use the most detailed token in the middle frame of one clip as their query.
+    adapter, request = plan.adapter, plan.request
     clip, frames = plan.clips[len(plan.clips) // 2]
-    backgrounds = adapter.background_images(frames)
-    query = (grid.t // 2, *_most_detailed_token(backgrounds[grid.t // 2], grid))
-    query_attention = probe.QueryAttention(adapter, grid, query)
+    typical_maps = TypicalMaps(adapter, clip, frames)
+    recorders = [_map_recorder(plan, adapter)] if request.explorer_detail else []
     with replacing_results(out, "profile") as folder:
-        head_tables = _measure_clips(plan, pool, {clip: query_attention})
-        if plan.request.needs_importance:
-            from oasis.redundancy.ranking.head_importance import with_importance
-
-            heads_with_importance = with_importance(head_tables.heads, adapter, plan.clips, plan.patterns)
-            head_tables = head_tables._replace(heads=heads_with_importance)
-        for name, rows in head_tables._asdict().items():
-            if len(rows):  # there is no text.csv without text tokens
-                files.write_csv(folder / f"{name}.csv", rows, 9)
+        observers = [(clip, typical_maps), *((plan.explored.name, recorder) for recorder in recorders)]
+        _write_tables(plan, folder, _measure_clips(plan, pool, observers))
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
         heads = decide.read_heads(folder / "heads.csv")
         heads_csv_sha256 = files.sha256(folder / "heads.csv")
-        table = decide.route_heads(
-            heads, plan.rule, heads_csv_sha256=heads_csv_sha256, statistic=plan.request.statistic
-        )
+        table = decide.route_heads(heads, plan.rule, heads_csv_sha256=heads_csv_sha256, statistic=request.statistic)
         table.save(folder / "routing.json")
-        typical = select_typical_heads(heads)
-        np.savez_compressed(
-            folder / "looks.npz",
-            clip=np.array(clip),
-            labels=np.array(list(typical)),
-            heads=np.array(list(typical.values())),
-            query=np.array(query_attention.query),
-            frames=np.stack([_enlarged_frame(frame, adapter.description.scale) for frame in backgrounds]),
-            attention=query_attention.maps(list(typical.values())),
-        )
-        if plan.request.steps:
-            densities.write(folder / "density.csv", _densities_of_run(plan, plan.request.steps, pool))
-        saved = savings.record_of_savings(adapter, frames, table, plan.request.device, timed=plan.request.time)
-        record = _run_record(plan, heads_csv_sha256) | saved
+        typical_maps.save(folder / "looks.npz", heads)
+        recordings = [recorder.finish() for recorder in recorders]
+        if request.steps:
+            recordings += _write_densities(plan, request.steps, folder, pool)
+        random = decide.route_heads(heads, decide.random_like(table, seed=0), heads_csv_sha256=heads_csv_sha256)
+        routings = {answer.ROUTED: table, answer.RANDOM: random}
+        results = savings.record_of_savings(adapter, frames, table, request.device, timed=request.time)
+        results |= _record_of_comparison(plan, routings, out)
+        if recordings:
+            storage.write_recordings(folder / storage.FOLDER, recordings)
+            results["explorer"] = {"clip": plan.explored.name, "detail": request.explorer_detail}
+        record = _run_record(plan, heads_csv_sha256, out) | results
         files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         with charts.errors_as_warnings("index.html"):
             page.write_page(folder)
@@ -313,16 +325,60 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     return table
 
 
-def _densities_of_run(
-    plan: _Plan, steps: Sequence[float], pool: ThreadPoolExecutor | None
-) -> Float[np.ndarray, "steps layers heads"]:
-    """Return the density of every head at every sampling step, from measurements at `steps`."""
-    measured = []
+def _write_tables(plan: _Plan, folder: Path, tables: probe.HeadTables) -> None:
+    if plan.request.needs_importance:
+        from oasis.redundancy.ranking.head_importance import with_importance
+
+        tables = tables._replace(heads=with_importance(tables.heads, plan.adapter, plan.clips, plan.patterns))
+    for name, rows in tables._asdict().items():
+        if len(rows):  # there is no text.csv without text tokens
+            files.write_csv(folder / f"{name}.csv", rows, 9)
+
+
+def _map_recorder(plan: _Plan, adapter: ModelAdapter) -> MapRecorder:
+    """Return the explorer's observer for the model of a plan, at the timestep of `adapter`."""
+    label = f"clip {plan.explored.name}"
+    if plan.request.steps:
+        label = f"timestep {adapter.description.timestep:g}, {label}"
+    if adapter.description.weights_sha256 != plan.adapter.description.weights_sha256:
+        label += " (another transformer than that of the statistics)"
+    return MapRecorder(adapter, plan.explored, plan.patterns, label, plan.request.explorer_detail)
+
+
+def _record_of_comparison(plan: _Plan, routings: Mapping[str, RoutingTable], out: Path) -> dict[str, Any]:
+    """Return the entries `bench` and `comparison` of run.json. A comparison that fails is skipped with a warning."""
+    request = plan.request
+    record: dict[str, Any] = {}
+    if request.bench:
+        best = answer.SUMMARIES if answer.SUMMARIES in routings else answer.ROUTED
+        record["bench"] = shlex.join([*request.bench, str(out / answer.FILES[best])])
+    if request.rounds:
+        tqdm.write("comparing the dense and the routed model", file=sys.stderr)
+        with charts.errors_as_warnings("the comparison with the dense model"):
+            clean = plan.adapter.description.clean
+            sample = comparison.find_sample(request.data, request.cut, plan.explored, clean=clean)
+            record["comparison"] = comparison.compare_routings(
+                plan.adapter, sample, routings, rounds=request.rounds, device=request.device
+            )
+    return record
+
+
+def _write_densities(
+    plan: _Plan, steps: Sequence[float], folder: Path, pool: ThreadPoolExecutor | None
+) -> list[storage.Recording]:
+    """Write density.csv from measurements at `steps`, and return the explorer's maps at some of them."""
+    others = [step for step in steps if plan.request.explorer_detail and step != plan.adapter.description.timestep]
+    explored = [others[index] for index in storage.spread(storage.MAX_RECORDINGS, len(others))] if others else []
+    measured, recordings = [], []
     for timestep in steps:
         with plan.adapter.at_timestep(timestep) as adapter:
-            heads = _measure_clips(replace(plan, adapter=adapter, patterns=plan.patterns[:1]), pool).heads
+            recorders = [_map_recorder(plan, adapter)] if timestep in explored else []
+            observers = [(plan.explored.name, recorder) for recorder in recorders]
+            heads = _measure_clips(replace(plan, adapter=adapter, patterns=plan.patterns[:1]), pool, observers).heads
+            recordings += [recorder.finish() for recorder in recorders]
         measured.append(densities.max_density(heads))
-    return densities.for_run(np.stack(measured), steps, plan.run_timesteps)
+    densities.write(folder / "density.csv", densities.for_run(np.stack(measured), steps, plan.run_timesteps))
+    return recordings
 
 
 def _check_rule_is_feasible(
@@ -336,71 +392,51 @@ def _check_rule_is_feasible(
 
 
 def _measure_clips(
-    plan: _Plan, pool: ThreadPoolExecutor | None, other_probes: Mapping[str, Observer] | None = None
+    plan: _Plan, pool: ThreadPoolExecutor | None, observers: Sequence[tuple[str, Observer]]
 ) -> probe.HeadTables:
+    """Return the statistics of all clips. Each of `observers` also sees the clip of its name."""
     adapter, layers = plan.adapter, len(plan.adapter.description.head_order)
     is_small = isinstance(adapter, OasisAdapter) and adapter.loaded.model.dit.config.dim <= MAX_PARALLEL_WIDTH
     shared_pool = pool if is_small and plan.request.device == "cpu" else None
-    with tqdm(total=len(plan.clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
+    beside = {clip: CombinedObserver([other for name, other in observers if name == clip]) for clip, _ in observers}
+    with _progress(len(plan.clips) * layers) as tick:
 
         def measure_clip(clip: tuple[str, Tensor]) -> probe.HeadTables:
             if shared_pool:
                 torch.set_num_threads(1)  # affects only this thread
             return probe.measure_heads(
-                adapter, [clip], plan.patterns, tick=bar.update, queries=plan.request.queries, beside=other_probes
+                adapter, [clip], plan.patterns, tick=tick, queries=plan.request.queries, beside=beside
             )
 
         tables_by_clip = list((shared_pool.map if shared_pool else map)(measure_clip, plan.clips))
     return probe.HeadTables(*(pd.concat(tables, ignore_index=True) for tables in zip(*tables_by_clip, strict=True)))
 
 
-def select_typical_heads(heads: pd.DataFrame) -> dict[str, tuple[int, int]]:
-    """Return (layer, head) of the most global, most intra-frame and most local head.
+@contextlib.contextmanager
+def _progress(layers: int) -> Iterator[Callable[[], None]]:
+    """Yield a function to call after each layer. A terminal shows a bar; a log gets a line for each quarter."""
+    counter, started = itertools.count(1), time.monotonic()
+    with tqdm(total=layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True, disable=None) as bar:
 
-    Heads are compared by relative KL, averaged over clips. The most local head has the lowest value for any window
-    pattern, and the most intra-frame head the lowest for the frame pattern. The most global head has the highest value
-    for its best pattern. No head is selected twice.
-    """
-    relative = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean().unstack("pattern")
-    columns_by_label = {
-        "most local": relative.columns[relative.columns != "frame"],
-        "most intra-frame": relative.columns[relative.columns == "frame"],
-    }
-    chosen: dict[str, tuple[int, int]] = {}
-    for label, columns in columns_by_label.items():
-        if len(columns) and len(relative):
-            chosen[label] = relative[columns].min(axis=1).idxmin()
-            relative = relative.drop(index=[chosen[label]])
-    if len(relative):
-        chosen["most global"] = relative.min(axis=1).idxmax()
-    labels = ("most global", "most intra-frame", "most local")
-    return {label: (int(chosen[label][0]), int(chosen[label][1])) for label in labels if label in chosen}
+        def tick() -> None:
+            bar.update()
+            done, seconds = next(counter), time.monotonic() - started
+            if bar.disable and seconds > 1 and 4 * done // layers > 4 * (done - 1) // layers:
+                tqdm.write(f"probing heads: {done / layers:.0%} after {seconds:.0f} s", file=sys.stderr)
+
+        yield tick
 
 
-def _most_detailed_token(frame: UInt8[Tensor, "3 h w"], grid: Grid) -> tuple[int, int]:
-    """Return the token (y, x) of a frame with the strongest detail, away from the border where the grid allows."""
-    grey = frame.float().mean(0)
-    detail = (grey - torch.nn.functional.avg_pool2d(grey[None], 3, 1, 1, count_include_pad=False)[0]).abs()
-    tokens = torch.nn.functional.adaptive_avg_pool2d(detail[None], (grid.h, grid.w))[0]
-    edge_h, edge_w = grid.h // 5, grid.w // 5
-    inner = tokens[edge_h : grid.h - edge_h, edge_w : grid.w - edge_w]
-    y, x = divmod(int(inner.argmax()), inner.shape[1])
-    return y + edge_h, x + edge_w
-
-
-def _enlarged_frame(frame: UInt8[Tensor, "3 h w"], scale: int) -> UInt8[np.ndarray, "y x 3"]:
-    image = Image.fromarray(rearrange(frame, "c h w -> h w c").numpy())
-    return np.asarray(image.resize((image.width * scale, image.height * scale), Image.Resampling.BICUBIC))
-
-
-def _run_record(plan: _Plan, heads_csv_sha256: str) -> dict[str, Any]:
+def _run_record(plan: _Plan, heads_csv_sha256: str, out: Path) -> dict[str, Any]:
     request, adapter = plan.request, plan.adapter
+    links = {grid: os.path.relpath(folder, out) for grid, folder in plan.grid_folders.items() if folder != out}
     return {
         "model": adapter.description.name,
         "weights_sha256": adapter.description.weights_sha256,
         "trained": adapter.description.trained,
         **adapter.description.record,
         **({"other grids": list(plan.other_grids)} if plan.other_grids else {}),
+        **({"folders of grids": links} if links else {}),
         "data": request.data,
         "clips": {name: list(frames.shape) for name, frames in plan.clips},
         "rule": str(plan.rule),

@@ -9,14 +9,17 @@ from matplotlib.colors import ListedColormap, Normalize
 from matplotlib.figure import Figure
 
 from oasis import files
+from oasis.explorer import storage
+from oasis.explorer.page import explorer_data, layer_group
 from oasis.report import charts
 from oasis.report.sections import Section, write_section
 from oasis.routing import RoutingTable
 from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
 from oasis.routing.needs import TAU, Needs
 from oasis.routing.pairs import routing_ratio
+from oasis.studies.profile.answer import BENCH_HINT, read_answer
 from oasis.studies.profile.attention_maps import draw_attention_maps
-from oasis.studies.profile.results import RUN_FILES, read_run, token_grid
+from oasis.studies.profile.results import RUN_FILES, ProfiledRun, read_run, token_grid
 
 MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "dist_t", "dist_xy"]
 HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer"}
@@ -54,6 +57,7 @@ def write_page(folder: Path) -> Section:
     counts = run.table.counts()
     measured = run.heads.fillna({"kl_rel": 0})  # undefined for a pattern that includes every token
     needs = Needs.of(measured)
+    explorer = _explorer(folder, run, measured)
     return write_section(
         folder,
         "profile",
@@ -61,13 +65,18 @@ def write_page(folder: Path) -> Section:
         digits=4,
         figures=figures,
         record=record,
+        page_template="studies/profile/profile.html.j2",
+        comparison=read_answer(folder),
+        bench_hint=BENCH_HINT,
+        explorer=explorer,
+        hidden_figures=["looks", "routing", *(f"kl-{name}" for name in patterns)] if explorer else [],
+        grids=run.record.get("folders of grids"),
         model=run.table.model,
         heads=sum(counts.values()),
         ratio=routing_ratio(run.table, grid),
         specialised=round(share_of_specialised_heads(run.heads) * sum(counts.values())),
         cost=needs.cost_of(run.table),
         local=needs.local_counts,
-        local_ratio=needs.choices.ratio(needs.needed),
         local_mass=float(needs.kept_by(needs.needed)[needs.needed > 0].mean()) if needs.needed.any() else None,
         tau=TAU,
         rule=run.table.rule.get("name"),
@@ -83,6 +92,16 @@ def write_page(folder: Path) -> Section:
         text=run.table.text,
         text_mass=None if run.text is None else run.text["text_mass"].mean(),
     )
+
+
+def _explorer(folder: Path, run: ProfiledRun, heads: pd.DataFrame) -> dict[str, Any] | None:
+    """Return the data of the head explorer, or None for a run without maps, whose page shows figures instead."""
+    if "explorer" in run.record:
+        with charts.errors_as_warnings("the head explorer"):
+            index = storage.read_index(folder / storage.FOLDER)
+            group = layer_group(heads, files.sha256(folder / "heads.csv"), table=run.table)
+            return explorer_data(run.table.model, [group], index, storage.FOLDER)
+    return None
 
 
 def mean_statistics(heads: pd.DataFrame, table: RoutingTable) -> pd.DataFrame:

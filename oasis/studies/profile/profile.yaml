@@ -9,23 +9,7 @@ answer: |
   {% else %}
   {{ local.values() | sum }} of {{ heads }} heads are local
   ({% for name, count in local.items() if count %}{{ count }} {{ name }}{{ "" if loop.last else ", " }}{% endfor %}):
-  {{ local_mass | form(".0%") }} of their attention mass lies inside their pattern, and restricting them saves
-  {{ (1 - local_ratio) | form(".0%") }} of the attention FLOPs.
-  {% endif %}
-
-
-  The routing chosen by the {{ rule }} rule saves {{ (1 - ratio) | form(".0%") }} of the attention FLOPs{% if attention_share is number %},
-  or {{ ((1 - ratio) * attention_share) | form(".0%") }} of all FLOPs before the decoder at this size{% endif %}.
-  {% if cost.chosen.any() %}
-  It restricts {{ (cost.chosen > 0).sum() }} heads, which lose {{ cost.lost[cost.chosen > 0].mean() | form(".0%") }} of their attention mass on average.
-  {% else %}
-  It restricts no head.
-  {% endif %}
-  {% if timed %}
-
-  On one clip, the routed forward pass{{ " (without the decoder)" if attention_share is number else "" }} executes
-  {{ (timed.routed_flops / timed.dense_flops) | form(".0%") }} of the dense FLOPs and takes {{ timed.time_ratio | form(".2f") }} times as long
-  (measured once on {{ timed.device }}). Its output changes by {{ timed.error | form(".1%") }} (relative L2 error).
+  their KL divergence to a cheaper pattern is below {{ tau }}, and {{ local_mass | form(".0%") }} of their attention mass lies inside it.
   {% endif %}
   {% if other_grids %}
 
@@ -36,6 +20,22 @@ answer: |
   In each forward pass, the tables have {{ left_out }}.
   {% endif %}
 findings: |
+  shown: The routing chosen by the {{ rule }} rule saves {{ (1 - ratio) | form(".0%") }} of the attention FLOPs{% if attention_share is number %},
+  or {{ ((1 - ratio) * attention_share) | form(".0%") }} of all FLOPs before the decoder at this size{% endif %}.
+  {% if cost.chosen.any() %}
+  It restricts {{ (cost.chosen > 0).sum() }} heads, which lose {{ cost.lost[cost.chosen > 0].mean() | form(".0%") }} of their attention mass on average.
+  {% else %}
+  It restricts no head.
+  {% endif %}
+  {% if timed %}
+
+  shown: On one profiled clip, the routing of the profiling run executed {{ (timed.routed_flops / timed.dense_flops) | form(".0%") }} of the dense
+  FLOPs{{ " before the decoder" if attention_share is number else "" }}, and changed that output by {{ timed.error | form(".1%") }} (relative L2 error).
+  {% if not comparison.rows %}
+  It took {{ timed.time_ratio | form(".2f") }} times as long (measured once on {{ timed.device }}).
+  {% endif %}
+  {% endif %}
+
   shown: In the dense model, {{ inside }} of {{ heads }} heads have more than half of their attention mass inside a local pattern.
   {{ specialised }} meet the weaker criterion of a relative KL below {{ threshold }}: they favour a pattern clearly more than uniform attention does.
 

@@ -1,0 +1,158 @@
+"""The data of the explorer's page: head statistics, and the routings of its slider. See templates/types.d.ts."""
+
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import matplotlib
+import numpy as np
+import pandas as pd
+from matplotlib.colors import to_hex
+
+from oasis.explorer import storage
+from oasis.report import charts
+from oasis.report.html import link_address, render_template
+from oasis.routing import RoutingTable, decide
+from oasis.routing.heads import IMPORTANCE
+from oasis.routing.needs import Needs
+from oasis.routing.rules import STATISTICS, Choices, Rule
+
+BUDGETS = tuple(percent / 100 for percent in range(5, 101, 5))
+GLOBAL_COLOR = "#c9ced6"
+STATISTICS_OF_PATTERN = {
+    "mass_mean": "mass inside",
+    "kl_mean": "KL to",
+    "kl_p50": "median KL to",
+    "kl_p95": "95th percentile of KL to",
+    "kl_rel": "relative KL to",
+    "out_err": "output change under",
+    IMPORTANCE: "importance under",
+}
+STATISTICS_OF_HEAD = {
+    "entropy_mean": "entropy",
+    "dist_t": "temporal distance",
+    "dist_xy": "spatial distance",
+    "self_mass": "mass on the query itself",
+    "density": "density",
+}
+
+
+def layer_group(
+    heads: pd.DataFrame,
+    heads_csv_sha256: str,
+    *,
+    name: str = "",
+    layers: Sequence[int] = (),
+    table: RoutingTable | None = None,
+) -> dict[str, Any]:
+    """Describe layers of one shape, which share a routing.
+
+    Args:
+        heads: Their rows, as read from heads.csv.
+        heads_csv_sha256: The hash of that file, which routings record.
+        name: Their name in the menu of token grids.
+        layers: Their numbers in the recordings, if those differ from the numbers in `heads`.
+        table: The routing at which the slider starts; by default that of the default rule.
+
+    Returns:
+        A `Group` of templates/types.d.ts.
+    """
+    statistic = table.probe.get("statistic") if table else None
+    if statistic not in (*STATISTICS, IMPORTANCE) or statistic not in heads:
+        statistic = "kl_mean"
+    choices, needs = Choices.of(heads, statistic, heads_csv_sha256), Needs.of(heads)
+    table = table or decide.route(choices, decide.default_rule(choices))
+    tables = _tables_of_slider(choices, table)
+    colors = [GLOBAL_COLOR, *map(to_hex, charts.palette(len(needs.names) - 1))]
+    return {
+        "name": name,
+        "layers": list(layers or range(len(table.layers))),
+        "heads": table.heads,
+        "patterns": [{"name": pattern, "color": color} for pattern, color in zip(needs.names, colors, strict=True)],
+        "statistics": _statistics(heads, needs),
+        "routings": [_routing(other, needs) for other in tables],
+        "initialRouting": tables.index(table),
+        "initialHead": _initial_head(heads, needs),
+    }
+
+
+def _tables_of_slider(choices: Choices, initial: RoutingTable) -> list[RoutingTable]:
+    """Return `initial` and the routings of all other feasible budgets, cheapest first."""
+    budgets = {max(ratio, choices.min_ratio) for ratio in BUDGETS}
+    if initial.rule.get("name") == "budget":
+        budgets -= {initial.rule.get("ratio")}
+    tables = [decide.route(choices, Rule(name="budget", parameters={"ratio": ratio})) for ratio in budgets]
+    return sorted([initial, *tables], key=lambda t: (choices.ratio(choices.indices_of(t)), t.rule.get("ratio", 0)))
+
+
+def _routing(table: RoutingTable, needs: Needs) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "routing.json")
+        table.save(path)
+        text = path.read_text(encoding="utf-8")
+    chosen, rule = needs.choices.indices_of(table), table.rule.get("name")
+    return {
+        "name": f"{100 * table.rule['ratio']:.4g}%" if rule == "budget" else f"{rule} rule",
+        "ratio": needs.choices.ratio(chosen),
+        "kept": float(needs.kept_by(chosen).mean()),
+        "patterns": chosen.ravel().tolist(),
+        "letters": "".join(table.layers),
+        "file": text,
+    }
+
+
+def _statistics(heads: pd.DataFrame, needs: Needs) -> list[dict[str, Any]]:
+    """Return every statistic of heads.csv as a mean over clips, with one value per head."""
+    names = dict(zip((pattern.name for pattern in needs.choices.patterns[1:]), needs.names[1:], strict=True))
+    sources = [
+        (f"{label} {name}", column, pattern)
+        for column, label in STATISTICS_OF_PATTERN.items()
+        for pattern, name in names.items()
+    ]
+    sources += [(label, column, next(iter(names))) for column, label in STATISTICS_OF_HEAD.items()]
+    means = heads.groupby(["pattern", "layer", "head"]).mean(numeric_only=True)
+    return [
+        {"name": name, "values": [float(f"{value:.4g}") for value in means.loc[pattern, column]]}
+        for name, column, pattern in sources
+        if column in heads
+    ]
+
+
+def _initial_head(heads: pd.DataFrame, needs: Needs) -> int:
+    """Return the most widely spread of the heads that need the cheapest pattern, because its map is easy to see."""
+    entropy = heads.groupby(["layer", "head"])["entropy_mean"].mean().to_numpy()
+    return int(np.lexsort((-entropy, needs.choices.cost[needs.needed].ravel()))[0])
+
+
+def explorer_data(
+    model: str, groups: Sequence[Mapping[str, Any]], index: Sequence[Mapping[str, Any]], folder: str
+) -> dict[str, Any]:
+    """Return the `explorer` variable of templates/explorer.html.j2.
+
+    Args:
+        model: The model's name.
+        groups: Results of `layer_group`.
+        index: The index of the recordings.
+        folder: The name of the folder beside the page that holds the heads.
+    """
+    return {
+        "model": model,
+        "groups": groups,
+        "recordings": index,
+        "folder": link_address(folder),
+        "levels": storage.LEVELS,
+        "levelsPerOctave": storage.LEVELS_PER_OCTAVE,
+        "thumbnailRadius": storage.THUMBNAIL_RADIUS,
+        "heatColors": _colors("inferno"),
+        "statisticColors": _colors("viridis"),
+    }
+
+
+def _colors(name: str) -> list[list[int]]:
+    return matplotlib.colormaps[name](np.arange(256), bytes=True)[:, :3].tolist()
+
+
+def standalone_page(data: Mapping[str, Any], summary: Sequence[str], embedded: Mapping[str, str]) -> str:
+    """Return a page with the lines of `summary` and the explorer; `embedded` heads need no file beside it."""
+    return render_template("explorer/templates/page.html.j2", explorer=data, summary=summary, embedded=embedded)

@@ -1,0 +1,197 @@
+"""Which attention rows the explorer stores, and in which format. templates/storage.js reads it.
+
+A page that was opened from disk cannot fetch files, but it can load scripts. Each head is therefore a script that
+passes one compressed string to the page.
+"""
+
+import base64
+import io
+import json
+import math
+import zlib
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from jaxtyping import Float, UInt8
+from PIL import Image
+
+from oasis import files
+from oasis.files import records
+from oasis.routing.grid import Grid
+
+FORMAT = 1
+FOLDER = "explorer"
+"""The subfolder of a profiling run that holds its maps."""
+INDEX_FILE = "maps.json"
+VALUES_PER_HEAD = 500_000
+"""Attention weights stored per head. Each takes at most one byte on disk."""
+LEVELS = 64
+LEVELS_PER_OCTAVE = 4
+"""Weights are stored as levels below the largest of their row, so within 9.1 %. The last level stands for zero."""
+MAX_QUERY_FRAMES = 9
+MIN_QUERIES_PER_FRAME = 12
+"""Keys are pooled rather than storing fewer queries than this."""
+MAX_RECORDINGS = 4
+"""How many timesteps or forward passes are recorded by default."""
+MAX_IMAGE_SIDE = 720
+THUMBNAIL_RADIUS = 8
+THUMBNAIL_OCTAVES = (-2, 7)
+"""The colour range of thumbnails, as powers of two times uniform attention."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Lattice:
+    """The stored queries (all combinations of `t`, `y` and `x`), and the side of the cells in which keys are pooled."""
+
+    t: list[int]
+    y: list[int]
+    x: list[int]
+    pool: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Placement:
+    """Which batch item of a layer is shown, and where its tokens lie in the clip.
+
+    Attributes:
+        item: The index along the batch axis, which may hold frames or windows.
+        frames: The clip frame behind each frame of tokens. It is empty if the position is unknown.
+        box: The top, left, height and width of the token grid, as fractions of a frame.
+        note: A sentence about this choice, for the reader.
+    """
+
+    item: int = 0
+    frames: Sequence[int] = ()
+    box: tuple[float, float, float, float] = (0, 0, 1, 1)
+    note: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class LayerMaps:
+    """The recorded attention of one layer.
+
+    Attributes:
+        module: The name of the attention module.
+        grid: The grid of the keys.
+        lattice: The stored queries, as positions on that grid.
+        placement: Where the grid lies in the clip.
+        outlines: By pattern, axis (t, y, x) and lattice position along it: the key positions inside the pattern.
+        thumbnails: For each head, the result of `encode_thumbnail`.
+        heads: For each head, the result of `encode_head`.
+    """
+
+    module: str
+    grid: Grid
+    lattice: Lattice
+    placement: Placement
+    outlines: dict[str, list[list[list[int]]]]
+    thumbnails: list[str]
+    heads: list[str]
+
+
+@dataclass(frozen=True)
+class Recording:
+    """The maps of one forward pass by layer, and the results of `encode_image` by frame number."""
+
+    label: str
+    layers: dict[int, LayerMaps] = field(default_factory=dict)
+    images: dict[int, str] = field(default_factory=dict)
+
+
+def choose_lattice(queries: Grid, keys: Grid, detail: float = 1.0) -> Lattice:
+    """Return the densest even lattice whose rows fit into `detail` times `VALUES_PER_HEAD`."""
+    frames = min(queries.t, MAX_QUERY_FRAMES) if queries.frame > 1 else queries.t
+    for pool in range(1, max(keys.h, keys.w) + 1):
+        cells = keys.t * math.ceil(keys.h / pool) * math.ceil(keys.w / pool)
+        per_frame = max(int(detail * VALUES_PER_HEAD / (frames * cells)), 1)
+        if per_frame >= min(MIN_QUERIES_PER_FRAME, queries.frame):
+            break
+    rows = max(round(math.sqrt(per_frame * queries.h / queries.w)), 1)
+    rows = min(rows, queries.h, per_frame)
+    columns = min(per_frame // rows, queries.w)
+    return Lattice(t=spread(frames, queries.t), y=spread(rows, queries.h), x=spread(columns, queries.w), pool=pool)
+
+
+def spread(count: int, length: int) -> list[int]:
+    """Return the centres of `count` equal parts of an axis, or all its positions if it has fewer."""
+    return sorted({(2 * part + 1) * length // (2 * count) for part in range(count)})
+
+
+def encode_head(weights: Float[np.ndarray, "queries cells"], masses: Float[np.ndarray, "queries sums"]) -> str:
+    """Compress the rows of one head.
+
+    Args:
+        weights: The mean attention weight of a key in each cell.
+        masses: The attention mass on each frame, and then inside each pattern. They are not rounded.
+
+    Returns:
+        Base64 of a zlib stream. It holds each query's largest weight and masses as float32, and then each query's
+        levels as differences from the previous cell, modulo `LEVELS`.
+    """
+    peaks = weights.max(axis=1, keepdims=True)
+    relative = np.maximum(weights / np.maximum(peaks, 1e-30), 1e-30)
+    levels = np.rint(-LEVELS_PER_OCTAVE * np.log2(relative)).clip(max=LEVELS - 1).astype(np.uint8)
+    differences = np.diff(levels, axis=1, prepend=np.uint8(0)) & (LEVELS - 1)
+    content = np.hstack([peaks, masses]).astype("<f4").tobytes() + differences.tobytes()
+    compressor = zlib.compressobj(strategy=zlib.Z_RLE)  # the rows have no repetitions worth searching for
+    return _base64(compressor.compress(content) + compressor.flush())
+
+
+def encode_thumbnail(relative: Float[np.ndarray, "panels y x"]) -> str:
+    """Return attention relative to uniform attention as base64 of one colour index per offset."""
+    low, high = THUMBNAIL_OCTAVES
+    octaves = np.log2(relative.clip(2.0**low, 2.0**high))
+    return _base64(np.rint(255 * (octaves - low) / (high - low)).astype(np.uint8).tobytes())
+
+
+def encode_image(frame: UInt8[np.ndarray, "h w 3"]) -> str:
+    """Return a frame as base64 of a JPEG. It is embedded, because a canvas with images from disk cannot be saved."""
+    image, buffer = Image.fromarray(frame), io.BytesIO()
+    image.thumbnail((MAX_IMAGE_SIDE, MAX_IMAGE_SIDE))
+    image.save(buffer, "JPEG", quality=90, subsampling=0)
+    return _base64(buffer.getvalue())
+
+
+def _base64(content: bytes) -> str:
+    return base64.b64encode(content).decode("ascii")
+
+
+def index_of(recordings: Sequence[Recording]) -> list[dict[str, Any]]:
+    """Return the recordings as JSON values, without the rows of their heads."""
+    index = [asdict(recording) for recording in recordings]
+    for recording in index:
+        for layer in recording["layers"].values():
+            del layer["heads"]
+            layer["outlines"] = list(layer["outlines"].items())  # their order is that of the masses
+    return index
+
+
+def encoded_heads(recordings: Sequence[Recording]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the compressed rows of every head."""
+    for number, recording in enumerate(recordings):
+        for layer, maps in recording.layers.items():
+            for head, encoded in enumerate(maps.heads):
+                yield f"pass{number}-layer{layer}-head{head}", encoded
+
+
+def write_recordings(folder: Path, recordings: Sequence[Recording]) -> None:
+    """Write one script per head and the index into a folder."""
+    folder.mkdir(parents=True, exist_ok=True)
+    for name, encoded in encoded_heads(recordings):
+        files.write_text(folder / f"{name}.js", f'document.currentScript.encodedHead = "{encoded}";\n')
+    files.write_text(folder / INDEX_FILE, json.dumps({"format": FORMAT, "recordings": index_of(recordings)}) + "\n")
+
+
+def read_index(folder: Path) -> list[dict[str, Any]]:
+    """Read the index that `write_recordings` wrote; raise `UserError` if it is invalid."""
+
+    def parse(file: records.Field) -> list[dict[str, Any]]:
+        recordings = file.record(("recordings",))["recordings"]
+        for recording in recordings.items():
+            recording.record(("label", "layers", "images"))
+        return recordings.value
+
+    return records.parse_file(folder / INDEX_FILE, parse, FORMAT)

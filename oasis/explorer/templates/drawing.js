@@ -1,0 +1,159 @@
+// Draw a scene on canvases, for the page and for the saved figure alike.
+
+const QUERY_COLOR = "#00e5ff";
+const MAX_ASPECT = 8;
+/** The lattice is not marked if its dots would hide the map. */
+const MAX_DOTS = 100;
+
+/**
+ * Return a frame's width divided by its height.
+ * @param {Scene} scene
+ */
+function aspectOf({ images: [image], maps: { grid } }) {
+  return image ? image.width / image.height : clamp(grid.w / grid.h, 1 / MAX_ASPECT, MAX_ASPECT);
+}
+
+/**
+ * Return the corner of the token grid, and the size of a token, on a frame of some size.
+ * @param {LayerMaps} maps
+ * @param {Pick<DOMRect, "width" | "height">} frame
+ */
+function geometryOf({ grid, placement }, frame) {
+  const [top, left, height, width] = placement.box;
+  return {
+    top: top * frame.height,
+    left: left * frame.width,
+    tokenHeight: (height * frame.height) / grid.h,
+    tokenWidth: (width * frame.width) / grid.w,
+  };
+}
+
+/**
+ * Return the heat map of one frame with a pixel per token. Over an image, low attention is translucent.
+ * @param {Scene} scene
+ * @param {number} t
+ */
+function heatMap(scene, t) {
+  const { view, maps, row, images } = scene;
+  const pixels = new ImageData(maps.grid.w, maps.grid.h);
+  for (let y = 0; y < maps.grid.h; y++) {
+    for (let x = 0; x < maps.grid.w; x++) {
+      const heat = SCALES[view.scale].heat(weightAt(scene, [t, y, x]) / (row.peak || 1));
+      const offset = 4 * (y * maps.grid.w + x);
+      pixels.data.set(data.heatColors[Math.round(255 * heat)], offset);
+      pixels.data[offset + 3] = view.image && images.length ? 255 * (0.35 + 0.9 * heat) : 255;
+    }
+  }
+  const canvas = newCanvas(maps.grid.w, maps.grid.h);
+  contextOf(canvas).putImageData(pixels, 0, 0);
+  return canvas;
+}
+
+/**
+ * @param {Scene} scene
+ * @param {Position} key
+ */
+function weightAt({ maps, row }, [t, y, x]) {
+  const { rows, columns } = cellsOf(maps);
+  const { pool } = maps.lattice;
+  return row.weights[(t * rows + Math.floor(y / pool)) * columns + Math.floor(x / pool)];
+}
+
+/**
+ * Draw one frame with its attention, the pattern's outline and the query.
+ * @param {HTMLCanvasElement} canvas
+ * @param {Scene} scene
+ * @param {number} t
+ */
+function drawFrame(canvas, scene, t) {
+  const { view, maps, images, outline } = scene;
+  const context = contextOf(canvas);
+  const { top, left, tokenHeight, tokenWidth } = geometryOf(maps, canvas);
+  if (view.image && images.length) context.drawImage(images[t], 0, 0, canvas.width, canvas.height);
+  context.imageSmoothingEnabled = false;
+  context.drawImage(heatMap(scene, t), left, top, maps.grid.w * tokenWidth, maps.grid.h * tokenHeight);
+
+  context.lineWidth = Math.max(Math.sqrt(canvas.width) / 10, 1.5);
+  const [frames, rows, columns] = outline.keys;
+  if (frames.includes(t)) {
+    const inset = context.lineWidth / 2;
+    context.strokeStyle = "#5dff8f";
+    context.strokeRect(
+      left + columns[0] * tokenWidth + inset,
+      top + rows[0] * tokenHeight + inset,
+      columns.length * tokenWidth - 2 * inset,
+      rows.length * tokenHeight - 2 * inset,
+    );
+  }
+  if (view.query[0] === t) {
+    const radius = clamp(0.9 * tokenWidth, 3 * context.lineWidth, 6 * context.lineWidth);
+    context.strokeStyle = QUERY_COLOR;
+    context.beginPath();
+    context.arc(...centreOf(maps, canvas, view.query), radius, 0, 2 * Math.PI);
+    context.stroke();
+  }
+}
+
+/**
+ * @param {LayerMaps} maps
+ * @param {HTMLCanvasElement} canvas
+ * @param {Position} token
+ * @returns {[x: number, y: number]}
+ */
+function centreOf(maps, canvas, [, y, x]) {
+  const { top, left, tokenHeight, tokenWidth } = geometryOf(maps, canvas);
+  return [left + (x + 0.5) * tokenWidth, top + (y + 0.5) * tokenHeight];
+}
+
+/**
+ * Mark the stored queries of a frame, and join the last click to the query that it snapped to.
+ * @param {HTMLCanvasElement} canvas
+ * @param {Scene} scene
+ * @param {number} t
+ */
+function drawLattice(canvas, { view, maps, clicked }, t) {
+  const context = contextOf(canvas);
+  const { lattice } = maps;
+  const side = context.lineWidth;
+  if (lattice.t.includes(t) && lattice.y.length * lattice.x.length <= MAX_DOTS) {
+    context.fillStyle = QUERY_COLOR;
+    for (const token of lattice.y.flatMap((y) => lattice.x.map((x) => [t, y, x]))) {
+      const [x, y] = centreOf(maps, canvas, token);
+      context.fillRect(x - side / 2, y - side / 2, side, side);
+    }
+  }
+  if (clicked?.[0] === t && view.query[0] === t) {
+    context.strokeStyle = QUERY_COLOR;
+    context.setLineDash([side, side]);
+    context.beginPath();
+    context.moveTo(...centreOf(maps, canvas, clicked));
+    context.lineTo(...centreOf(maps, canvas, view.query));
+    context.stroke();
+  }
+}
+
+/**
+ * Draw the colour scale with the weights at its ends and its middle.
+ * @param {HTMLCanvasElement} canvas
+ * @param {Scene} scene
+ * @param {string} textColor
+ */
+function drawColourBar(canvas, { view, row }, textColor) {
+  const step = 3;
+  Object.assign(canvas, { width: step * data.heatColors.length, height: 64 });
+  const context = contextOf(canvas);
+  data.heatColors.forEach((color, index) => {
+    context.fillStyle = `rgb(${color})`;
+    context.fillRect(step * index, 0, step, 24);
+  });
+  context.fillStyle = textColor;
+  context.font = "28px system-ui, sans-serif";
+  /** @type {CanvasTextAlign[]} */
+  const alignments = ["left", "center", "right"];
+  alignments.forEach((alignment, index) => {
+    const weight = formatWeight(row.peak * SCALES[view.scale].weight(index / 2));
+    context.textAlign = alignment;
+    context.fillText(alignment === "right" ? `${weight} per key` : weight, (canvas.width * index) / 2, 55);
+  });
+  return canvas;
+}

@@ -1,0 +1,141 @@
+// All heads at a glance, and the routing that the slider selects.
+
+/** @type {HTMLButtonElement[]} The button of each head, by its number. */
+let headButtons = [];
+
+/** @type {(view: View, name: string) => number[] | undefined} */
+const statisticOf = (view, name) => groupOf(view).statistics.find((statistic) => statistic.name === name)?.values;
+/** @param {number} value */
+const formatStatistic = (value) =>
+  value && Math.abs(value) < 0.01 ? value.toExponential(0) : String(Number(value.toPrecision(2)));
+
+/**
+ * Return a head's mean attention by offset from the query, in its own frame and in the others.
+ * @param {LayerMaps} maps
+ * @param {number} head
+ */
+function thumbnail({ grid, thumbnails }, head) {
+  const [height, width] = [grid.h, grid.w].map((side) => 2 * Math.min(data.thumbnailRadius, side - 1) + 1);
+  const heats = bytesOf(thumbnails[head]);
+  const panels = heats.length / (height * width);
+  const pixels = new ImageData(panels * (width + 1) - 1, height);
+  heats.forEach((heat, index) => {
+    const y = Math.floor(index / width) % height;
+    const x = Math.floor(index / (height * width)) * (width + 1) + (index % width);
+    const offset = 4 * (y * pixels.width + x);
+    pixels.data.set(data.heatColors[heat], offset);
+    pixels.data[offset + 3] = 255;
+  });
+  const canvas = newCanvas(pixels.width, height);
+  contextOf(canvas).putImageData(pixels, 0, 0);
+  return canvas;
+}
+
+/** @param {View} view */
+function createHeads(view) {
+  const group = groupOf(view);
+  headButtons = range(group.layers.length * group.heads).map((number) => {
+    const { layer, head } = headAt(group, number);
+    const button = element("button", thumbnail(mapsOf({ ...view, layer }), head), element("span"));
+    button.onclick = () => change({ layer, head });
+    return button;
+  });
+  const isVideo = mapsOf(view).grid.t > 1;
+  const panels = isVideo ? ", in the query's frame (left) and in the others (right)" : "";
+  byId("heads").style.setProperty("--heads", String(group.heads));
+  byId("heads").classList.toggle("single-frame", !isVideo);
+  byId("thumbnail-hint").textContent =
+    `Each map is a head's mean attention within ${data.thumbnailRadius} tokens of the query${panels}.`;
+}
+
+/**
+ * Return the numbers of the heads by layer, or by a statistic with the largest first.
+ * @param {View} view
+ */
+function headOrder(view) {
+  const values = statisticOf(view, view.sort);
+  return range(headButtons.length).sort((a, b) => (values ? values[b] - values[a] : a - b));
+}
+
+/** @param {View} view */
+function arrangeHeads(view) {
+  const { heads } = groupOf(view);
+  const isByLayer = view.sort === "layer";
+  const cells = isByLayer ? ["head", ...range(heads)].map((label) => element("span", String(label))) : [];
+  headOrder(view).forEach((number, rank) => {
+    if (rank % heads === 0) cells.push(element("span", isByLayer ? `layer ${rank / heads}` : `rank ${rank + 1}`));
+    cells.push(headButtons[number]);
+  });
+  byId("heads").replaceChildren(...cells);
+}
+
+/**
+ * Return the colour of each head, and the legend as pairs of text and colour.
+ * @param {View} view
+ */
+function headColors(view) {
+  const values = statisticOf(view, view.colour);
+  if (values) {
+    const [low, high] = [Math.min(...values), Math.max(...values)];
+    /** @param {number} value */
+    const color = (value) => `rgb(${data.statisticColors[Math.round((255 * (value - low)) / (high - low || 1))]})`;
+    const ticks = range(5).map((tick) => low + ((high - low) * tick) / 4);
+    return { colors: values.map(color), legend: ticks.map((value) => [formatStatistic(value), color(value)]) };
+  }
+  const { patterns } = groupOf(view);
+  const routing = routingOf(view);
+  const legend = patterns.flatMap(({ name, color }, pattern) => {
+    const count = routing.patterns.filter((chosen) => chosen === pattern).length;
+    return count ? [[`${routing.letters[routing.patterns.indexOf(pattern)]} ${name}: ${count}`, color]] : [];
+  });
+  return { colors: routing.patterns.map((pattern) => patterns[pattern].color), legend };
+}
+
+/**
+ * Mark each head with its pattern, and with its change from the routing at which the slider started.
+ * @param {View} view
+ */
+function labelHeads(view) {
+  const group = groupOf(view);
+  const routing = routingOf(view);
+  const initial = group.routings[group.initialRouting];
+  const isChanged = routing.patterns.map((pattern, number) => pattern !== initial.patterns[number]);
+  const values = statisticOf(view, view.colour) ?? statisticOf(view, view.sort);
+  const { colors, legend } = headColors(view);
+  headButtons.forEach((button, number) => {
+    const { layer, head } = headAt(group, number);
+    const lines = [(isChanged[number] ? `${initial.letters[number]}→` : "") + routing.letters[number]];
+    if (values) lines.push(formatStatistic(values[number]));
+    if (view.sort !== "layer") lines.push(`${layer}/${head}`);
+    button.children[1].textContent = lines.join("\n");
+    button.title = `layer ${layer}, head ${head}: ${group.patterns[routing.patterns[number]].name}`;
+    button.setAttribute("aria-label", button.title);
+    button.classList.toggle("changed", isChanged[number]);
+    paint(button, colors[number]);
+  });
+  byId("legend").replaceChildren(...legend.map(([text, color]) => paint(element("span", text), color)));
+
+  const cost = `uses ${formatMass(routing.ratio)} of the attention FLOPs, keeps ${formatMass(routing.kept)} of the mass.`;
+  const changes =
+    routing === initial ? "" : ` Heads changed from ${initial.name}: ${isChanged.filter(Boolean).length}.`;
+  byId("routing-summary").replaceChildren(element("b", routing.name), `: ${cost}${changes}`);
+}
+
+/** @param {View} view */
+function selectHead(view) {
+  headButtons.forEach((button, number) => {
+    const isSelected = number === headNumber(view);
+    button.setAttribute("aria-pressed", String(isSelected));
+    button.tabIndex = isSelected ? 0 : -1;
+  });
+}
+
+/**
+ * Scroll the list of heads, but not the page, to the selected one.
+ * @param {View} view
+ */
+function revealHead(view) {
+  const list = byId("heads").getBoundingClientRect();
+  const button = headButtons[headNumber(view)].getBoundingClientRect();
+  byId("heads").scrollBy(button.left - list.left - list.width / 2, button.top - list.top - list.height / 2);
+}

@@ -1,0 +1,90 @@
+// Types of the scripts in this folder, which share one scope. ../page.py and ../storage.py write the data.
+
+/** A token's frame, row and column. */
+type Position = number[];
+type Rgb = number[];
+
+interface ExplorerData {
+  model: string;
+  groups: Group[];
+  recordings: Recording[];
+  folder: string;
+  levels: number;
+  levelsPerOctave: number;
+  thumbnailRadius: number;
+  heatColors: Rgb[];
+  statisticColors: Rgb[];
+}
+
+/** Layers of one shape. Its heads are numbered layer by layer. */
+interface Group {
+  name: string;
+  layers: number[];
+  heads: number;
+  patterns: { name: string; color: string }[];
+  statistics: { name: string; values: number[] }[];
+  routings: Routing[];
+  initialRouting: number;
+  initialHead: number;
+}
+
+interface Routing {
+  name: string;
+  ratio: number;
+  kept: number;
+  patterns: number[];
+  letters: string;
+  file: string;
+}
+
+interface Recording {
+  label: string;
+  layers: Record<number, LayerMaps>;
+  images: Record<number, string>;
+}
+
+interface LayerMaps {
+  module: string;
+  grid: { t: number; h: number; w: number };
+  lattice: { t: number[]; y: number[]; x: number[]; pool: number };
+  placement: { frames: number[]; box: number[]; note: string };
+  outlines: [pattern: string, keysByAxisAndQuery: number[][][]][];
+  thumbnails: string[];
+}
+
+/** All that the reader has chosen. The address holds it. */
+interface View {
+  grid: number;
+  pass: number;
+  layer: number;
+  head: number;
+  query: Position;
+  budget: string;
+  sort: string;
+  colour: string;
+  outline: string;
+  scale: string;
+  image: boolean;
+}
+
+/** The attention of one query. `weights` has the mean weight of a key in each cell, frame by frame. */
+interface Row {
+  weights: Float32Array;
+  peak: number;
+  frameMasses: number[];
+  patternMasses: number[];
+}
+
+/** A view with all that is needed to draw it. */
+interface Scene {
+  view: View;
+  maps: LayerMaps;
+  row: Row;
+  images: HTMLImageElement[];
+  outline: { name: string; keys: number[][]; mass: number };
+  clicked?: Position;
+}
+
+interface HTMLScriptElement {
+  encodedHead?: string;
+}

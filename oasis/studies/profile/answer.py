@@ -1,0 +1,89 @@
+"""The answer of `oasis profile`, for the terminal and the page: what a routing saves and what it changes."""
+
+import textwrap
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from oasis import files
+from oasis.errors import UserError
+from oasis.files import records, tables
+from oasis.routing import RoutingTable
+from oasis.score.metrics.psnr import psnr_from_mse
+
+DENSE, ROUTED, RANDOM, SUMMARIES = "dense", "routed", "random", "summaries"
+LABELS = {
+    ROUTED: "routed",
+    RANDOM: "random routing, equal cost",
+    SUMMARIES: "routed with summary keys (our addition)",
+}
+FILES = {ROUTED: "routing.json", SUMMARIES: "routing-summaries.json"}
+COLUMNS = ("model", "attention FLOPs", "time", "speed-up", "PSNR to dense")
+BENCH_HINT = "Score it against ground truth (add --data FOLDER for your test sets):"
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A table whose first row is its header, notes on how it was measured, and the command that scores the routing."""
+
+    rows: Sequence[Sequence[str]] = ()
+    notes: Sequence[str] = ()
+    command: str = ""
+
+    def lines(self, width: int) -> list[str]:
+        """Return the answer as text; only the notes are wrapped."""
+        lines = list(tables.align_columns(self.rows, right=True)) if self.rows else []
+        lines += textwrap.wrap(" ".join(self.notes), width, break_on_hyphens=False)
+        return [*lines, "", BENCH_HINT, f"  {self.command}"] if self.command else lines
+
+
+def routing_hash(table: RoutingTable) -> str:
+    """Return a hash of the pattern of every head."""
+    return files.sha256_of_text(",".join(pattern.name for pattern in table.pattern_by_head.values()))
+
+
+def read_answer(folder: Path) -> Answer:
+    """Return the answer of a profiling run, without the measurements of a routing that was replaced since.
+
+    Raises:
+        UserError: If run.json or a routing is invalid.
+    """
+    record = records.parse_file(folder / "run.json", lambda file: file.value)
+    command = record.get("bench", "")
+    if "comparison" not in record:
+        return Answer(notes=["The routing was not compared with the dense model on held-out frames."], command=command)
+    try:
+        comparison = record["comparison"]
+        measured, notes = dict(comparison["routings"]), _notes(comparison, record["device"])
+        for name in [name for name in FILES if name in measured]:
+            path = folder / FILES[name]
+            if not path.is_file() or routing_hash(RoutingTable.load(path)) != measured[name]["patterns_sha256"]:
+                del measured[name]
+                notes.insert(0, f"{path.name} has changed; run `oasis profile` with its --rule to measure it.")
+        if ROUTED not in measured:
+            measured.pop(RANDOM, None)
+        seconds = comparison["dense_seconds"]
+        rows = [_row(LABELS[name], values, seconds) for name, values in measured.items()]
+        return Answer([COLUMNS, (DENSE, "100%", f"{seconds:.3g} s", "1.00x", "-"), *rows], notes, command)
+    except (KeyError, TypeError) as error:
+        raise UserError(f"{folder / 'run.json'}: invalid comparison ({error}). Run `oasis profile` again.") from error
+
+
+def _row(label: str, measured: Mapping[str, Any], dense_seconds: float) -> tuple[str, ...]:
+    ratio, mse = measured["time_ratio"], measured["mse"]
+    psnr = f"{psnr_from_mse(mse, data_range=1):.1f} dB" if mse else "identical"
+    flops = f"{measured['attention_flops_ratio']:.0%}"
+    return label, flops, f"{ratio * dense_seconds:.3g} s", f"{1 / ratio:.2f}x", psnr
+
+
+def _notes(comparison: Mapping[str, Any], device: str) -> list[str]:
+    frames = f"{comparison['frames']} ({'x'.join(map(str, comparison['size']))})"
+    source = f"Measured on frames that were not profiled: {frames}."
+    if not comparison["held_out"]:
+        source = (
+            f"NO HELD-OUT FRAMES: measured on the profiled frames of {frames}, which favours the routing. Pass longer "
+            "clips or fewer --frames."
+        )
+    rounds = "one run each" if comparison["rounds"] == 1 else f"median of {comparison['rounds']} rounds"
+    return [source, f"Time: {comparison['timed']} on {device}, {rounds}."]

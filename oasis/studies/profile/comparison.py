@@ -1,0 +1,138 @@
+"""Run the dense model and its routings on frames that were not profiled, and measure time and output change."""
+
+import statistics
+import warnings
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from einops import rearrange
+from jaxtyping import Float, UInt8
+from torch import Tensor
+
+from oasis import video
+from oasis.data import builtin, clips
+from oasis.heads import ModelAdapter, OasisAdapter
+from oasis.heads.dit import network_input
+from oasis.heads.upscalers import UpscalerAdapter
+from oasis.model.unshuffle import crop_clip
+from oasis.routing import RoutingTable
+from oasis.routing.pairs import routing_ratio
+from oasis.runs.precision import exact_float32
+from oasis.runs.timing.rounds import TOTAL, in_rounds, wall_clock
+from oasis.studies.profile.answer import DENSE, routing_hash
+
+BUILTIN_CLIPS = {"train": "chelsea-over-flower", "test": "astronaut-over-china"}
+"""For each split of the built-in clips, a clip of the other split."""
+UNUSED_SEED = 100
+MAX_SEARCHED_CLIPS = 8
+Pixels = Float[Tensor, "t 3 y x"]
+
+
+class Sample(NamedTuple):
+    """The frames on which routings are compared, and how to call them in a sentence."""
+
+    frames: UInt8[Tensor, "t 3 h w"]
+    description: str
+    held_out: bool = True
+
+
+def find_sample(data: str, cut: clips.ClipSelection, profiled: clips.LoadedClip, *, clean: bool) -> Sample:
+    """Return frames that were not profiled, or else the clip `profiled`.
+
+    Of a user's clips, these are the frames after the profiled ones. Much shorter clips would flatter a routing, so at
+    least half as many must be left.
+    """
+    if data in clips.BUILTIN:
+        return _builtin_sample(clips.BUILTIN[data], cut, clean)
+    with warnings.catch_warnings(action="ignore"):  # they were shown when the clips were first read
+        paths = clips.find_clips(Path(data))
+        for name in sorted(paths, key=lambda name: name != profiled.name)[:MAX_SEARCHED_CLIPS]:
+            rest = clips.read_clip(name, paths[name], 2 * cut.frames).lq[cut.frames :]
+            if 2 * len(rest) >= cut.frames:
+                span = f"frames {cut.frames} to {cut.frames + len(rest) - 1}" if len(rest) > 1 else "the next frame"
+                return Sample(clips.crop_centre(rest, cut, 1).clone(), f"{span} of {name}")
+    return Sample(profiled.lq, profiled.name, held_out=False)
+
+
+def _builtin_sample(split: builtin.Split | None, cut: clips.ClipSelection, clean: bool) -> Sample:
+    name = BUILTIN_CLIPS[split or "train"]
+    clip = builtin.render_clip(name, seed=None if split else UNUSED_SEED)
+    frames = video.frames_to_tensor(clip.hr if clean else clip.lq)
+    description = name if split else f"the photographs of {name} with new motion and degradation"
+    return Sample(clips.crop_centre(frames, cut, 1), description)
+
+
+@torch.no_grad()
+@exact_float32()
+def compare_routings(
+    adapter: ModelAdapter, sample: Sample, tables: Mapping[str, RoutingTable], *, rounds: int, device: str
+) -> dict[str, Any]:
+    """Run the whole model with each routing and without, in interleaved rounds.
+
+    Args:
+        adapter: The dense model, which profiling has warmed up.
+        sample: Its input.
+        tables: The routings by name.
+        rounds: How often each is timed.
+        device: Where the model runs.
+
+    Returns:
+        The entry `comparison` of run.json.
+    """
+    frames, clock = sample.frames, wall_clock(device)
+    decode = _decoder(adapter, frames)
+    outputs: dict[str, Pixels] = {}
+
+    def seconds_of(name: str) -> float:
+        forward = _forward(adapter, frames, tables.get(name))  # it may copy the weights, so only one exists at a time
+        return clock(lambda: outputs.update({name: decode(forward())}))[TOTAL]
+
+    # The dense model comes last, so that what remains of the warm-up never flatters a routing.
+    calls = {name: partial(seconds_of, name) for name in [*reversed(list(tables)), DENSE]}
+    times = list(islice(in_rounds(calls), rounds))
+    rows: dict[str, dict[str, Any]] = {}
+    for name, table in tables.items():
+        if not (mse := (outputs[name].double() - outputs[DENSE].double()).square().mean()).isfinite():
+            raise ValueError("the model's output contains NaN")
+        rows[name] = {
+            "patterns_sha256": routing_hash(table),
+            "attention_flops_ratio": routing_ratio(table, adapter.grid(frames)),
+            "time_ratio": statistics.median(seconds[name] / seconds[DENSE] for seconds in times),
+            "mse": float(mse),
+        }
+    return {
+        "frames": sample.description,
+        "held_out": sample.held_out,
+        "size": [len(frames), *frames.shape[2:]],
+        "timed": "whole model" if isinstance(adapter, OasisAdapter | UpscalerAdapter) else "one step and the decoder",
+        "rounds": rounds,
+        "dense_seconds": statistics.median(seconds[DENSE] for seconds in times),
+        "routings": rows,
+    }
+
+
+def _forward(adapter: ModelAdapter, frames: Tensor, table: RoutingTable | None) -> Callable[[], Tensor]:
+    if table is None and isinstance(adapter, UpscalerAdapter):  # a dense network does not pay for the hooks
+        device = next(adapter.network.parameters(), frames).device
+        return lambda: adapter.network(frames.to(device) / 255)
+    return adapter.routed(frames, table)
+
+
+def _decoder(adapter: ModelAdapter, frames: Tensor) -> Callable[[Tensor], Pixels]:
+    """Return the rest of the model after `adapter.routed`, if possible without the forward pass of `adapter.dense`."""
+    if isinstance(adapter, UpscalerAdapter):
+        return lambda pixels: pixels.clamp(0, 1)
+    if not isinstance(adapter, OasisAdapter):
+        return adapter.dense(frames).pixels
+    model = adapter.loaded.model
+    lq, size = network_input(model, frames), (len(frames), *frames.shape[2:])
+
+    def decode(latents: Tensor) -> Pixels:
+        clip = crop_clip(model.decode(latents, lq), size, model.config.scale).clamp(-1, 1)
+        return (rearrange(clip, "1 c t y x -> t c y x").float() + 1) / 2
+
+    return decode
