@@ -246,10 +246,10 @@ def test_an_interrupt_leaves_nothing(world, refused, monkeypatch, command):
 def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp_path, capsys):
     command = [*world(PROFILE), "--out", str(tmp_path / "run")]
     assert main(command) == 0
-    state = {path.name: path.read_bytes() for path in (tmp_path / "run").iterdir()}
+    state = {path.name: path.read_bytes() for path in (tmp_path / "run").rglob("*.*")}
     monkeypatch.setattr(profiling.decide, "route_heads", lambda *_, **__: (_ for _ in ()).throw(ValueError("no")))
     assert main([*command, "--frames", "1"]) == 2
-    assert {path.name: path.read_bytes() for path in (tmp_path / "run").iterdir()} == state
+    assert {path.name: path.read_bytes() for path in (tmp_path / "run").rglob("*.*")} == state
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
 
 
@@ -285,7 +285,7 @@ def test_one_frame_of_one_pixel_works(world, no_page, tmp_path, capsys):
         assert main(["upscale", *world("@dot.mkv --model @model"), str(tmp_path / name)]) == 0
         assert video.read_clip(tmp_path / name).frames.shape == (1, 3, 4, 4)
     output = capsys.readouterr().out.splitlines()
-    assert output[0].startswith("G  global") and output[3].startswith("attention FLOPs  1.0000 ")
+    assert output[2].endswith("identical") and any(line.startswith("attention FLOPs  1.0000 ") for line in output)
 
 
 def test_upscale_dense_and_routed(world, tmp_path, capsys):

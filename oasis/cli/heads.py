@@ -1,20 +1,16 @@
-"""The commands `profile`, `route`, `plot` and `describe`."""
+"""The commands `profile`, `plot` and `describe`."""
 
 import argparse
-import json
 import os
 import sys
 import textwrap
-import warnings
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
-from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oasis import files
+from oasis.cli import route
 from oasis.cli.models import add_model_options, model_options, model_text
 from oasis.cli.options import (
     BACKEND_HELP,
@@ -24,7 +20,6 @@ from oasis.cli.options import (
     PATTERNS_HELP,
     Commands,
     add_command,
-    check_result_file,
     check_result_folder,
     crop_size,
     dataclass_from_arguments,
@@ -32,7 +27,7 @@ from oasis.cli.options import (
     model_name,
 )
 from oasis.errors import UserError
-from oasis.files import records, tables
+from oasis.files import tables
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
 from oasis.routing import RoutingTable
 from oasis.runs import allocator
@@ -41,11 +36,6 @@ from oasis.runs.limits import available_cpus
 from oasis.studies import import_study
 from oasis.studies.folders import check_folder_command, command_of
 from oasis.studies.profile import startup
-
-if TYPE_CHECKING:
-    import pandas as pd
-
-    from oasis.routing.rules import Choices
 
 TEXT_WIDTH = 100
 COUNTED_PRESETS = "tiny|wan-1.3b|wan-1.3b-fast"
@@ -70,6 +60,8 @@ def add(commands: Commands) -> None:
         --statistic NAME=kl_mean  loss that the rule minimises, as for `oasis route`; importance implies --importance
         --importance         add the column importance to heads.csv: the output error of restricting each head,
                              estimated from gradients
+        --summaries          also write routing-summaries.json, in which local heads see cluster means of all other
+                             keys; chosen by importance (not in the OASIS paper)
         --steps TIMESTEPS    also write density.csv, the attention density of each head in the format of SVOO and
                              SparseVideo, at these comma-separated timesteps, noisiest first
         --run-steps N        write density.csv for a sampling run of N steps, of which --steps lists a subset
@@ -87,22 +79,7 @@ def add(commands: Commands) -> None:
         {DIFFUSERS_OPTIONS}
     """)
     add_model_options(profile)
-    add_command(commands, _route).add_usage("""
-        heads_csv FILE      heads.csv written by `oasis profile` or `oasis harm`
-        --rule RULE|all     how to assign a pattern to each head (default: as for `oasis profile`); `all` compares the
-                            rules at equal cost and writes nothing; otherwise one of: RULES
-        --out OUT.json      output file (default: routing.json next to FILE)
-        --statistic NAME    loss to minimise: kl_mean (default), kl_p50, kl_p95, kl_rel, out_err, or importance (output
-                            error estimated from gradients; needs `oasis profile --importance`); with --harms:
-                            latent_mse (default), latent_mse_rel, pixel_mse or psnr_y_loss
-        [using the files of `oasis harm`]
-        --harms FILE        harms.csv: minimise the output error measured by ablation
-        --changes FILE      changes.csv: minimise the change of what heads add to the residual stream
-        --latency FILE      latency.csv: count cost in seconds instead of FLOPs
-        [for inference engines]
-        --dense-layers INT  also write dense_layers.json: this many layers to keep dense, namely those that lose most
-                            when all their heads are restricted
-    """)
+    route.add(commands)
     add_command(commands, _plot).add_usage("""
         folder PATH   a heads.csv, or a folder written by `oasis profile`, `harm`, `frontier` or `study`
         --out PLACE   figure to write for a heads.csv: .png, .svg or .pdf (default: its name with .png)
@@ -123,7 +100,12 @@ def _profile(args: argparse.Namespace) -> None:
         rendered = stack.enter_context(startup.rendering_builtin_clips()) if render_ahead else dict
         table, out = _run_profile(args, rendered)
     _print_answer(out)
-    _print_routing(table)
+    route.print_routing(table)
+    if args.summaries:
+        from oasis.routing.candidates import ROUTING_FILE
+
+        print(f"\n{ROUTING_FILE}:")
+        route.print_routing(RoutingTable.load(out / ROUTING_FILE))
     _print_findings(out)
 
 
@@ -186,105 +168,6 @@ def _print_findings(out: Path) -> None:
     print("", *findings, "", f"Open {out / 'index.html'} (heads.csv and routing.json are next to it)", sep="\n")
 
 
-def _route(args: argparse.Namespace) -> None:
-    """Assign a pattern to each head from measured statistics.
-
-    Reads heads.csv, writes routing.json, and prints the attention mass that each restricted head loses. The default
-    rule meets a FLOP budget at any loss; threshold:tau=0.5 restricts only heads that are already local.
-    """
-    from oasis.routing.heads import path_for_shape, read_heads_by_shape
-
-    by_shape, out = read_heads_by_shape(args.heads_csv), args.out or args.heads_csv.with_name("routing.json")
-    for index, (shape, heads) in enumerate(by_shape.items()):
-        if len(by_shape) > 1:
-            print(f"\nThe layers with {shape}, numbered from 0:")
-        _route_layers(args, heads, partial(path_for_shape, shape=shape) if index else Path, out)
-
-
-def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Callable[[Path], Path], out: Path) -> None:
-    """Route layers of one shape; `rename` gives their files a name of their own."""
-    from oasis.routing import decide
-    from oasis.routing.needs import Needs
-
-    statistic = _statistic_of_arguments(args)
-    if args.rule == "all":
-        _compare_rules(args, heads, statistic)
-        return
-    out = check_result_file(rename(out), RoutingTable.load)
-    dense_layers = rename(out.with_name("dense_layers.json"))
-    if args.dense_layers:
-        check_result_file(
-            dense_layers, lambda path: records.parse_file(path, lambda file: file.record(("dense_layers",)))
-        )
-    rule = decide.parse_rule(args.rule) if args.rule else None
-    choices = _choices_of_arguments(args, heads, statistic)
-    table = decide.route(choices, rule or decide.default_rule(choices))
-    dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
-    _report_replaced_routing(out, table)
-    table.save(out)
-    _print_routing(table)
-    if args.latency:
-        print(f"attention time   {table.rule['attention_seconds_ratio']:.4f} of dense")
-    print("model FLOPs      count them with `oasis flops --routing` (OASIS) or oasis.adapters.measure_savings")
-    print(f"total {statistic}  {decide.total_loss(choices, table):.6g}")
-    cost = Needs.of(heads).cost_of(table)
-    print(*cost.lines_by_layer(), *cost.sentences(), out, sep="\n")
-    if dense:
-        files.write_text(dense_layers, json.dumps({"dense_layers": dense}) + "\n")
-        print(dense_layers)
-    if cost.warning:
-        warnings.warn(cost.warning, stacklevel=1)
-
-
-def _statistic_of_arguments(args: argparse.Namespace) -> str:
-    """Return the name of the loss to minimise, after checking that the given files provide it."""
-    from oasis.routing import decide
-    from oasis.routing.heads import IMPORTANCE
-
-    if args.harms and args.changes:
-        raise UserError("--harms and --changes cannot be combined; pass one of them")
-    allowed: tuple[str, ...] = (*decide.STATISTICS, IMPORTANCE)
-    if args.harms or args.changes:
-        allowed = decide.HARM_STATISTICS if args.harms else ("write_change",)
-    statistic = args.statistic or allowed[0]
-    if statistic not in allowed:
-        raise UserError(f"--statistic is {statistic!r}; allowed: {', '.join(allowed)}")
-    return statistic
-
-
-def _compare_rules(args: argparse.Namespace, heads: "pd.DataFrame", statistic: str) -> None:
-    from oasis.routing import decide
-
-    if args.out or args.harms or args.changes or args.latency:
-        raise UserError(
-            "--out, --harms, --changes and --latency do not apply to --rule all, which only compares rules by FLOPs; "
-            "leave them out"
-        )
-    print(decide.compare_rules(heads, statistic=statistic).to_string(index=False, float_format="{:.4f}".format))
-
-
-def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", statistic: str) -> "Choices":
-    """Return the loss and cost of each head under each pattern, from heads.csv or the files of `oasis harm`."""
-    from oasis.routing import decide
-    from oasis.routing.rules import Choices
-
-    measured = args.harms or args.changes
-    choices = Choices.of(heads, "kl_mean" if measured else statistic, files.sha256(args.heads_csv))
-    if measured:
-        choices = decide.with_measured_loss(choices, measured, statistic)
-    return decide.with_seconds(choices, args.latency) if args.latency else choices
-
-
-def _report_replaced_routing(out: Path, table: RoutingTable) -> None:
-    """Print a note if `out` holds a different routing, and how to update the HTML page that shows it."""
-    if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
-        return
-    has_page = out.name == "routing.json" and out.with_name("profiles.csv").exists()
-    advice = f"; run `oasis plot {out.parent}` to update the HTML page" if has_page else ""
-    origin = f"model {before.model}, rule {before.rule.get('name')}"
-    print(f"{out}: replacing a different routing ({origin}){advice}", file=sys.stderr)
-
-
 def _plot(args: argparse.Namespace) -> None:
     """Plot the pattern that each head needs, or rebuild the pages of a run or study."""
     if args.folder.is_file():
@@ -322,12 +205,6 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
         files.check_overwrite([path], [heads_csv], may_replace=head_map.is_head_map)
         head_map.save(needs, path)
         print(needs, path, sep="\n")
-
-
-def _print_routing(table: RoutingTable) -> None:
-    for letter, count in table.counts().items():
-        print(f"{letter}  {table.patterns[letter].name:16s} {count:4d} heads")
-    print(f"attention FLOPs  {table.ratio:.4f} of dense (self-attention only)")
 
 
 def _describe(args: argparse.Namespace) -> None:

@@ -9,16 +9,16 @@ from typing import Any
 from oasis import files
 from oasis.errors import UserError
 from oasis.files import records, tables
-from oasis.routing import RoutingTable
+from oasis.routing import RoutingTable, candidates
 from oasis.score.metrics.psnr import psnr_from_mse
 
 DENSE, ROUTED, RANDOM, SUMMARIES = "dense", "routed", "random", "summaries"
 LABELS = {
     ROUTED: "routed",
     RANDOM: "random routing, equal cost",
-    SUMMARIES: "routed with summary keys (our addition)",
+    SUMMARIES: "routed with summary keys",
 }
-FILES = {ROUTED: "routing.json", SUMMARIES: "routing-summaries.json"}
+FILES = {ROUTED: "routing.json", SUMMARIES: candidates.ROUTING_FILE}
 COLUMNS = ("model", "attention FLOPs", "time", "speed-up", "PSNR to dense")
 BENCH_HINT = "Score it against ground truth (add --data FOLDER for your test sets):"
 
@@ -86,4 +86,7 @@ def _notes(comparison: Mapping[str, Any], device: str) -> list[str]:
             "clips or fewer --frames."
         )
     rounds = "one run each" if comparison["rounds"] == 1 else f"median of {comparison['rounds']} rounds"
-    return [source, f"Time: {comparison['timed']} on {device}, {rounds}."]
+    notes = [source, f"Time: {comparison['timed']} on {device}, {rounds}."]
+    if SUMMARIES in comparison["routings"]:
+        notes.append("Summary keys are our addition, after SVG-EAR; their heads are not chosen by KL.")
+    return notes

@@ -44,7 +44,7 @@ from oasis.heads.adapters import PATTERNS
 from oasis.heads.calls import CombinedObserver
 from oasis.heads.upscalers import UpscalerAdapter
 from oasis.report import charts
-from oasis.routing import Pattern, RoutingTable, decide, densities
+from oasis.routing import Pattern, RoutingTable, candidates, decide, densities
 from oasis.routing.grid import Grid
 from oasis.routing.heads import IMPORTANCE
 from oasis.routing.needs import Needs
@@ -84,6 +84,7 @@ class ProfileRequest:
         time: Also count the FLOPs of the dense and the routed forward pass on one clip, and time it.
         statistic: The column of heads.csv that the rule minimises.
         importance: Add the column `importance` to heads.csv; implied if it is the `statistic`.
+        summaries: Also write a routing with summary keys.
         rounds: Timed rounds of the comparison of the dense and routed models on held-out frames; 0 skips it.
         explorer_detail: Scales the number of attention weights that the head explorer stores; 0 leaves it out.
         explorer_clip: The name of the explorer's clip; by default the one with the most colour and motion.
@@ -106,6 +107,7 @@ class ProfileRequest:
     time: bool = False
     statistic: str = "kl_mean"
     importance: bool = False
+    summaries: bool = False
     rounds: int = 0
     explorer_detail: float = 0.0
     explorer_clip: str | None = None
@@ -234,6 +236,8 @@ class _Plan:
         }
         if request.needs_importance or request.statistic != ProfileRequest.statistic:  # other hashes stay valid
             settings["statistic"] = [request.statistic, request.needs_importance]
+        if request.summaries:
+            settings["summaries"] = True
         return files.sha256_of_text(json.dumps(settings, default=str))
 
 
@@ -272,7 +276,13 @@ def _plans(
             explored=choose_clip(selected, request.explorer_clip),
         )
 
-    return [plan(part) for part in parts]
+    plans = [plan(part) for part in parts]
+    if request.summaries:
+        from oasis.studies.profile import summaries  # imports the redundancy analysis
+
+        for each in plans:
+            summaries.check(each.adapter, cropped[0][1], each.patterns, each.rule)
+    return plans
 
 
 def _load_clips(
@@ -297,7 +307,7 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     clip, frames = plan.clips[len(plan.clips) // 2]
     typical_maps = TypicalMaps(adapter, clip, frames)
     recorders = [_map_recorder(plan, adapter)] if request.explorer_detail else []
-    with replacing_results(out, "profile") as folder:
+    with replacing_results(out, "profile", candidates.ROUTING_FILE, candidates.CANDIDATES_FILE) as folder:
         observers = [(clip, typical_maps), *((plan.explored.name, recorder) for recorder in recorders)]
         _write_tables(plan, folder, _measure_clips(plan, pool, observers))
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
@@ -311,6 +321,10 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
             recordings += _write_densities(plan, request.steps, folder, pool)
         random = decide.route_heads(heads, decide.random_like(table, seed=0), heads_csv_sha256=heads_csv_sha256)
         routings = {answer.ROUTED: table, answer.RANDOM: random}
+        if request.summaries:
+            from oasis.studies.profile import summaries
+
+            routings[answer.SUMMARIES] = summaries.write_routing(adapter, plan.clips, plan.patterns, plan.rule, folder)
         results = savings.record_of_savings(adapter, frames, table, request.device, timed=request.time)
         results |= _record_of_comparison(plan, routings, out)
         if recordings:

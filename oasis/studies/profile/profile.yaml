@@ -98,4 +98,5 @@ tables:
   clips.csv: Statistics per clip, averaged over heads
   text.csv: Attention mass on text tokens
   heads.csv: All statistics, per clip and head
+  summaries.csv: Error of each head under each pattern with summary keys
   profiles.csv: Attention mass by frame offset
