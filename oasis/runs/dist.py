@@ -6,7 +6,7 @@ import os
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 from unittest import mock
@@ -36,7 +36,7 @@ def run_jobs(
 
     Args:
         function: Called with each job. Both must be picklable unless they stay in this process.
-        jobs: The arguments.
+        jobs: The arguments. Each is read only when its job starts, so a lazy sequence may be larger than memory.
         workers: The largest number of local processes. One stays in this process.
         engine: See `open_executor`.
         device: With "cuda", all visible GPUs are used.
@@ -47,9 +47,20 @@ def run_jobs(
         return
     needs = needs or [Needs(gpu=device.startswith("cuda"))] * len(jobs)
     with open_executor(engine, local_resources(workers, device)) as executor:
-        for number, job in enumerate(jobs):
-            executor.submit(Task(functools.partial(function, job), needs[number], number))
+        for number in range(len(jobs)):
+            executor.submit(_JobTask(function, needs[number], number, jobs))
         yield from ((task.priority, result) for task, result in executor.results())
+
+
+@dataclass(eq=False)
+class _JobTask(Task):
+    """Calls a function with the job whose index is the task's priority."""
+
+    call: Callable[..., Any]
+    jobs: Sequence[Any]
+
+    def prepare(self) -> Callable[[], Any]:
+        return functools.partial(self.call, self.jobs[self.priority])
 
 
 def open_executor(engine: Engine, resources: Resources) -> contextlib.closing[Executor]:
@@ -137,7 +148,7 @@ class RayExecutor(Executor):
         if needs.gpu and "GPU" not in node:
             warnings.warn("the Ray cluster has no GPU yet; --device cuda will wait for one", stacklevel=2)
         reference = _remote(
-            task.call,
+            task.prepare(),
             num_cpus=node["CPU"] if needs.alone else min(needs.cpus, node["CPU"]),
             num_gpus=int(needs.gpu),
             memory=int(min(needs.memory, node.get("memory", 0))) or None,
@@ -170,13 +181,20 @@ def _remote(call: Callable[[], Any], **options: Any) -> Any:
 
     variables = {name: value for name, value in os.environ.items() if name.startswith("OASIS_")}
     name = getattr(getattr(call, "func", call), "__name__", "oasis")  # Ray calls its workers by it
+    # CUDA reads CUDA_VISIBLE_DEVICES once, so a reused process would stay on its first GPU, and keep memory there.
+    function = ray.remote(max_calls=1)(_call_on_gpu) if options.get("num_gpus") else ray.remote(_call_in)
     # Without retries, because Ray would repeat a job that runs out of memory forever.
-    return ray.remote(_call_in).options(name=name, max_retries=0, **options).remote(call, Path.cwd(), variables)
+    return function.options(name=name, max_retries=0, **options).remote(call, Path.cwd(), variables)
 
 
 def _call_in(call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:
     with contextlib.chdir(folder), mock.patch.dict(os.environ, variables):
         return call()
+
+
+def _call_on_gpu(call: Callable[[], Result], folder: Path, variables: Mapping[str, str]) -> Result:
+    """Do the same as `_call_in`. Ray registers `max_calls` once for each function."""
+    return _call_in(call, folder, variables)
 
 
 def join_or_start_ray(workers: int) -> None:

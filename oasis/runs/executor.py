@@ -40,6 +40,10 @@ class Task:
     tries: int = field(default=0, init=False)
     started: float = field(default=0.0, init=False)
 
+    def prepare(self) -> Callable[[], Any]:
+        """Return what to run. It is called in the calling process, whenever the task starts."""
+        return self.call
+
 
 class Executor:
     """Runs tasks in worker processes, which start on demand. With one worker, all run in the calling process."""
@@ -97,7 +101,7 @@ class Executor:
         for task in sorted(self.placement.start(), key=self.runs_in_caller):  # the workers get theirs first
             task.tries += 1
             task.started = time.monotonic()
-            future = _call_now(task) if self.runs_in_caller(task) else self._start_on_worker(task)
+            future = self._run_in_caller(task) if self.runs_in_caller(task) else self._start_on_worker(task)
             self._futures[future] = task
         return bool(self._futures)
 
@@ -113,19 +117,32 @@ class Executor:
         self.submit(task)
         return None
 
+    def _run_in_caller(self, task: Task) -> Future[Any]:
+        if task.needs.gpu:  # it sees all GPUs, on which idle workers hold their networks and CUDA contexts
+            self._retire([worker for worker in self._idle_workers() if worker.gpu is not None], spare=0)
+        self._retire(self._idle_workers(), self._spare_memory(task))
+        return _call_now(task)
+
     def _start_on_worker(self, task: Task) -> Future[Any]:
+        call = task.prepare()
         gpu = self.placement.gpu_of.get(task)
-        idle = [worker for worker in self._workers if not worker.is_busy]
+        idle = self._idle_workers()
         is_retry = task.tries > 1
         chosen = None if is_retry else next((worker for worker in idle if worker.gpu == gpu), None)
-        spare = 0 if is_retry else self.resources.memory - self.placement.memory_in_use
-        self._retire([worker for worker in idle if worker is not chosen], spare)
+        self._retire([worker for worker in idle if worker is not chosen], self._spare_memory(task))
         if chosen is not None:
             with contextlib.suppress(BrokenProcessPool):  # it died while it was idle
-                return chosen.start(task.call)
+                return chosen.start(call)
             self._retire([chosen], spare=0)
         self._workers.append(_Worker(gpu))
-        return self._workers[-1].start(task.call)
+        return self._workers[-1].start(call)
+
+    def _idle_workers(self) -> list["_Worker"]:
+        return [worker for worker in self._workers if not worker.is_busy]
+
+    def _spare_memory(self, task: Task) -> int:
+        """Return the bytes that idle workers may keep while a task runs: none if it has failed before."""
+        return 0 if task.tries > 1 else self.resources.memory - self.placement.memory_in_use
 
     def _retire(self, idle: list["_Worker"], spare: int) -> None:
         """End the idle workers that do not fit into `spare` bytes; they still hold the networks that they loaded."""
@@ -139,7 +156,8 @@ class Executor:
 def _call_now(task: Task) -> Future[Any]:
     future: Future[Any] = Future()
     try:
-        future.set_result(task.call())
+        call = task.prepare()
+        future.set_result(call())
     except (MemoryError, RuntimeError, ValueError) as error:
         if not is_out_of_memory(error):
             raise

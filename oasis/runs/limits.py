@@ -36,10 +36,8 @@ def available_memory() -> int:
     for group in _control_groups():
         for names in (["memory.max", "memory.current"], ["memory.limit_in_bytes", "memory.usage_in_bytes"]):
             limit, used = _read_two_numbers(group, *names)
-            if limit > 0:  # the page cache counts as used but is reclaimable; some sandboxes omit it
-                stat = group / "memory.stat"
-                files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
-                limits.append(limit - used + int(files[1] if files else 0))
+            if limit > 0:
+                limits.append(limit - max(0, used - _page_cache(group)))
     return max(0, min([*limits, *_slurm_memory()]))
 
 
@@ -69,6 +67,14 @@ def release_memory() -> None:
     gc.collect()
     with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
         ctypes.CDLL(None).malloc_trim(0)
+
+
+def _page_cache(group: Path) -> int:
+    """Return the bytes of cached files, which count as used but can be reclaimed. Shared memory is not among them."""
+    stat = group / "memory.stat"  # some sandboxes omit it
+    counters = dict(re.findall(r"^(\w+) (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE))
+    # In cgroup v1, only the totals include the groups below this one.
+    return sum(int(counters.get(f"total_{name}", counters.get(name, 0))) for name in ("active_file", "inactive_file"))
 
 
 def _slurm_memory() -> Iterator[int]:

@@ -8,8 +8,8 @@
 """
 
 import contextlib
+import itertools
 import json
-import reprlib
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -29,6 +29,7 @@ CHECKSUM = "checksum"
 """The key under which a record stores the hash of its other fields."""
 VERSIONS = ("oasis", "torch")
 """Settings that change with an update. A run resumes despite such a change, with a warning."""
+_SHOWN_CHARACTERS = 40
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -99,7 +100,7 @@ class Store:
             ) from error
         changed = [name for name, _, _ in differences if name in VERSIONS] + changed
         if conflicts := [difference for difference in differences if difference[0] not in VERSIONS]:
-            what = "; ".join(f"{name} {reprlib.repr(old)}, not {reprlib.repr(new)}" for name, old, new in conflicts)
+            what = "; ".join(_describe_difference(*conflict) for conflict in conflicts)
             raise UserError(
                 f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
             )
@@ -219,6 +220,24 @@ def log_cached(folder: Path, cached: int, total: int) -> None:
 def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:
     pairs = [(name, stored.get(name), current.get(name)) for name in {**current, **stored}]
     return [(name, old, new) for name, old, new in pairs if _without_none(old) != _without_none(new)]
+
+
+def _describe_difference(name: str, old: Any, new: Any) -> str:
+    """Name the innermost values that differ, such as `crops > videos > a.mp4`, and show where they do."""
+    if isinstance(old, list) and isinstance(new, list) and max(len(repr(old)), len(repr(new))) > _SHOWN_CHARACTERS:
+        old, new = ({f"item {number}": item for number, item in enumerate(items, 1)} for items in (old, new))
+    if isinstance(old, dict) and isinstance(new, dict) and (differences := _differing_settings(old, new)):
+        (key, *values), *others = differences
+        return _describe_difference(f"{name} > {key}", *values) + (f", and {len(others)} more" if others else "")
+    characters = enumerate(itertools.zip_longest(repr(old), repr(new)))
+    shared = next((position for position, (one, other) in characters if one != other), 0)
+    return f"{name} {_excerpt(repr(old), shared)}, not {_excerpt(repr(new), shared)}"
+
+
+def _excerpt(text: str, position: int) -> str:
+    start = max(0, min(position - _SHOWN_CHARACTERS // 2, len(text) - _SHOWN_CHARACTERS))
+    end = start + _SHOWN_CHARACTERS
+    return ("..." if start else "") + text[start:end] + ("..." if end < len(text) else "")
 
 
 def _without_none(value: Any) -> Any:

@@ -13,6 +13,11 @@ def process_count() -> int:
     return int(os.environ.get("WORLD_SIZE", "1"))
 
 
+def local_process_count() -> int:
+    """Return how many of the processes run on this host."""
+    return int(os.environ.get("LOCAL_WORLD_SIZE", process_count()))
+
+
 @contextlib.contextmanager
 def process_group(backend: str, timeout: datetime.timedelta | None = None) -> Iterator[int]:
     """Join the process group for a block and yield the rank. A single process joins nothing and has rank 0.

@@ -1,10 +1,11 @@
+import functools
 import multiprocessing
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import pytest
 from messages import raises_about
 
 from oasis.runs import dist
-from oasis.runs.placement import Needs
+from oasis.runs.executor import Task
+from oasis.runs.placement import Needs, Resources
 
 pytestmark = pytest.mark.slow
 
@@ -158,12 +160,24 @@ def test_each_declared_gpu_gets_one_worker_that_sees_only_it(monkeypatch: pytest
     assert sorted(gpu for _, gpu in workers) == ["3", "GPU-a1"]
 
 
+def test_idle_workers_leave_the_gpus_before_a_task_of_the_caller_uses_them() -> None:
+    with dist.open_executor("local", Resources(workers=3, cpus=3, memory=10**12, gpus=("0", "1"))) as executor:
+        for number, gpu in enumerate((True, True, False)):
+            executor.submit(Task(os.getpid, Needs(gpu=gpu), number))
+        workers = {task.priority: pid for task, pid in executor.results()}
+        script = Task(lambda: [is_alive(workers[number]) for number in range(3)], Needs(gpu=True, in_caller=True), 3)
+        executor.submit(script)
+        assert list(executor.results()) == [(script, [False, False, True])]
+
+
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[None]:
     import ray
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", os.pathsep.join(path for path in sys.path if path))  # workers import this module
+        patch.setattr(ray, "init", functools.partial(ray.init, num_gpus=2))
+        patch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
         dist.start_local_ray(2)
         yield
         ray.shutdown()
@@ -179,6 +193,40 @@ def test_ray_gives_up_on_a_job_that_always_kills_its_worker(cluster: None) -> No
     answers = dict(dist.run_jobs(die, [0, 1], workers=2, engine="ray"))
     assert answers[0] == 0
     assert isinstance(answers[1], dist.LostJob)
+
+
+def process_and_gpu(_: int) -> tuple[int, str]:
+    time.sleep(0.2)
+    return os.getpid(), os.environ.get("CUDA_VISIBLE_DEVICES", "")
+
+
+def test_no_ray_process_serves_two_devices(cluster: None) -> None:
+    needs = [Needs(gpu=number % 3 > 0) for number in range(9)]
+    answers = dict(dist.run_jobs(process_and_gpu, range(9), engine="ray", needs=needs))
+    processes = [process for process, _ in answers.values()]
+    on_gpus = [answers[number] for number in answers if needs[number].gpu]
+    assert {gpu for _, gpu in on_gpus} <= {"0", "1"}
+    assert [processes.count(process) for process, _ in on_gpus] == [1] * 6
+
+
+class LazyJobs(Sequence[int]):
+    reads = 0
+
+    def __len__(self) -> int:
+        return 30
+
+    def __getitem__(self, index: int) -> int:
+        self.reads += 1
+        return range(30)[index]
+
+
+@pytest.mark.parametrize("engine", ["local", "ray"])
+def test_jobs_are_read_only_when_they_start(engine: dist.Engine, cluster: None) -> None:
+    jobs = LazyJobs()
+    for finished, (number, answer) in enumerate(dist.run_jobs(square, jobs, workers=2, engine=engine)):
+        assert answer == number**2
+        assert jobs.reads <= finished + 4
+    assert jobs.reads == 30
 
 
 def test_ray_listens_on_this_machine_alone(cluster: None) -> None:

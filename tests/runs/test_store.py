@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 import warnings
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -176,7 +177,7 @@ def test_the_studies_hash_all_that_decides_their_numbers() -> None:
 def test_other_settings_are_refused_by_name_and_value(tmp_path: Path) -> None:
     runs.Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.files")
     runs.Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.files")
-    with pytest.raises(ValueError, match=r"seed 0, not 1; clips None, not 'a+\.\.\.a+'"):
+    with pytest.raises(ValueError, match=r"seed 0, not 1; clips None, not 'a+\.\.\."):
         runs.Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.files")
     for text in ("{", "[]", '{"settings": 1}'):
         (tmp_path / "run.json").write_text(text)
@@ -205,3 +206,17 @@ def test_a_note_beside_a_folder_goes_with_the_folder(tmp_path: Path) -> None:
     for _ in range(2):  # its chunks were removed, as the refusal advises
         runs.Store(tmp_path / "chunks").check_settings({"model": "other"})
     assert (tmp_path / "request.json.old").read_text() == '{"weights_sha256": "0"}'
+
+
+@pytest.mark.parametrize(
+    "nest",
+    [
+        lambda value: {**dict.fromkeys("abcdefg", 1), "videos": {"a.mp4": value}},
+        lambda value: [*range(30), {"name": value}],
+        lambda value: f"{'folder/' * 20}{value}{'/folder' * 20}",
+    ],
+)
+def test_a_refusal_shows_the_values_that_differ(nest: Callable[[str], object], tmp_path: Path) -> None:
+    runs.Store(tmp_path).check_settings({"crops": nest("before")})
+    with pytest.raises(ValueError, match=r"crops .{,50}before.{,60}after"):
+        runs.Store(tmp_path).check_settings({"crops": nest("after")})
