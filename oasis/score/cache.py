@@ -14,7 +14,7 @@ from oasis.files import records, tables
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "08f6741206f2 153993455668 19adb79c5355 35fc5614557e 5287ccc1920b c28ecdde61be f11009fa6034"
+ACCEPTED_CODE = "08f6741206f2 19adb79c5355 35fc5614557e 5287ccc1920b 9a7bfb793ddd c28ecdde61be f11009fa6034"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

@@ -17,12 +17,17 @@ WORKER_BYTES = 500_000_000
 """The memory of an idle worker that has imported torch."""
 GPU_WORKER_BYTES = 3_000_000_000
 """The RAM that is set aside for a worker with CUDA's libraries. It is an allowance, not a measurement."""
+_CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
+_GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
+"""Traced on tensors without values, up to 4K. On a GPU these networks take whole frames, not strips as on a CPU."""
 _loaded_weights: set[str] = set()
 
 
 def uses_gpu(metric: str, device: str) -> bool:
-    """Return whether a metric computes on a GPU. Built-in metrics without weights never do."""
-    return device != "cpu" and bool(registry.find(metric).weights or registry.find_custom(metric))
+    """Return whether a metric computes on a GPU. Of the built-in ones, only neural networks do."""
+    if device == "cpu" or registry.find_custom(metric):
+        return device != "cpu"
+    return bool(registry.find(metric).weights) and metric.partition("@")[0] not in _CPU_FAMILIES
 
 
 def split_by_device(metrics: Sequence[str], device: str) -> list[tuple[str, ...]]:
@@ -37,10 +42,16 @@ def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *,
     clips = (1 + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
     temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]
+    temporary += [_gpu_bytes_per_pixel(name) * height * width for name in metrics if uses_gpu(name, device)]
     working = sum(resident) + max(temporary, default=0)  # the metrics take turns on each frame
     if any(uses_gpu(name, device) for name in metrics):
         return Needs(memory=GPU_WORKER_BYTES + clips, gpu=True, gpu_memory=working)
     return Needs(memory=WORKER_BYTES + clips + working)
+
+
+def _gpu_bytes_per_pixel(metric: str) -> int:
+    of_family = _GPU_BYTES_PER_PIXEL.get(metric.partition("@")[0], 0)
+    return _GPU_BYTES_PER_PIXEL.get(registry.split_name(metric).base, of_family)
 
 
 def score_group(job: ClipJob) -> ClipScores:

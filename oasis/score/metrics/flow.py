@@ -10,12 +10,14 @@ from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
 from torch import Tensor, nn
 from torch.nn import functional
+from torch.overrides import TorchFunctionMode
 
 from oasis.data import opencv, weights
 from oasis.score.metrics.loading import fill_network, load_tensors, naming_wrong_file
 from oasis.score.metrics.meter import NoScore, exact_inference
 
 RAFT_SIDE = 128
+CUDNN_BATCH = 2**16 - 1
 OPENCV_SIDE = 32
 _DIS_PRESET_SIDE = 64
 """On smaller frames DIS may overwrite its own settings, so that an estimator cannot be used again."""
@@ -45,11 +47,22 @@ class Raft:
         check_frame_size("RAFT", RAFT_SIDE, height, width)
         low, high = self.sees
         images = [pad_to_eight(image.to(self.device) * (high - low) + low) for image in (first, second)]
-        with exact_inference():
+        with exact_inference(), _SplitGridSample():
             flow = self.network(*images, num_flow_updates=self.updates)[-1]
         top, left = (images[0].shape[-2] - height) // 2, (images[0].shape[-1] - width) // 2
         cropped = flow[0, :, top : top + height, left : left + width]
         return rearrange(cropped, "c h w -> h w c").contiguous().cpu().numpy()
+
+
+class _SplitGridSample(TorchFunctionMode):
+    """Splits batches that cuDNN's `grid_sample` rejects (pytorch/pytorch#88380). RAFT's has an item per 8x8 cell."""
+
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if function is not functional.grid_sample or len(args[0]) <= CUDNN_BATCH:
+            return function(*args, **(kwargs or {}))
+        count = min(CUDNN_BATCH, (2**31 - 1) // args[0][0].numel())  # it also indexes with 32 bits
+        parts = zip(args[0].split(count), args[1].split(count), strict=True)
+        return torch.cat([function(*part, **kwargs) for part in parts])
 
 
 def load_raft(name: str, device: str) -> nn.Module:
