@@ -32,7 +32,7 @@ def commands_of(text: str) -> tuple[list[str], list[str]]:
             blocks += line
     lines = blocks.replace("\\\n", " ").splitlines()
     parts = (part.strip() for line in lines for part in re.split(r"\s#\s|&&|\|\||;|\s>>?\s|\s\|\s", line))
-    commands = [re.sub(r"^(?:- run: |\$ |[A-Z_]+=\S+ |torchrun .* -m |\S*bin/)*", "", word) for word in parts]
+    commands = [re.sub(r"^(?:- run: |\$ |[A-Z_]+=\S+ |torchrun .* -m (?:-- )?|\S*bin/)*", "", word) for word in parts]
     return commands, re.findall(r"`([^`\n]+)`", prose)
 
 

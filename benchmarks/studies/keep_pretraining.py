@@ -43,11 +43,12 @@ from oasis.report import charts
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices, parse_rule
 from oasis.score import intervals
-from oasis.train.dataset import ClipCrops, Corpus, hashes_of_videos, read_videos
+from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.encoder import read_encoder
 from oasis.train.loop import TrainingRun, train
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS
+from oasis.train.videos import hashes_of_videos, read_videos
 
 PRESET = PRESETS["wan-small"]
 STAGE = PRESET.stages[0]

@@ -23,7 +23,9 @@ from oasis.model.configs import SMALL_WAN
 if TYPE_CHECKING:
     from oasis.train.run import TrainingSettings
 
-VIDEOS = "--videos FOLDER        folder of training videos, used in addition to the built-in clips"
+NO_BUILTIN = "--no-builtin           use only --videos; rendering the built-in clips takes minutes"
+VIDEOS = f"""--videos FOLDER        folder of training videos, used in addition to the built-in clips
+        {NO_BUILTIN}"""
 LEGACY_OUT = """
     [earlier]
     folder [OUT]      --out without its name
@@ -56,7 +58,8 @@ def add(commands: Commands) -> None:
     add_command(commands, _train).add_usage(f"""
         --out OUT              folder for checkpoints, logs and the final model (OUT/model)
         {plan}
-        --dry-run              estimate steps, time, memory and disk space on this device, without training
+        --dry-run              estimate steps, time, memory and disk space, without training; under torchrun, for
+                               all of its processes
         --no-trial             skip the trial run of the wan presets, which checks the first loss, learning and memory
         [training data]
         {VIDEOS}
@@ -86,6 +89,7 @@ def add(commands: Commands) -> None:
         --names auto|official|diffusers=auto  naming scheme of the tensors
         --embedding least-squares|random=least-squares  patch embedding for pixel input: fitted to clips, or random
         --videos FOLDER        folder of videos to fit it to, in addition to the built-in clips
+        {NO_BUILTIN}
         --text-encoder FOLDER  UMT5 with its tokenizer, to embed the prompt
         --prompt TEXT          fixed prompt, with --text-encoder (default: an empty one)
         --routing FILE         routing.json to store beside the weights
@@ -134,8 +138,9 @@ def _shards(args: argparse.Namespace) -> None:
     vae = _wan_path(args.encoder, "vae")
 
     from oasis.train import shards, stages
-    from oasis.train.dataset import hashes_of_videos, training_clips
+    from oasis.train.dataset import training_clips
     from oasis.train.encoder import encoder_config, read_encoder
+    from oasis.train.videos import hashes_of_videos
 
     preset, device = stages.PRESETS[args.preset], choose_device(args.device)
     out = check_result_folder(_output_folder(args), shards.INDEX)
@@ -144,7 +149,14 @@ def _shards(args: argparse.Namespace) -> None:
     default_crops = preset.crops if preset.crops and not args.stages else CROPS
     counts = shards.count_crops(sizes, default_crops if args.crops is None else _parse_crops(args.crops))
     encoder = read_encoder(vae, encoder_config(preset.config)).to(device).encode_frames if vae else None
-    clips = training_clips(args.videos, preset.family, moving=stages.need_motion(plan), device=device, sizes=sizes)
+    clips = training_clips(
+        args.videos,
+        preset.family,
+        moving=stages.need_motion(plan),
+        device=device,
+        sizes=sizes,
+        with_builtin=not args.no_builtin,
+    )
     shards.write_shards(
         out,
         clips,
@@ -155,6 +167,7 @@ def _shards(args: argparse.Namespace) -> None:
         encoder=encoder,
         videos=hashes_of_videos(args.videos) if args.videos else {},
         without_pixels=stages.sizes_without_pixels(plan),
+        with_builtin=not args.no_builtin,
     )
     print(out)
 
@@ -176,12 +189,20 @@ def _train(args: argparse.Namespace) -> int | None:
     is_given = args.stages is not None and plan.resolve() == Path(args.stages).resolve()
     out = check_result_folder(_output_folder(args), "run.json", *([plan.name] if is_given else []))
     bf16 = multiplies_in_bfloat16(args)
-    settings = dataclass_from_arguments(TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial)
+    settings = dataclass_from_arguments(
+        TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial, with_builtin=not args.no_builtin
+    )
+    is_first = os.environ.get("RANK", "0") == "0"
+    if args.dry_run and not is_first:
+        return 0
     if args.dry_run:
         lines, shortages = forecast_run(settings, out)
         print(*lines, *(f"insufficient resources: {sentence}" for sentence in shortages), sep="\n")
         return 1 if shortages else 0
-    if args.check:  # check now, not after hours of training
+    if args.check and is_first:  # check now, not after hours of training
+        from oasis.train.publish import check_held_out
+
+        check_held_out(args.check)
         warn_of_trained_videos(args.check, settings)
     _train_and_publish(args, settings, out)
     return None
@@ -228,7 +249,9 @@ def _convert(args: argparse.Namespace) -> None:
 
     names = None if args.names == "auto" else args.names
     dtype = getattr(torch, args.dtype or "float32")
-    request = dataclass_from_arguments(ConversionRequest, args, source=source, names=names, dtype=dtype)
+    request = dataclass_from_arguments(
+        ConversionRequest, args, source=source, names=names, dtype=dtype, with_builtin=not args.no_builtin
+    )
     record = convert(request, _output_folder(args))
     for part in ("transformer", "vae"):
         print(f"{part}: {record[part]['names']} tensor names, from {', '.join(record[part]['files'])}")

@@ -464,6 +464,8 @@ NAMES = {
         "cut_crop": "extract_crop",
         "cut_motion": "crop_motion",
         "draw_crop_place": "draw_crop_region",
+        **{name: f"train.videos:{name}" for name in ("FPS", "MEMORY_BYTES", "REAL_FRAMES")},
+        **{name: f"train.videos:{name}" for name in ("first_frames", "hashes_of_videos", "training_videos")},
     },
     "train.forecast": {"product_speed": "matmul_speed", "times_seen": "repeats_per_crop"},
     "train.pretrain.linear": {"Pictures": "Images"},

@@ -21,10 +21,11 @@ from oasis.model.text_encoder import TextEncoder, folders_of_text_encoder, load_
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
 from oasis.report.html import render_template
 from oasis.routing import RoutingTable
-from oasis.train.dataset import ClipCrops, hashes_of_videos, training_clips
+from oasis.train.dataset import ClipCrops, training_clips
 from oasis.train.encoder import read_encoder
 from oasis.train.initialisation import FIT_BATCHES, load_backbone, load_vae
 from oasis.train.stages import PRESETS, CropSize
+from oasis.train.videos import hashes_of_videos
 
 CROP = CropSize(batch=1, frames=9, height=128, width=128)
 """One of `FIT_BATCHES` crops for fitting the patch embedding; each has 192 patches of 192 numbers."""
@@ -40,8 +41,8 @@ class ConversionRequest:
     """The inputs and options of a conversion.
 
     See `find_networks` for `source` and `vae`, and `OasisConfig` for `colours`. `text_encoder` embeds the `prompt`.
-    `embedding` initialises the patch embedding randomly, or fits it to the built-in clips and those in `videos`.
-    `routing` is a table made for these weights, or one without a weights hash.
+    `embedding` initialises the patch embedding randomly, or fits it to the clips in `videos` and, `with_builtin`, the
+    built-in ones. `routing` is a table made for these weights, or one without a weights hash.
     """
 
     source: Path
@@ -56,6 +57,7 @@ class ConversionRequest:
     dtype: torch.dtype = torch.float32
     seed: int = 2026
     device: str = "cpu"
+    with_builtin: bool = True
 
     def __post_init__(self) -> None:
         if self.prompt is not None and self.text_encoder is None:
@@ -84,6 +86,12 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     transformer, vae = find_networks(request.source, request.vae, config)
     sources = {name: _source_record(path, request.names) for name, path in (("transformer", transformer), ("vae", vae))}
     encoder = read_encoder(vae, config.vae, request.names)
+    clips, crops = ClipCrops({}, family), None
+    if request.embedding == "least-squares":
+        clips = training_clips(request.videos, family, sizes=(CROP,), with_builtin=request.with_builtin)
+        videos = hashes_of_videos(request.videos) if request.videos else {}
+        crops = {"count": FIT_BATCHES * CROP.batch, "size": CROP.name, "family": family, "videos": videos}
+        crops["built-in"] = request.with_builtin
     prompt = prompt_record = None
     if request.text_encoder is not None:
         prompt = embed_prompt(request.text_encoder, request.prompt or "", config.dit, request.device)
@@ -92,11 +100,6 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     model = _model_of_nan(config)
     model.prompt.copy_(torch.zeros_like(model.prompt) if prompt is None else prompt.embedding)
     load_vae(model, vae, request.names)
-    clips, crops = ClipCrops({}, family), None
-    if request.embedding == "least-squares":
-        clips = training_clips(request.videos, family)
-        videos = hashes_of_videos(request.videos) if request.videos else {}
-        crops = {"count": FIT_BATCHES * CROP.batch, "size": CROP.name, "family": family, "videos": videos}
     explained = load_backbone(
         model,
         transformer,

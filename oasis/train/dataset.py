@@ -6,10 +6,9 @@ for built-in clips, else estimated by RAFT.
 
 import functools
 import itertools
-import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 import numpy as np
 import torch
@@ -17,31 +16,24 @@ from einops import rearrange, reduce
 from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 from torch.utils.data import DataLoader, IterableDataset, get_worker_info
+from tqdm import tqdm
 
 from oasis import video
-from oasis.data import builtin, cards, clips
+from oasis.data import builtin
 from oasis.data.builtin import BuiltinClip
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
-from oasis.files import records
 from oasis.score.metrics import flow
 from oasis.score.metrics.warping import occlusion_mask
 from oasis.train import objects
-from oasis.train.stages import FAMILIES, CropSize
-from oasis.video import folders
+from oasis.train.stages import FAMILIES, CropSize, check_batch_sizes
+from oasis.train.videos import Frames, LazyVideo, check_crop_sizes, holds_crops, read_videos, reduce_by_2
 
 Estimate = Callable[[Tensor, Tensor], np.ndarray]
 """Two frames "1 3 h w" in [0, 1] to the flow "h w 2" (dx, dy) in pixels of the first."""
-Frames = UInt8[np.ndarray, "_t _h _w 3"]
 BUILTIN_PATHS = 3  # camera paths over each built-in training clip, beside the one that users see
 BUILTIN_SHAPE = (33, 256, 384)
 """Frames, rows and columns of the built-in training clips."""
-REAL_FRAMES = 100
-MEMORY_BYTES = 4 * 2**30
-"""Bytes of videos that memory holds; further videos are decoded again whenever crops are cut out of them."""
-FPS = (8, 240)
-"""Accepted frame rates of training videos; others suggest a slide show, slow motion or wrong timestamps."""
-_LARGE_SIDE = 1000  # pixels on the short side, above which a clip is reduced by 2: such clips are rarely sharp
 
 
 class Motion(NamedTuple):
@@ -142,12 +134,7 @@ class Corpus(IterableDataset[Batch]):
     ) -> None:
         super().__init__()
         source.check(sizes)
-        for size in sizes:
-            if size.batch % world:
-                raise UserError(
-                    f"the batch size {size.batch} is not divisible by the number of processes ({world}); change "
-                    "either of them"
-                )
+        check_batch_sizes(sizes, world)
         self.source = source
         self.sizes = tuple(sizes)
         self.seed = seed
@@ -201,16 +188,6 @@ class CropRegion(NamedTuple):
     factor: int
 
 
-class LazyVideo:
-    """The first frames of a video, decoded whenever crops are cut out of them."""
-
-    def __init__(self, path: Path, shape: tuple[int, ...]) -> None:
-        self.path, self.shape = path, shape
-
-    def __getitem__(self, where: Any) -> Frames:
-        return first_frames(self.path)[where]
-
-
 class ClipCrops:
     """Crops of clips by name, degraded as they are drawn; they have motion if `motions` is given, for all clips."""
 
@@ -227,15 +204,8 @@ class ClipCrops:
         """Raise ValueError if a clip is too small for a crop."""
         if not self.clips:
             raise UserError("there are no clips to train on; pass videos with --videos")
-        for size in sizes:
-            for name, clip in zip(self.names, self.clips, strict=True):
-                if not holds_crops(clip.shape, [size]):
-                    t, h, w, _ = clip.shape
-                    raise UserError(
-                        f"training clip {name} has {t} frames of {w}x{h} pixels, but a crop needs {size.frames} "
-                        f"frames of {size.width}x{size.height}; use longer or larger clips, or set smaller crops with "
-                        "--stages FILE"
-                    )
+        for name, clip in zip(self.names, self.clips, strict=True):
+            check_crop_sizes(name, clip.shape, sizes)
 
     def draw_pair(self, size: CropSize, inconsistent: bool, generator: np.random.Generator) -> CropPair:
         """Draw a crop and a degradation."""
@@ -265,11 +235,6 @@ class ClipCrops:
             hr = hr[::-1]
         # Copies, because sending a view to another process would send its whole clip.
         return hr.copy(), None if motion is None else Motion(*(tensor.clone() for tensor in motion))
-
-
-def holds_crops(shape: Sequence[int], sizes: Sequence[CropSize]) -> bool:
-    """Return whether a clip of this shape (frames, rows, columns) is large enough for crops of all sizes."""
-    return all(shape[0] >= size.frames and shape[1] >= size.height and shape[2] >= size.width for size in sizes)
 
 
 def degrade_randomly(family: str, hr: Frames, inconsistent: bool, generator: np.random.Generator) -> Frames:
@@ -305,20 +270,13 @@ def crop_motion(motion: Motion, region: CropRegion) -> Motion:
     return Motion(reduce(motion_flow, axes, "mean", fh=2, fw=2) / 2, reduce(visible, axes, "all", fh=2, fw=2))
 
 
-def reduce_by_2(frames: Frames) -> Frames:
-    """Average 2x2 pixels, rounded; an odd last row or column is dropped."""
-    even = frames[:, : frames.shape[1] // 2 * 2, : frames.shape[2] // 2 * 2]
-    sums = rearrange(even.astype(np.uint16), "t (h fh) (w fw) c -> t h w c (fh fw)", fh=2, fw=2).sum(-1)
-    return ((sums + 2) // 4).astype(np.uint8)
-
-
 def _to_network(frames: Frames) -> Float[Tensor, "3 t h w"]:
     return rearrange(video.to_network(torch.from_numpy(rearrange(frames, "t h w c -> t c h w"))), "t c h w -> c t h w")
 
 
 def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:
     """Yield the built-in training clips along several camera paths, by name; held-out photographs never appear."""
-    for name in builtin.builtin_clip_names("train"):
+    for name in tqdm(builtin.builtin_clip_names("train"), desc="rendering built-in clips", disable=None, leave=False):
         for path in range(BUILTIN_PATHS + 1):
             seed = None if path == 0 else 1000 * path + builtin.CLIPS[name].seed
             frames, height, width = BUILTIN_SHAPE
@@ -326,93 +284,48 @@ def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:
             yield f"{name}, path {path}", clip
 
 
-def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str, str]:
-    """Return the SHA-256 of each training clip in `folder` by relative path; `with_test_clips` adds test clips."""
-    paths = clips.find_clips(folder).values() if with_test_clips else training_videos(folder)
-    return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in paths}
-
-
-def training_videos(folder: Path) -> list[Path]:
-    """Return the clips in `folder`, excluding (with a warning) those in a dataset's test split."""
-    paths = list(clips.find_clips(folder).values())
-    held_out = _test_clips(paths)
-    if held_out:
-        warnings.warn(
-            f"{folder}: these clips are excluded from training because they belong to their dataset's test set: "
-            f"{clips.summarise_names([Path(path.parent.name, path.name) for path in held_out])}",
-            stacklevel=3,
-        )
-    remaining = [path for path in paths if path not in held_out]
-    if not remaining:
-        raise UserError(f"{folder}: all of its clips belong to their dataset's test set; train on other clips")
-    return remaining
-
-
-def _test_clips(paths: Sequence[Path]) -> set[Path]:
-    """Return the clips named by a nearby test list (Vimeo-90K's sep_testlist.txt) or a dataset card (REDS4)."""
-    listed = [*_clips_in_test_lists(paths), *_clips_on_cards()]
-    ends = {Path(clip).with_suffix("").parts for clip in listed if "/" in clip}
-    lengths = {len(end) for end in ends}
-
-    def is_named(path: Path) -> bool:
-        parts = path.absolute().with_suffix("").parts
-        return any(parts[-length:] in ends for length in lengths)
-
-    return set(filter(is_named, paths))
-
-
-def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
-    """Yield the first word of each line of the test lists next to the clips, or up to three folders above."""
-    parents = {path.absolute().parent for path in paths}
-    for folder in {folder for parent in parents for folder in (parent, *parent.parents[:3])}:
-        for file in (*folder.glob("*testlist*.txt"), *folder.glob("meta_info*test*.txt")):
-            yield from (line.split()[0] for line in records.read_text(file).splitlines() if line.strip())
-
-
-def _clips_on_cards() -> Iterator[str]:
-    """Yield the relative paths of test clips that are stored among their dataset's training clips."""
-    for card in map(cards.load, cards.card_names()):
-        for layout in card.layouts:
-            if layout.with_others:
-                names = layout.names or card.clips.names or ()
-                yield from (pattern.format(clip=name) for pattern in layout.gt for name in names)
-
-
 class Motions(dict[str, Motion]):
     """The motion of clips by name; that of videos is estimated when it is asked for."""
 
     estimate: Estimate | None = None
+    videos: Mapping[str, Frames | LazyVideo]
 
     def __missing__(self, name: str) -> Motion:
-        return _motion_of_video(Path(name), self.estimate)
+        return _motion_of_video(self.videos[name], self.estimate)
 
 
 @functools.lru_cache(maxsize=1)
-def _motion_of_video(path: Path, estimate: Estimate) -> Motion:
-    return motion_of(first_frames(path), estimate)
+def _motion_of_video(clip: LazyVideo, estimate: Estimate) -> Motion:
+    return motion_of(clip[:], estimate)
 
 
 def training_clips(
-    videos: Path | None, family: str, *, moving: bool = False, device: str = "cpu", sizes: Sequence[CropSize] = ()
+    videos: Path | None,
+    family: str,
+    *,
+    moving: bool = False,
+    device: str = "cpu",
+    sizes: Sequence[CropSize] = (),
+    with_builtin: bool = True,
 ) -> ClipCrops:
-    """Return the clips in `videos`, plus the built-in training clips if they are large enough for all `sizes`.
+    """Return the clips in `videos`, and `with_builtin` the built-in ones if they are large enough for all `sizes`.
 
     `family` selects the degradation. `moving` adds optical flow: exact for built-in clips, otherwise estimated by RAFT
     on `device` (`MissingWeights` if unavailable). Videos are checked first, because rendering the built-in clips takes
     minutes; UserError is raised if they are too small for the crops.
     """
+    if not (videos or with_builtin):
+        raise UserError("--no-builtin leaves no clips to train on; pass videos with --videos")
     # RAFT needs sides of at least 128 pixels, so flow is estimated on whole clips and then cropped.
     estimate = flow.Raft(network=flow.load_raft(flow.TORCHVISION, device), device=device) if moving and videos else None
-    user_videos = read_videos(videos) if videos else {}
-    if user_videos:
-        ClipCrops(user_videos, family).check(sizes)
-    elif not holds_crops(BUILTIN_SHAPE, sizes):
+    user_videos = read_videos(videos, sizes) if videos else {}
+    if not user_videos and not holds_crops(BUILTIN_SHAPE, sizes):
         length, height, width = BUILTIN_SHAPE
         raise UserError(
             f"the built-in clips have {length} frames of {width}x{height} pixels, which is too small for some crops "
             "of these stages; pass larger videos with --videos"
         )
-    builtin_clips = dict(builtin_training_clips()) if holds_crops(BUILTIN_SHAPE, sizes) else {}
+    builtin_clips = dict(builtin_training_clips()) if with_builtin and holds_crops(BUILTIN_SHAPE, sizes) else {}
     sources: dict[str, BuiltinClip | Frames | LazyVideo] = {**builtin_clips, **user_videos}
     frames = {name: clip.hr if isinstance(clip, BuiltinClip) else clip for name, clip in sources.items()}
     if not moving:
@@ -421,39 +334,5 @@ def training_clips(
     motions = Motions({name: motion_of(clip, estimate) for name, clip in in_memory.items()})
     if len(motions) < len(sources):
         motions.estimate = estimate
+        motions.videos = user_videos
     return ClipCrops(frames, family, motions)
-
-
-def read_videos(folder: Path) -> dict[str, Frames | LazyVideo]:
-    """Return the first frames of every clip in `folder`, by path; memory holds `MEMORY_BYTES` of them.
-
-    ValueError names all videos that are damaged, or whose frame rate is not between 8 and 240.
-    """
-    videos: dict[str, Frames | LazyVideo] = {}
-    bytes_held, problems = 0, []
-    for path in training_videos(folder):
-        try:
-            fps = video.clip_info(path, frames=REAL_FRAMES).fps
-            if not FPS[0] <= fps <= FPS[1]:
-                raise UserError(
-                    f"{path}: has {float(fps):.3g} frames per second, but training needs {FPS[0]} to {FPS[1]}; "
-                    "convert or remove this video"
-                )
-            frames = first_frames(path)
-        except ValueError as error:
-            problems.append(str(error))
-            continue
-        bytes_held += frames.nbytes
-        videos[str(path)] = frames if bytes_held <= MEMORY_BYTES else LazyVideo(path, frames.shape)
-    if problems:
-        raise UserError("; ".join(problems))
-    return videos
-
-
-@functools.lru_cache(maxsize=1)
-def first_frames(path: Path) -> Frames:
-    """Return the first frames of a video, halved if the short side exceeds 1000 pixels. The last call is cached."""
-    frames = itertools.islice(video.frame_arrays(path), REAL_FRAMES)
-    return np.concatenate(
-        [reduce_by_2(frame[None]) if min(frame.shape[:2]) > _LARGE_SIDE else frame[None] for frame in frames]
-    )

@@ -1,8 +1,10 @@
 """`oasis train --dry-run`: estimate the steps, time, memory and disk space of a run from tensor shapes."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
+from statistics import fmean
 from typing import NamedTuple
 
 import torch
@@ -16,17 +18,17 @@ from oasis.runs.timing import TOTAL, StoppingRule, measure
 from oasis.train import memory_estimate
 from oasis.train.encoder import encoder_config
 from oasis.train.memory_estimate import gigabytes
-from oasis.train.parallel import Processes
+from oasis.train.parallel import SINGLE_PROCESS, Processes
+from oasis.train.rehearsal import peak_step_bytes
 from oasis.train.stages import CropSize, Preset, Stage, sizes_of, sizes_without_pixels
 
 UTILISATION = 0.4
 """Assumed share of a plain matrix product's speed that a whole step reaches."""
 _VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # forward, per pixel: VGG-16 features, Wan2.1's encoder
-_SAVED_VALUES = 2  # values saved for backward per matmul input or output value, for norms and activations
 
 
 class StepCost(NamedTuple):
-    """The FLOPs of a step, and the bytes of activations that one micro-batch saves for the backward pass."""
+    """The FLOPs of a step, and the bytes that one process needs beyond weights, gradients and optimiser state."""
 
     flops: float
     activations: float
@@ -40,6 +42,7 @@ class Forecast:
     stages: Sequence[Stage]
     table: RoutingTable | None
     crops: Mapping[str, int] | None
+    processes: Processes = SINGLE_PROCESS
 
     @property
     def config(self) -> OasisConfig:
@@ -51,30 +54,37 @@ class Forecast:
         """Whether batches include precomputed latents."""
         return self.crops is not None and self.config.vae.kind != "small"
 
+    @cached_property
+    def peak_bytes(self) -> dict[str, int]:
+        """The peak memory on one device, by the name of the stage."""
+        return {
+            stage.name: peak_step_bytes(
+                self.preset, stage, self.table, self.processes, stored_latents=self.stored_latents
+            )
+            for stage in self.stages
+        }
+
     def step_cost(self, stage: Stage) -> StepCost:
         """Return the mean FLOPs of a stage's steps, and the activations of its largest."""
-        costs = [self._cost_of_size(stage, size) for size in stage.sizes]
-        return StepCost(sum(step.flops for step in costs) / len(costs), max(step.activations for step in costs))
+        peaks = self.peak_bytes if stage in self.stages else replace(self, stages=[stage]).peak_bytes
+        weights = memory_estimate.weight_bytes(self.config, stage, self.processes).device
+        return StepCost(fmean(self._flops(stage, size) for size in stage.sizes), peaks[stage.name] - weights)
 
-    def _cost_of_size(self, stage: Stage, size: CropSize) -> StepCost:
+    def _flops(self, stage: Stage, size: CropSize) -> float:
         config = self.config
         lq = (size.frames, size.height // config.scale, size.width // config.scale)
         sums = cost.sums_by_level(cost.operations(config, lq, self.table))
         dit, decoder = (sums.get(cost.SumLevel(phase), OperationCount()) for phase in ("dit", "decoder"))
-        flops = saved = 0.0
+        flops = 0.0
         if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
             flops += dit.executed * (4 if self.preset.checkpointing else 3)
-            # Checkpointing stores one layer's activations, and about as much again for the inputs of all layers.
-            saved += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
         if stage.compares_pixels:
             flops += decoder.executed * (2 if stage.trains == "transformer" else 3)
-            saved += decoder.activations
         if "perceptual" in stage.losses and self.preset.features == "vgg16":
             flops += 3 * _VGG_FLOPS * size.pixels
         if "latent" in stage.losses and config.vae.kind != "small" and not self.stored_latents:
             flops += _ENCODER_FLOPS * (encoder_config(config).width / WAN_1_3B.vae.width) ** 2 * size.pixels
-        itemsize = 2 if self.preset.bf16 else 4
-        return StepCost(size.batch * flops, size.batch / stage.accumulate * saved * _SAVED_VALUES * itemsize)
+        return size.batch * flops
 
     def shard_bytes(self) -> int:
         """Return the shards' size in bytes: two LQ versions of each crop, float16 latents, and HR pixels if used."""
@@ -92,14 +102,16 @@ class Forecast:
         name = "cpu" if device == "cpu" else torch.cuda.get_device_name(device)
         heads = "dense" if self.table is None else "routed"
         yield f"{self.config.name}, {heads}, {'bfloat16' if self.preset.bf16 else 'float32'}, on {name}"
+        if self.processes.world > 1:
+            yield f"{self.processes.world} processes with {self.processes.parallel.upper()}; memory is that of each"
         yield f"{'stage':12}{'steps':>8}  {'crops':18}{'each seen':>10}{'TFLOP/step':>12}{'hours':>10}{'memory':>10}"
         hours = 0.0
         repeats = repeats_per_crop(self.stages, self.crops or {})
         for stage in self.stages:
             step = self.step_cost(stage)
-            stage_hours = stage.steps * step.flops / (UTILISATION * speed) / 3600
+            stage_hours = stage.steps * step.flops / (UTILISATION * speed * self.processes.world) / 3600
             hours += stage_hours
-            memory = gigabytes(memory_estimate.weight_bytes(self.config, stage).device + step.activations)
+            memory = gigabytes(self.peak_bytes[stage.name])
             size = max(stage.sizes, key=lambda size: size.pixels)
             times = f"{repeats[size.name]:.1f}x" if size.name in repeats else "once"
             yield (
@@ -109,7 +121,8 @@ class Forecast:
         yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
         yield from self._resource_lines(folder, device)
         yield (
-            f"Hours and memory are estimated from tensor shapes. Hours assume {UTILISATION:.0%} of the "
+            "Memory is estimated from a step on fake tensors. "
+            f"Hours assume no time for communication, and {UTILISATION:.0%} of the "
             f"{speed / 1e12:.3g} TFLOP/s that a matrix product reached on this device just now."
         )
 
@@ -117,11 +130,18 @@ class Forecast:
         shards = "" if self.crops is None else f", and {gigabytes(self.shard_bytes())} of shards"
         needed = gigabytes(memory_estimate.disk_bytes(self.config, self.stages))
         yield f"disk: {needed} for the run{shards}; {gigabytes(memory_estimate.free_disk(folder))} are free"
-        yield f"memory: {gigabytes(memory_estimate.free_memory(device))} are free"
+        peak = max(self.peak_bytes.values())
+        if device != "cpu":
+            yield f"GPU memory: {gigabytes(peak)} on each; {gigabytes(memory_estimate.free_memory(device))} are free"
+        host = gigabytes(memory_estimate.host_bytes(self.config, self.processes, peak))
+        ranks = f" for the {self.processes.per_host} processes of a host" if self.processes.per_host > 1 else ""
+        yield f"main memory: {host}{ranks}; {gigabytes(memory_estimate.free_memory('cpu'))} are free"
         batch = max(
             memory_estimate.batch_bytes(self.config, stage, stored_latents=self.stored_latents) for stage in self.stages
         )
-        count = memory_estimate.loader_processes(batch, Processes(device=device))
+        count = memory_estimate.loader_processes(batch, replace(self.processes, device=device))
+        if not any(memory_estimate.may_fork_loader(self.config, stage, device) for stage in self.stages):
+            count = 0
         yield f"{memory_estimate.SHARED_MEMORY}: batches of up to {gigabytes(batch)}; data loader workers: {count}"
 
 

@@ -14,12 +14,13 @@ from torch import Tensor, nn
 
 from oasis import runs
 from oasis.model.oasis import Oasis
+from oasis.runs import limits
 from oasis.train import memory_estimate
 from oasis.train import state as states
 from oasis.train.dataset import Batch, Corpus, CropSource
 from oasis.train.encoder import WanEncoder
 from oasis.train.losses import Objective
-from oasis.train.parallel import SINGLE_PROCESS, Processes, gather_tensors, shard_like
+from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, gather_tensors
 from oasis.train.perceptual import Features
 from oasis.train.shards import Shards
 from oasis.train.stages import Schedule, Stage
@@ -69,7 +70,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
     """
     run.folder.mkdir(parents=True, exist_ok=True)
     model.to(run.processes.device).train()
-    state = states.load(run.folder)
+    state = states.load(run.folder, mmap=True)  # the processes of a host share its pages
     if state is not None:
         states.restore_weights(model, state.model)
         if run.processes.is_first:
@@ -79,8 +80,11 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
         make_corpus(run, index)
     for index, stage in enumerate(run.stages):
         if state is None or index >= state.stage:
-            Trainer(model, run, index, stage, state if state is not None and state.step else None).run_stage()
+            trainer = Trainer(model, run, index, stage, state if state is not None and state.step else None)
             state = None
+            trainer.run_stage()
+            del trainer
+            limits.release_memory()  # the optimiser's state must go before the next stage allocates its own
     return model.eval()
 
 
@@ -121,7 +125,8 @@ class Trainer:
         if state is not None:
             assert state.optimiser is not None
             states.restore_optimiser(self.optimiser, state.optimiser)
-            self.average = {name: shard_like(state.average[name], value) for name, value in self.average.items()}
+            for name, value in self.average.items():
+                copy_shard(value, state.average[name])
             self.monitor = states.DivergenceMonitor(**state.watch)  # type: ignore[arg-type]
             self.first_step = state.step
             self.started -= state.seconds  # continue the elapsed time
@@ -146,12 +151,15 @@ class Trainer:
                 save_interval = SAVE_SECONDS * max(1.0, last_save - started)
         if log is not None:
             log.close()
-        states.restore_weights(self.trained, gather_tensors(self.average))
+        self.optimiser.zero_grad()
+        states.restore_weights(self.trained, self.average)
         if self.run.after_stage is not None:
             self.run.after_stage(self.stage, self.model)
         self._save(None)
 
     def _loader_processes(self, corpus: Corpus) -> int:
+        if not memory_estimate.may_fork_loader(self.model.config, self.stage, self.processes.device):
+            return 0
         stored_latents = isinstance(corpus.source, Shards) and corpus.source.index["latents"]
         batch = memory_estimate.batch_bytes(self.model.config, self.stage, stored_latents=stored_latents)
         count = memory_estimate.loader_processes(batch, self.processes)
@@ -175,7 +183,7 @@ class Trainer:
                 (losses["loss"] / len(parts)).backward()
             for name, loss in losses.items():
                 sums[name] = sums.get(name, 0) + loss.detach() / len(parts)
-        norm = nn.utils.clip_grad_norm_(self.trained.parameters(), CLIP_NORM)
+        norm = nn.utils.clip_grad_norm_(self.trained.parameters(), self.stage.clip_norm or CLIP_NORM)
         self.optimiser.step()
         self._update_average(min(EMA_DECAY, (step + 1) / (step + 10)))
         means = self.processes.average_losses(sums)
@@ -195,8 +203,8 @@ class Trainer:
             self.average[name].lerp_(value, 1 - decay)
 
     def _save(self, step: int | None) -> None:
-        """Save before `step`, or with None the finished stage; sharded tensors are gathered by all processes."""
-        model = gather_tensors(dict(self.model.state_dict()))
+        """Save before `step`, or with None the finished stage. All processes must call this."""
+        model = dict(self.model.state_dict())
         if step is None:
             state = states.TrainingState(stage=self.index + 1, step=0, seconds=0.0, model=model)
         else:
@@ -205,12 +213,11 @@ class Trainer:
                 step=step,
                 seconds=time.monotonic() - self.started,
                 model=model,
-                optimiser=gather_tensors(self.optimiser.state_dict()),
-                average=gather_tensors(self.average),
+                optimiser=self.optimiser.state_dict(),
+                average=self.average,
                 watch=asdict(self.monitor),
             )
-        if self.processes.is_first:
-            states.save(self.run.folder, state)
+        states.save(self.run.folder, state, self.processes)
 
 
 def learning_rate_factor(step: int, stage: Stage) -> float:
@@ -235,9 +242,13 @@ def _parameter_groups(module: nn.Module) -> list[dict[str, Any]]:
     return [group for group in groups if group["params"]]
 
 
+def micro_batch_count(crops: int, parts: int) -> int:
+    """Return into how many parts `split_batch` splits a process's share of a batch."""
+    return next(count for count in range(min(parts, crops), crops + 1) if crops % count == 0)
+
+
 def split_batch(batch: Batch, parts: int, device: str) -> list[Batch]:
     """Split a batch into at least `parts` equal micro-batches, or into single crops if there are fewer."""
-    crops = len(batch.lq)  # of several processes each has a share, which may be fewer than `parts`
-    count = next(count for count in range(min(parts, crops), crops + 1) if crops % count == 0)
+    count = micro_batch_count(len(batch.lq), parts)
     sides = [[None] * count if side is None else side.to(device, non_blocking=True).chunk(count) for side in batch]
     return [Batch(*part) for part in zip(*sides, strict=True)]

@@ -1,5 +1,6 @@
 """Estimate the disk space, memory and /dev/shm that a run needs, and check them before it starts."""
 
+import math
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,13 +12,15 @@ from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, OasisConfig
 from oasis.model.oasis import network_without_values
 from oasis.runs import limits
 from oasis.runs.limits import free_disk as free_disk
+from oasis.score.workload import GPU_WORKER_BYTES, WORKER_BYTES
 from oasis.train.dataset import batches_ahead
-from oasis.train.parallel import Processes
+from oasis.train.parallel import SINGLE_PROCESS, Processes
 from oasis.train.stages import CropSize, Stage
 
 SHARED_MEMORY = Path("/dev/shm")
 """Loader workers pass batches through it. A container has 64 MB by default."""
 _FLOAT = 4
+_MAX_FORKED_BYTES = 10**9
 
 
 class WeightBytes(NamedTuple):
@@ -27,13 +30,26 @@ class WeightBytes(NamedTuple):
     state: int
 
 
-def weight_bytes(config: OasisConfig, stage: Stage) -> WeightBytes:
-    """Return the memory and checkpoint size of a stage's weights, in float32."""
+def weight_bytes(config: OasisConfig, stage: Stage, processes: Processes = SINGLE_PROCESS) -> WeightBytes:
+    """Return the memory in one process and the checkpoint size of a stage's weights, in float32."""
     model = network_without_values(config)
     decoder, transformer = (sum(weight.numel() for weight in part.parameters()) for part in (model.vae, model.dit))
     trained = {"decoder": decoder, "transformer": transformer, "all": decoder + transformer}[stage.trains]
-    state = _FLOAT * (sum(tensor.numel() for tensor in model.state_dict().values()) + 3 * trained)
-    return WeightBytes(device=state + _FLOAT * trained, state=state)
+    frozen = sum(tensor.numel() for tensor in model.state_dict().values()) - trained
+    buckets = trained if processes.world > processes.shards else 0  # in which DDP exchanges gradients
+    device = frozen + 5 * trained // processes.shards + buckets
+    return WeightBytes(device=_FLOAT * device, state=_FLOAT * (frozen + 4 * trained))
+
+
+def host_bytes(config: OasisConfig, processes: Processes, device_bytes: int) -> int:
+    """Estimate the RAM of all processes of a host, each of which holds up to `device_bytes` on its device.
+
+    Each process loads the whole model before it shards it or moves it to its GPU. Saving and resuming add nothing.
+    """
+    weights = sum(tensor.nbytes for tensor in network_without_values(config).state_dict().values())
+    if processes.device == "cpu":
+        return processes.per_host * (WORKER_BYTES + max(weights, device_bytes))
+    return processes.per_host * (GPU_WORKER_BYTES + weights)
 
 
 def disk_bytes(config: OasisConfig, stages: Sequence[Stage]) -> int:
@@ -41,10 +57,15 @@ def disk_bytes(config: OasisConfig, stages: Sequence[Stage]) -> int:
     return 2 * max(weight_bytes(config, stage).state for stage in stages)
 
 
+def latent_shape(config: OasisConfig, size: CropSize) -> tuple[int, int, int, int]:
+    """Return the channels, frames, rows and columns of the latents of one crop."""
+    frames = (size.frames - 1) // TEMPORAL_STRIDE + 1
+    return config.vae.channels, frames, size.height // SPATIAL_STRIDE, size.width // SPATIAL_STRIDE
+
+
 def latent_numbers(config: OasisConfig, size: CropSize) -> int:
     """Return the number of elements in the latents of one crop."""
-    frames = (size.frames - 1) // TEMPORAL_STRIDE + 1
-    return config.vae.channels * frames * (size.height // SPATIAL_STRIDE) * (size.width // SPATIAL_STRIDE)
+    return math.prod(latent_shape(config, size))
 
 
 def batch_bytes(config: OasisConfig, stage: Stage, *, stored_latents: bool) -> int:
@@ -65,21 +86,30 @@ def free_memory(device: str) -> int:
     return limits.available_memory() if device == "cpu" else torch.cuda.mem_get_info(device)[0]
 
 
-def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, processes: Processes) -> list[str]:
-    """Return a message for each resource that is certain to be insufficient for a new run."""
-    weights = max(weight_bytes(config, stage) for stage in stages)
-    sharing = processes.world if processes.parallel == "fsdp" else 1
-    needs = [
-        (f"the disk of {folder}", "two training checkpoints", disk_bytes(config, stages), free_disk(folder)),
-        (
-            f"the memory of {processes.device}",
-            "the weights, gradients and optimiser state",
-            weights.device // sharing,
-            free_memory(processes.device),
-        ),
-    ]
-    if processes.device != "cpu":
-        needs.append(("the main memory", "the tensors of a checkpoint", weights.state, limits.available_memory()))
+def shortages(
+    config: OasisConfig, stages: Sequence[Stage], folder: Path, processes: Processes, step_bytes: int | None = None
+) -> list[str]:
+    """Return a message for each resource that is insufficient for a new run.
+
+    `step_bytes` is the estimated peak on one device. Without it, only what the run is certain to need counts.
+    """
+    weights = max(weight_bytes(config, stage, processes).device for stage in stages)
+    tensors = "the tensors of a step" if step_bytes else "the weights, gradients and optimiser state"
+    device = processes.device
+    needs = [(f"the disk of {folder}", "two training checkpoints", disk_bytes(config, stages), free_disk(folder))]
+    if device != "cpu":
+        needs.append((f"the memory of {device}", tensors, step_bytes or weights, free_memory(device)))
+    if step_bytes:
+        needs.append(
+            (
+                "the main memory",
+                "the processes of a host",
+                host_bytes(config, processes, step_bytes),
+                free_memory("cpu"),
+            )
+        )
+    elif device == "cpu":
+        needs.append(("the main memory", tensors, processes.per_host * weights, free_memory("cpu")))
     return [
         f"{resource} has {gigabytes(free)} free, but {what} need {gigabytes(needed)}"
         for resource, what, needed, free in needs
@@ -87,15 +117,20 @@ def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, proces
     ]
 
 
+def may_fork_loader(config: OasisConfig, stage: Stage, device: str) -> bool:
+    """Return whether loader workers pay off. On a CPU, a fork keeps the old values of all tensors that steps change."""
+    return device != "cpu" or weight_bytes(config, stage).state < _MAX_FORKED_BYTES
+
+
 def loader_processes(batch: int, processes: Processes) -> int:
     """Return the number of loader workers that the cores and half of /dev/shm allow, for `batch` bytes per batch.
 
     Training on the CPU needs all cores itself, and gets one.
     """
-    max_workers = 1 if processes.device == "cpu" else max(1, limits.available_cpus() // processes.world)
+    max_workers = 1 if processes.device == "cpu" else max(1, limits.available_cpus() // processes.per_host)
     if not SHARED_MEMORY.is_dir():
         return max_workers
-    budget = free_disk(SHARED_MEMORY) // 2
+    budget = processes.hosts * free_disk(SHARED_MEMORY) // 2  # a host loads only its share of each batch
     return next(
         (count for count in range(max_workers, 0, -1) if batch * (count * batches_ahead(count) + 1) <= budget), 0
     )

@@ -1,36 +1,61 @@
 """Single-process, DDP and FSDP2 training under `torchrun`, with results that agree up to rounding."""
 
 import contextlib
+import datetime
 import os
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Literal, cast
+from typing import Any, Literal, Self, cast
 
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
 from torch.distributed.device_mesh import init_device_mesh
 from torch.distributed.fsdp import FSDPModule, fully_shard, register_fsdp_forward_method
-from torch.distributed.tensor import DTensor, distribute_tensor
+from torch.distributed.tensor import DTensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
 from oasis.errors import UserError
-from oasis.runs.torchrun import process_count, process_group
+from oasis.runs.torchrun import local_process_count, process_count, process_group
 from oasis.train.losses import Objective
-from oasis.train.stages import Stage
+from oasis.train.stages import Stage, check_batch_sizes
 
 Parallel = Literal["ddp", "fsdp"]
+TIMEOUT = datetime.timedelta(hours=1)
+"""How long a process waits for the others. NCCL's 10 minutes may be too short to save 23 GB on a network drive."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Processes:
-    """The rank, world size, device and parallelism strategy of this process."""
+    """The rank, world size, device and parallelism strategy of this process, and the number of hosts."""
 
     rank: int = 0
     world: int = 1
     device: str = "cpu"
     parallel: Parallel = "ddp"
+    hosts: int = 1
+
+    @classmethod
+    def from_environment(cls, device: str, parallel: Parallel) -> Self:
+        """Return what `torchrun` started, if it did, without joining the process group."""
+        return cls(
+            rank=int(os.environ.get("RANK", "0")) if process_count() > 1 else 0,
+            world=process_count(),
+            device=device_of_process(device),
+            parallel=parallel,
+            hosts=max(1, process_count() // local_process_count()),
+        )
+
+    @property
+    def per_host(self) -> int:
+        """The number of processes that share the cores and the memory of a host."""
+        return self.world // self.hosts
+
+    @property
+    def shards(self) -> int:
+        """The number of processes over which each trained tensor is split."""
+        return self.world if self.parallel == "fsdp" else 1
 
     @property
     def is_first(self) -> bool:
@@ -38,9 +63,10 @@ class Processes:
         return self.rank == 0
 
     def check_stages(self, stages: Iterable[Stage]) -> None:
-        """Raise UserError if a stage trains a part that FSDP does not shard."""
+        """Raise UserError if a stage trains a part that FSDP does not shard, or its batch cannot be split."""
         for stage in stages:
-            if self.world > 1 and self.parallel == "fsdp" and stage.trains != "transformer":
+            check_batch_sizes(stage.sizes, self.world)
+            if self.shards > 1 and stage.trains != "transformer":
                 raise UserError(
                     f"stage {stage.name} trains {stage.trains!r}, but --parallel fsdp only shards the transformer; "
                     "use --parallel ddp for this stage"
@@ -69,14 +95,12 @@ class Processes:
         return objective
 
     def synchronise_gradients(self, module: nn.Module, last: bool) -> contextlib.AbstractContextManager[None]:
-        """Return a context in which gradients are exchanged only with the last part of a batch."""
-        if isinstance(module, DistributedDataParallel):
-            return (
-                contextlib.nullcontext() if last else cast("contextlib.AbstractContextManager[None]", module.no_sync())
-            )
-        model = cast("Objective", module).model
-        if isinstance(model, FSDPModule):
-            model.set_requires_gradient_sync(last)
+        """Return a context in which DDP exchanges gradients only with the last part of a batch.
+
+        FSDP always exchanges them, because until then each process would hold them unsharded.
+        """
+        if isinstance(module, DistributedDataParallel) and not last:
+            return cast("contextlib.AbstractContextManager[None]", module.no_sync())
         return contextlib.nullcontext()
 
     def average_losses(self, losses: dict[str, Tensor]) -> dict[str, float]:
@@ -95,6 +119,11 @@ class Processes:
         dist.broadcast(flag, 0)
         return bool(flag)
 
+    def wait_for_all(self) -> None:
+        """Return when all processes have called this."""
+        if self.world > 1:
+            dist.barrier()
+
 
 SINGLE_PROCESS = Processes()
 
@@ -107,11 +136,11 @@ def device_of_process(device: str) -> str:
 @contextlib.contextmanager
 def join_processes(device: str, parallel: Parallel) -> Iterator[Processes]:
     """Join the processes that `torchrun` started, if it did; each computes at its `device_of_process`."""
-    world, device = process_count(), device_of_process(device)
-    if world > 1 and device != "cpu":
-        torch.cuda.set_device(device)
-    with process_group("gloo" if device == "cpu" else "nccl") as rank:
-        yield Processes(rank=rank, world=world, device=device, parallel=parallel)
+    processes = Processes.from_environment(device, parallel)
+    if processes.world > 1 and device != "cpu":
+        torch.cuda.set_device(processes.device)
+    with process_group("gloo" if device == "cpu" else "nccl", TIMEOUT):
+        yield processes
 
 
 def gather_tensors(values: Any) -> Any:
@@ -124,8 +153,32 @@ def gather_tensors(values: Any) -> Any:
     return tree_map_only(Tensor, gather, values)
 
 
+def shards_on_first(tensor: Tensor) -> Iterator[Tensor]:
+    """In the first process, yield the shards of a tensor in the order of its rows. In the others, send them to it."""
+    if dist.get_rank() > 0:
+        if isinstance(tensor, DTensor) and tensor.to_local().numel():
+            dist.send(tensor.to_local().contiguous(), 0)
+    elif isinstance(tensor, DTensor):
+        yield tensor.to_local()
+        for rank, shard in enumerate(torch.empty(tensor.shape, device="meta").chunk(dist.get_world_size())[1:], 1):
+            received = tensor.to_local().new_empty(shard.shape)
+            dist.recv(received, rank)
+            yield received
+    else:
+        yield tensor
+
+
+@torch.no_grad()
+def copy_shard(target: Tensor, value: Tensor) -> Tensor:
+    """Copy a full tensor into `target` and return that. If FSDP has sharded it, only this process's rows are read."""
+    if not isinstance(target, DTensor) or isinstance(value, DTensor):
+        return target.copy_(value)
+    shards = value.chunk(target.device_mesh.size())
+    if (rank := target.device_mesh.get_local_rank()) < len(shards):
+        target.to_local().copy_(shards[rank])
+    return target
+
+
 def shard_like(value: Tensor, model: Tensor) -> Tensor:
-    """Give a full tensor the device and sharding of the tensor `model`."""
-    if isinstance(model, DTensor):
-        return distribute_tensor(value.to(model.device), model.device_mesh, model.placements)
-    return value.to(model.device)
+    """Return a copy of a full tensor, with the device and sharding of the tensor `model`."""
+    return copy_shard(torch.empty_like(model), value)

@@ -87,6 +87,17 @@ def load_features(name: str) -> Features:
     return squeezenet_features(Path(name))
 
 
+def features_without_values(name: str) -> Features:
+    """Return the layers of `load_features` on the meta device. That needs no download."""
+    from torchvision.models import vgg16
+
+    if name != "vgg16":
+        return load_features(name).to("meta")
+    with torch.device("meta"):
+        layers = vgg16(init_weights=False).features[: VGG_AFTER[-1] + 1]
+        return Features(layers, VGG_AFTER, mean=3 * [0.0], std=3 * [1.0], side=16)
+
+
 def random_features(seed: int = 0) -> Features:
     """Return four convolutions of 3x3 pixels with stride 2, each followed by a ReLU, with random orthogonal weights.
 

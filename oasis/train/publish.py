@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,7 @@ from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.checkpoint import save
 from oasis.model.configs import OasisConfig, with_stored_window
-from oasis.model.loading import load_model
+from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
@@ -37,11 +37,12 @@ from oasis.routing.heads import read_heads, share_of_specialised_heads
 from oasis.score import intervals
 from oasis.score.metrics import perceptual, pixel
 from oasis.score.metrics.meter import measure_frames
-from oasis.train.dataset import BUILTIN_SHAPE, holds_crops, reduce_by_2
+from oasis.train.dataset import BUILTIN_SHAPE
 from oasis.train.encoder import WanEncoder
 from oasis.train.run import read_run_record
 from oasis.train.shards import Shards
 from oasis.train.stages import CropSize
+from oasis.train.videos import holds_crops, map_videos, reduce_by_2
 from oasis.video import frames_to_tensor
 
 SEGMENT = 17
@@ -87,7 +88,7 @@ def publish(
     weights_sha256 = save(model, folder, trained=True, dtype=torch.float16)
     patterns = model.config.dit.local_patterns
     if routing is not None:
-        table = replace(RoutingTable.load(routing), weights_sha256=weights_sha256)
+        table = mark_as_trained(RoutingTable.load(routing), weights_sha256)
         stored = [pattern.name for pattern in table.patterns.values()]
         _measure_heads(folder, with_stored_window(patterns, stored), crops, device)
         table.save(folder / "routing.json")
@@ -110,7 +111,8 @@ def publish(
     notes = run / "notes.md"
     settings = read_run_record(run)["settings"]
     crop_sizes = [CropSize(**size) for stage in settings["stages"] for size in stage["sizes"]]
-    builtin_names = builtin.builtin_clip_names("train") if holds_crops(BUILTIN_SHAPE, crop_sizes) else ()
+    has_builtin = settings["crops"].get("built-in", True) and holds_crops(BUILTIN_SHAPE, crop_sizes)
+    builtin_names = builtin.builtin_clip_names("train") if has_builtin else ()
     text = render_card(
         scores=files.read_csv(folder / "scores.csv"),
         share=share_of_specialised_heads(statistics),
@@ -185,6 +187,12 @@ class HeldOutPair:
     name: str
     lq: UInt8[Tensor, "t 3 h w"]
     hr: UInt8[Tensor, "t 3 y x"]
+
+
+def check_held_out(folder: Path) -> None:
+    """Raise UserError naming all videos that `held_out_pairs` could not read, hours later."""
+    paths = clips.find_clips(folder).values()
+    list(map_videos(lambda path: sum(1 for _ in video.frame_arrays(path)), paths, "checking held-out videos"))
 
 
 def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:

@@ -19,11 +19,10 @@ from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, read_config
 from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
-from oasis.model.oasis import Oasis
+from oasis.model.oasis import Oasis, network_without_values
 from oasis.routing import RoutingTable
-from oasis.runs.torchrun import process_count
 from oasis.train import memory_estimate, sanity_checks, state
-from oasis.train.dataset import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
+from oasis.train.dataset import BUILTIN_SHAPE, CropSource, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
 from oasis.train.forecast import Forecast, matmul_speed, repeats_per_crop
 from oasis.train.initialisation import load_backbone, load_trained_model, load_vae, new_model, reopen_gates
@@ -43,6 +42,7 @@ from oasis.train.stages import (
     sizes_of,
     write_stages,
 )
+from oasis.train.videos import hashes_of_videos, holds_crops
 
 SEED = 2026
 MAX_REPEATS = 50
@@ -60,7 +60,7 @@ class TrainingSettings:
     `routing` if given. `backbone` and `vae` are Wan2.1 weight files. `embedding` initialises the patch embedding, for
     which the backbone has no matching weights. `encoder` is Wan's VAE, for crops without latents. `stages` is a file in
     the format of stages.json. `features` is the network of the perceptual loss. `trial=False` skips the sanity checks
-    that some presets begin with.
+    that some presets begin with, and `with_builtin=False` leaves out the built-in clips.
     """
 
     preset: str
@@ -80,6 +80,7 @@ class TrainingSettings:
     device: str = "cpu"
     parallel: Parallel = "ddp"
     trial: bool = True
+    with_builtin: bool = True
 
     def __post_init__(self) -> None:
         if self.seed < 0:
@@ -89,6 +90,8 @@ class TrainingSettings:
                 "--shards cannot be combined with --videos, because shards already contain the training crops; "
                 "remove one of them"
             )
+        if self.shards is not None and not self.with_builtin:
+            raise UserError("--no-builtin cannot change the crops of --shards; pass it to `oasis shards` instead")
         if self.routing is not None and self.start is None:
             raise UserError(
                 "--routing needs --start, because a routing table only applies to the weights that were profiled"
@@ -135,6 +138,8 @@ def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], l
     """Return the lines of `oasis train --dry-run` and the resource shortages, without writing anything."""
     preset = settings.chosen_preset(folder)
     plan = settings.chosen_stages(preset)
+    processes = Processes.from_environment(settings.device, settings.parallel)
+    processes.check_stages(plan)
     crops = preset.crops if settings.videos is None and settings.stages is None else None
     if settings.shards is not None:
         shards = Shards(settings.shards)
@@ -142,8 +147,9 @@ def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], l
         crops = shards.index["counts"]
     table = None if settings.routing is None else RoutingTable.load(settings.routing)
     speed = matmul_speed(preset.config, settings.device, preset.bf16)
-    lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(folder, settings.device, speed)
-    return list(lines), memory_estimate.shortages(preset.config, plan, folder, Processes(device=settings.device))
+    forecast = Forecast(preset=preset, stages=plan, table=table, crops=crops, processes=processes)
+    lines = list(forecast.lines(folder, settings.device, speed))
+    return lines, memory_estimate.shortages(preset.config, plan, folder, processes, max(forecast.peak_bytes.values()))
 
 
 def run_training(
@@ -157,7 +163,7 @@ def run_training(
     plan = settings.chosen_stages(preset)
     is_new = not (folder / state.FILE).exists()
     # Run the cheap checks first, because loading clips takes minutes.
-    processes = Processes(world=process_count(), device=device_of_process(settings.device), parallel=settings.parallel)
+    processes = Processes.from_environment(settings.device, settings.parallel)
     processes.check_stages(plan)
     if is_new and (shortages := memory_estimate.shortages(preset.config, plan, folder, processes)):
         raise UserError(f"{'; '.join(shortages)}; free some space or use a larger machine. Nothing was trained")
@@ -175,6 +181,8 @@ def run_training(
                 plan=None if settings.uses_legacy_preset(folder) else _PLAN,
             )
             write_stages(folder / "stages.json", plan)
+            state.remove_unfinished(folder)
+        group.wait_for_all()
         encoder = None
         if settings.encoder is not None:
             encoder = read_encoder(settings.encoder, encoder_config(preset.config)).to(group.device)
@@ -193,19 +201,26 @@ def run_training(
         model = _initial_model(settings, preset, source, plan, folder, encoder)
         model.dit.checkpointing = preset.checkpointing
         pretrained = model.config.velocity and (settings.start or settings.backbone)
-        if is_new and pretrained and preset.trial and settings.trial and group.world == 1:
+        if is_new and pretrained and preset.trial and settings.trial:
             sanity_checks.run_sanity_checks(model, run)
         model = train(model, run)
-    if settings.parallel == "fsdp" and group.world > 1:
-        # The parameters were sharded over processes that have ended, so reload them from the checkpoint.
-        model = _initial_model(settings, preset, source, plan, folder)
-        finished = state.load(folder)
-        assert finished is not None
-        state.restore_weights(model, finished.model)
+    if group.shards > 1:
+        model = _unsharded(model, folder)
     model.dit.checkpointing = False
     if model.config.velocity:
         model.config = replace(model.config, tile=_largest_tile(model.config, plan))
     return model.eval()
+
+
+def _unsharded(sharded: Oasis, folder: Path) -> Oasis:
+    """Return the model of a finished FSDP run. Its weights are mapped, and take no memory until they are used."""
+    finished = state.load(folder, mmap=True)
+    assert finished is not None
+    model = network_without_values(sharded.config)
+    model.load_state_dict(finished.model, assign=True)
+    model.dit.patterns = sharded.dit.patterns
+    model.dit.head_order = sharded.dit.head_order
+    return model
 
 
 def _largest_tile(config: OasisConfig, plan: Sequence[Stage]) -> tuple[int, int, int] | None:
@@ -229,7 +244,14 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
         _check_shards(shards, settings.preset, preset, plan)
         return shards
     device, sizes = device_of_process(settings.device), sizes_of(plan)
-    clips = training_clips(settings.videos, preset.family, moving=need_motion(plan), device=device, sizes=sizes)
+    clips = training_clips(
+        settings.videos,
+        preset.family,
+        moving=need_motion(plan),
+        device=device,
+        sizes=sizes,
+        with_builtin=settings.with_builtin,
+    )
     if clips.motions is not None and len(clips.motions) < len(clips.clips):
         raise UserError(
             f"{settings.videos}: the optical flow of these videos, which the loss 'warped' needs, does not fit in "
@@ -286,7 +308,8 @@ def _initial_model(
             reopen_gates(model, source, plan[0].sizes[0], settings.seed)
         return model
     if resumes:
-        return Oasis(preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False))
+        config = preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False)
+        return network_without_values(config).to_empty(device=device_of_process(settings.device))
     sizes = tuple(sizes_of(plan))
     model = new_model(preset, source, sizes, settings.seed)
     if settings.vae is not None:
@@ -314,10 +337,11 @@ def _settings_record(
     record["stages"] = [asdict(stage) for stage in plan]
     for name in ("videos", "shards", "device", "parallel", "trial"):  # these change rounding at most
         del record[name]
+    del record["with_builtin"]  # recorded with the crops
     if isinstance(source, Shards):
         return record | {"crops": source.index}
     videos = hashes_of_videos(settings.videos) if settings.videos else {}
-    builtin_clips = holds_crops(BUILTIN_SHAPE, sizes_of(plan))
+    builtin_clips = settings.with_builtin and holds_crops(BUILTIN_SHAPE, sizes_of(plan))
     return record | {"crops": {"family": preset.family, "built-in": builtin_clips, "videos": videos}}
 
 

@@ -3,10 +3,12 @@
 import contextlib
 import itertools
 import json
+import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from statistics import fmean
 from typing import Any
 
@@ -18,14 +20,16 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
+from oasis.runs import limits
 from oasis.runs.timing import TOTAL, wall_clock
+from oasis.train import state
 from oasis.train.dataset import Batch
 from oasis.train.loop import Trainer, TrainingRun, make_corpus
-from oasis.train.parallel import gather_tensors
+from oasis.train.parallel import SINGLE_PROCESS
 from oasis.train.stages import Stage
-from oasis.train.state import restore_weights
 
 RECORD = "trial.json"
+_BACKUP = ".trial-weights"
 CROPS, STEPS = 8, 200
 MAX_DECODING_ERROR = 0.5
 """Maximum MSE of decoded latents at LQ resolution, relative to the variance of the LQ crops."""
@@ -37,31 +41,58 @@ _ADVICE = "Nothing was trained; pass --no-trial to train anyway"
 
 
 def run_sanity_checks(model: Oasis, run: TrainingRun) -> dict[str, Any]:
-    """Run the sanity checks in one process and write trial.json; raise UserError if a check fails."""
-    weights = {name: tensor.clone() for name, tensor in gather_tensors(model.state_dict()).items()}
+    """Run the sanity checks and write trial.json; raise UserError if one fails. All processes must call this."""
     model.to(run.processes.device).train()
     record: dict[str, Any] = {}
-    try:
+    with _restoring_weights(model, run):
         latent_stages = [index for index, stage in enumerate(run.stages) if "latent" in stage.losses]
         if latent_stages:
             record |= _check_latent_training(model, run, latent_stages[0])
         record["seconds_of_step"] = {
             stage.name: _time_step(model, run, index) for index, stage in enumerate(run.stages)
         }
-    finally:
-        restore_weights(model, weights)
-        model.zero_grad()
     hours = sum(stage.steps * record["seconds_of_step"][stage.name] for stage in run.stages) / 3600
     _log(f"every stage fits in memory; at the measured step times, the run will take {hours:.2g} hours")
-    files.write_text(run.folder / RECORD, json.dumps(record, indent=2) + "\n")
+    if run.processes.is_first:
+        files.write_text(run.folder / RECORD, json.dumps(record, indent=2) + "\n")
     return record
+
+
+@contextlib.contextmanager
+def _restoring_weights(model: Oasis, run: TrainingRun) -> Iterator[None]:
+    """Undo a block's training. The weights wait in a file, because in memory each process would hold a copy."""
+    folder = run.folder / _BACKUP
+    folder.mkdir(parents=True, exist_ok=True)
+    state.save(folder, state.TrainingState(stage=0, step=0, seconds=0.0, model=model.state_dict()), run.processes)
+    try:
+        yield
+    except BaseException:
+        if run.processes.world == 1:  # several may have failed at different points, and all of them end
+            _restore_from(folder, model)
+        raise
+    else:
+        _restore_from(folder, model)
+        run.processes.wait_for_all()
+    finally:
+        if run.processes.is_first:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+def _restore_from(folder: Path, model: Oasis) -> None:
+    backup = state.load(folder, mmap=True)
+    if backup is None:
+        raise UserError(f"{folder.parent} differs between the hosts; pass a folder on shared storage as --out")
+    state.restore_weights(model, backup.model)
+    model.zero_grad()
+    limits.release_memory()
 
 
 def _check_latent_training(model: Oasis, run: TrainingRun, index: int) -> dict[str, float]:
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(-(-CROPS // stage.sizes[0].batch))]
-    record = {"decoding_error": _check_decoding(model, run, batches[0])} if isinstance(model.vae, WanDecoder) else {}
+    whole_batch = make_corpus(replace(run, processes=SINGLE_PROCESS), index).batch(0)  # so all processes agree
+    record = {"decoding_error": _check_decoding(model, run, whole_batch)} if isinstance(model.vae, WanDecoder) else {}
     short_stage = replace(stage, steps=STEPS, warmup=min(stage.warmup, 10), losses={"latent": 1.0})
     with _reporting_out_of_memory(stage):
         return record | _overfit(Trainer(model, run, index, short_stage, None), batches)
@@ -125,6 +156,7 @@ def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(len(stage.sizes))]
+    limits.release_memory()  # of the previous check's optimiser
     with _reporting_out_of_memory(stage):
         trainer = Trainer(model, run, index, stage, None)
         trainer.train_step(0, batches[0])
@@ -144,4 +176,5 @@ def _reporting_out_of_memory(stage: Stage) -> Iterator[None]:
 
 
 def _log(text: str) -> None:
-    tqdm.write(f"trial: {text}", file=sys.stderr)
+    if not torch.distributed.is_initialized() or torch.distributed.get_rank() == 0:
+        tqdm.write(f"trial: {text}", file=sys.stderr)

@@ -22,8 +22,9 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.files.records import Field, parse_file
 from oasis.runs import dist
-from oasis.train.dataset import ClipCrops, CropPair, Frames, Motion, degrade_randomly, mirror_motion
+from oasis.train.dataset import ClipCrops, CropPair, Motion, degrade_randomly, mirror_motion
 from oasis.train.stages import CropSize
+from oasis.train.videos import Frames
 from oasis.video import frames_to_tensor
 
 FORMAT = 2
@@ -66,12 +67,13 @@ def write_shards(
     encoder: Encoder | None = None,
     videos: Mapping[str, str] = MappingProxyType({}),
     without_pixels: Collection[str] = (),
+    with_builtin: bool = True,
 ) -> None:
     """Write crops of all sizes, as many as `count_crops` says.
 
     Crop i of a size depends only on the seed and i, not on the workers. The contents of `folder` are replaced after all
     crops are written. Latents are computed in this process. `videos` maps file names to the SHA-256 to record.
-    `without_pixels` names the sizes that store latents but no HR crops.
+    `without_pixels` names the sizes that store latents but no HR crops. `with_builtin` is only recorded.
     """
     clips.check(sizes)
     crops_of_size = count_crops(sizes, count)
@@ -84,6 +86,8 @@ def write_shards(
         index |= {"latents": encoder is not None, "motion": clips.motions is not None, "videos": dict(videos)}
         if without_pixels:
             index["without_pixels"] = without_pixels
+        if not with_builtin:
+            index["built-in"] = False
         files.write_text(temporary / INDEX, json.dumps(index, indent=2) + "\n")
         (folder / INDEX).unlink(missing_ok=True)  # while arrays are replaced, the folder counts as unfinished
 
@@ -104,7 +108,6 @@ def count_crops(sizes: Sequence[CropSize], count: int | Mapping[str, int]) -> di
 def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | None, *, pixels: bool) -> None:
     """Write all arrays of one size."""
     name = jobs.size.name
-    arrays: dict[str, np.memmap] = {}
     crops = dist.run_jobs(_degrade_crop, jobs, workers=workers)
     for position, crop in tqdm(crops, desc=name, total=len(jobs), unit="crop", dynamic_ncols=True):
         if isinstance(crop, dist.LostJob):
@@ -114,22 +117,22 @@ def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | No
         if not pixels:
             del crop["hr"]
         for kind, values in crop.items():
-            if kind not in arrays:
-                arrays[kind] = _allocate_array(folder / f"{kind}-{name}.npy", len(jobs), values)
-            arrays[kind][jobs.order[position]] = values
-    for array in arrays.values():
-        array.flush()
+            _write_row(folder / f"{kind}-{name}.npy", len(jobs), jobs.order[position], values)
 
 
-def _allocate_array(path: Path, count: int, like: np.ndarray) -> np.memmap:
-    array: np.memmap = np.lib.format.open_memmap(path, mode="w+", dtype=like.dtype, shape=(count, *like.shape))
-    with open(path, "rb+") as file:  # allocate now: a full disk would later raise SIGBUS
-        if hasattr(os, "posix_fallocate"):
-            os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
-        else:  # macOS
-            file.seek(array.offset)
-            file.writelines(bytes(like.nbytes) for _ in range(count))
-    return array
+def _write_row(path: Path, count: int, row: int, values: np.ndarray) -> None:
+    """Write one of the `count` rows of a .npy file. The pages of a memory map would stay in this process."""
+    header = np.lib.format.header_data_from_array_1_0(values) | {
+        "shape": (count, *values.shape),
+        "fortran_order": False,
+    }
+    is_new = not path.exists()
+    with path.open("wb" if is_new else "rb+") as file:
+        np.lib.format.write_array_header_1_0(file, header)
+        if is_new and hasattr(os, "posix_fallocate"):  # a full disk fails now, not hours later
+            os.posix_fallocate(file.fileno(), file.tell(), count * values.nbytes)
+        file.seek(row * values.nbytes, os.SEEK_CUR)
+        file.write(values.tobytes())
 
 
 def _degrade_crop(job: tuple[str, Frames, Motion | None, int, int]) -> dict[str, np.ndarray]:
@@ -218,12 +221,14 @@ class Shards:
 
 
 def _parse_index(file: Field) -> dict[str, Any]:
-    fields = file.record(("format", "seed", "counts", "family", "latents", "motion", "videos"), ("without_pixels",))
+    fields = file.record(
+        ("format", "seed", "counts", "family", "latents", "motion", "videos"), ("without_pixels", "built-in")
+    )
     fields["format"].require(FORMAT)
     fields["seed"].integer(0)
     fields["family"].text()
     fields["videos"].mapping()
-    for flag in ("latents", "motion"):
+    for flag in fields.keys() & {"latents", "motion", "built-in"}:
         fields[flag].boolean()
     for count in fields["counts"].mapping().values():
         count.integer()

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 from oasis import files
+from oasis.errors import UserError
 from oasis.files.records import Field, parse_file
 from oasis.model import configs
 
@@ -40,12 +41,14 @@ def _parse_learning_rate(field: Field) -> float:
     return field.number()
 
 
+def _parse_positive(field: Field) -> float:
+    if field.number() <= 0:
+        field.refuse("a number above 0")
+    return field.number()
+
+
 def _parse_loss_weights(field: Field) -> dict[str, float]:
-    weights = field.record((), LOSSES)
-    for weight in weights.values():
-        if weight.number() <= 0:
-            weight.refuse("a number above 0")
-    return {name: weight.number() for name, weight in weights.items()}
+    return {name: _parse_positive(weight) for name, weight in field.record((), LOSSES).items()}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -75,6 +78,7 @@ class Stage:
     `trains`: the `decoder` learns to reconstruct HR clips from their noisy latents; the `transformer` learns through
     the frozen decoder; `all` learn together. `losses` are weights by name. The learning rate warms up over `warmup`
     steps and falls to a tenth on a cosine. A batch is split into `accumulate` parts whose gradients are added up.
+    Their norm is clipped to `clip_norm`, by default 1.
     """
 
     name: Annotated[str, lambda field: field.text("[A-Za-z0-9-]+", "letters, digits and hyphens")]
@@ -85,6 +89,7 @@ class Stage:
     losses: Annotated[Mapping[str, float], _parse_loss_weights]
     warmup: Annotated[int, lambda field: field.integer(0)] = 100
     accumulate: int = 1
+    clip_norm: Annotated[float, _parse_positive] | None = None
 
     @property
     def compares_pixels(self) -> bool:
@@ -130,6 +135,16 @@ def sizes_without_pixels(stages: Sequence[Stage]) -> set[str]:
     return {size.name for size in sizes_of(stages)} - compared
 
 
+def check_batch_sizes(sizes: Sequence[CropSize], world: int) -> None:
+    """Raise UserError if a batch cannot be split evenly over `world` processes."""
+    for size in sizes:
+        if size.batch % world:
+            raise UserError(
+                f"the batch size {size.batch} is not divisible by the number of processes ({world}); change "
+                "either of them"
+            )
+
+
 def write_stages(path: Path, stages: Sequence[Stage]) -> None:
     """Write stages as JSON, which `read_stages` takes."""
     files.write_text(path, json.dumps([asdict(stage) for stage in stages], indent=2) + "\n")
@@ -142,7 +157,7 @@ def read_stages(path: Path) -> tuple[Stage, ...]:
 
 def _parse_stages(file: Field) -> tuple[Stage, ...]:
     items = Field("stages", file.value).items()
-    stages = tuple(item.as_dataclass(Stage) for item in items)
+    stages = tuple(item.as_dataclass(Stage, optional=("clip_norm",)) for item in items)
     for stage, item in zip(stages, items, strict=True):
         _check_stage(stage, item.mapping())
     names = [stage.name for stage in stages]

@@ -7,16 +7,19 @@ import pickle
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import pandas as pd
 import torch
 from torch import Tensor, nn
+from torch._subclasses.fake_tensor import FakeTensorMode
+from torch.distributed.tensor import DTensor
+from torch.utils._pytree import tree_leaves, tree_map_only
 from tqdm import tqdm
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.train.parallel import shard_like
+from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, shard_like, shards_on_first
 from oasis.train.stages import LOSSES, Stage
 
 FILE = "state.pt"
@@ -29,7 +32,7 @@ DIVERGENCE_FACTOR, UNHEALTHY_FACTOR = 4.0, 1.5
 
 @dataclass(kw_only=True)
 class TrainingState:
-    """A checkpoint, with unsharded CPU tensors. Between stages it has no optimiser state or weight average."""
+    """A checkpoint; its file holds unsharded tensors. Between stages it has no optimiser state or weight average."""
 
     stage: int
     step: int
@@ -40,15 +43,63 @@ class TrainingState:
     watch: dict[str, float] = field(default_factory=dict)
 
 
-def save(folder: Path, state: TrainingState) -> None:
-    """Write the state atomically: a full disk or a killed process leaves the one before."""
+def save(folder: Path, state: TrainingState, processes: Processes = SINGLE_PROCESS) -> None:
+    """Write the state atomically: a full disk or a killed process leaves the one before.
+
+    All processes must call this. The tensors stay on their devices, and the first process writes one at a time.
+    """
+    content = vars(state)
+    if processes.is_first:
+        _write(folder, content)
+    elif _is_sharded(content):
+        for tensor in _tensors_in(content):
+            list(shards_on_first(tensor))
+    processes.wait_for_all()
+
+
+def _write(folder: Path, content: dict[str, Any]) -> None:
     try:
         with files.replacing_file(folder / FILE) as temporary, open(temporary, "wb") as file:
-            torch.save(vars(state), file)
+            if _is_sharded(content):
+                _write_sharded(content, file)
+            else:
+                torch.save(content, file)
     except RuntimeError as error:  # torch raises this in place of the file's OSError
         raise OSError(
             f"{folder / FILE}: the checkpoint could not be written ({error}); the previous one is kept"
         ) from error
+
+
+def _tensors_in(content: dict[str, Any]) -> list[Tensor]:
+    return [leaf for leaf in tree_leaves(content) if isinstance(leaf, Tensor)]
+
+
+def _is_sharded(content: dict[str, Any]) -> bool:
+    return any(isinstance(tensor, DTensor) for tensor in _tensors_in(content))
+
+
+def _write_sharded(content: dict[str, Any], file: BinaryIO) -> None:
+    """Let `torch.save` leave gaps for the full tensors, and fill them shard by shard.
+
+    `torch.distributed.checkpoint` would write a second format, whose metadata can run code when it is read.
+    """
+    with FakeTensorMode():
+        outline = tree_map_only(Tensor, lambda tensor: torch.empty(tensor.shape, dtype=tensor.dtype), content)
+    with torch.serialization.skip_data(materialize_fake_tensors=True):
+        torch.save(outline, file)
+    file.flush()
+    with FakeTensorMode():
+        gaps: list[Any] = _tensors_in(torch.load(file.name, weights_only=True))
+    for tensor, gap in zip(_tensors_in(content), gaps, strict=True):
+        file.seek(gap.untyped_storage()._checkpoint_offset)
+        for shard in shards_on_first(tensor):
+            file.write(shard.cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
+
+
+def remove_unfinished(folder: Path) -> None:
+    """Remove what a process that was killed during `save` left behind. The caller must hold the folder's lock."""
+    for path in folder.glob(f".state.{'[0-9a-f]' * 8}.pt"):
+        path.unlink()
 
 
 def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
@@ -80,8 +131,8 @@ def restore_optimiser(optimiser: torch.optim.Optimizer, state: dict[str, Any]) -
     for number, values in values_of_number.items():
         parameter = parameter_of_number[number]
         for name, value in values.items():
-            if isinstance(value, Tensor) and value.shape == parameter.shape:
-                values[name] = shard_like(value, parameter)
+            if isinstance(value, Tensor):  # always a copy: a mapped file occupies the disk even after it is replaced
+                values[name] = shard_like(value, parameter) if value.shape == parameter.shape else value.clone()
     optimiser.load_state_dict(state | {"state": values_of_number})
 
 
@@ -92,7 +143,7 @@ def restore_weights(module: nn.Module, state: dict[str, Tensor]) -> None:
     if tensors.keys() != state.keys():
         raise UserError("the checkpoint of this run belongs to a different network; use another --out")
     for name, tensor in tensors.items():
-        tensor.copy_(shard_like(state[name], tensor))
+        copy_shard(tensor, state[name])
 
 
 class Log:

@@ -38,7 +38,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the preset be a network of a few thousand weights, and the crops few and small."""
     monkeypatch.setitem(PRESETS, "wan-1.3b", preset())
     noise = np.random.default_rng(0).integers(0, 256, (9, 64, 64, 3), dtype=np.uint8)
-    monkeypatch.setattr(module, "training_clips", lambda videos, family: ClipCrops({"noise": noise}, family))
+    monkeypatch.setattr(module, "training_clips", lambda videos, family, **_: ClipCrops({"noise": noise}, family))
     monkeypatch.setattr(module, "CROP", CropSize(batch=1, frames=5, height=64, width=64))
     for target in (module, initialisation):
         monkeypatch.setattr(target, "FIT_BATCHES", 3)
@@ -76,7 +76,7 @@ def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) ->
     assert record["weights_sha256"] == again["weights_sha256"]
     explained = record["embedding"]["r_squared_by_latent"]
     assert len(explained) == 16 and max(explained) > 0.3  # three crops of noise determine 49 numbers per latent well
-    assert record["embedding"]["crops"] == {"count": 3, "size": "5x64x64", "family": "moderate", "videos": {}}
+    assert record["embedding"]["crops"] == {"count": 3, "size": "5x64x64", "family": "moderate", "videos": {}, "built-in": True}
     text = (tmp_path / "out" / "README.md").read_text()
     assert "3 crops" in text
     # The same network from a model folder's point of view: the fit is that of `oasis train --backbone` on the same

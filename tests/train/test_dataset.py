@@ -12,6 +12,7 @@ from oasis.data import builtin
 from oasis.score.metrics import flow
 from oasis.train import dataset as corpus_module
 from oasis.train import objects, shards
+from oasis.train import videos as videos_module
 from oasis.train.dataset import (
     FAMILIES,
     ClipCrops,
@@ -258,7 +259,7 @@ def test_user_videos_are_checked_before_clips_are_rendered(tmp_path: Path, monke
     """All that does not fit is named at once."""
     monkeypatch.setattr(corpus_module, "builtin_training_clips", lambda: pytest.fail("rendered"))
     folder = videos(tmp_path / "videos")
-    with pytest.raises(ValueError, match=r"0\.mkv .* 9 frames of 64x48 .* 5 frames of 32x96"):
+    with pytest.raises(ValueError, match=r"0\.mkv .* 9 frames of 64x48 .* 5 frames of 32x96.*1\.mkv.*2\.mkv"):
         training_clips(folder, "moderate", sizes=[CropSize(batch=1, frames=5, height=96, width=32)])
     for name in ("0.mkv", "2.mkv"):
         (folder / name).write_bytes((folder / name).read_bytes()[:3000])
@@ -279,13 +280,57 @@ def test_test_clips_of_known_datasets_are_not_trained_on(tmp_path: Path) -> None
     (tmp_path / "vimeo_septuplet/sep_trainlist.txt").write_text("00001/0001\n")
     for folder in ("", "vimeo_septuplet", "vimeo_septuplet/sequences", "vimeo_septuplet/sequences/00001"):
         with pytest.warns(UserWarning, match=r"test set.*0002"):
-            trained = [path.name for path in corpus_module.training_videos(tmp_path / folder)]
+            trained = [path.name for path in videos_module.training_videos(tmp_path / folder)]
         assert trained == ["001"] * (not folder) + ["0001", "0003"]
     with pytest.warns(UserWarning, match="test set"):
-        assert [*corpus_module.hashes_of_videos(tmp_path / "REDS")] == ["train/train_sharp/001"]
-    assert len(corpus_module.hashes_of_videos(tmp_path / "REDS", with_test_clips=True)) == 3
+        assert [*videos_module.hashes_of_videos(tmp_path / "REDS")] == ["train/train_sharp/001"]
+    assert len(videos_module.hashes_of_videos(tmp_path / "REDS", with_test_clips=True)) == 3
     with pytest.warns(UserWarning), pytest.raises(ValueError, match=r"all of .* test set"):
-        corpus_module.training_videos(tmp_path / "vimeo_septuplet/sequences/00001/0002")
+        videos_module.training_videos(tmp_path / "vimeo_septuplet/sequences/00001/0002")
+
+
+def write_frames(folder: Path, height: int = 8, width: int = 8) -> None:
+    folder.mkdir(parents=True)
+    for number in (1, 2):
+        Image.new("RGB", (width, height)).save(folder / f"{number}.png")
+
+
+@pytest.mark.parametrize(
+    "layout", ["train_sharp_sub/{}_s001", "train_sharp_bicubic/X4/{}", "REDS/train/GT/{}", "reds_crops/{}-3"]
+)
+def test_reds4_is_left_out_of_every_layout_of_reds(layout: str, tmp_path: Path) -> None:
+    others = [layout.format("001"), "REDS/val_sharp/011", "mine/011"]
+    for name in (layout.format("011"), *others):
+        write_frames(tmp_path / "a/b/c" / name)
+    with pytest.warns(UserWarning, match="REDS4"):
+        assert set(videos_module.hashes_of_videos(tmp_path / "a/b/c")) == set(others)
+
+
+def test_training_on_a_test_set_is_pointed_out(tmp_path: Path) -> None:
+    for name in ("Vid4/GT/city", "RealVSR/train/001"):
+        write_frames(tmp_path / name)
+    with pytest.warns(UserWarning, match="Vid4.*city") as caught:
+        assert len(videos_module.training_videos(tmp_path)) == 2
+    assert len(caught) == 1
+
+
+@pytest.mark.parametrize("memory", [0, 2**30])
+@pytest.mark.parametrize(("height", "width", "factor"), [(1080, 1920, 2), (1080, 1440, 1), (1920, 1080, 1)])
+def test_large_videos_are_halved_only_if_the_crops_still_fit(
+    height: int, width: int, factor: int, memory: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(videos_module, "MEMORY_BYTES", memory)
+    write_frames(tmp_path / "clip", height, width)
+    size = CropSize(batch=1, frames=1, height=480, width=800)
+    (clip,) = training_clips(tmp_path, "moderate", sizes=[size]).clips
+    assert clip.shape == clip[:].shape == (2, height // factor, width // factor, 3)
+
+
+def test_built_in_clips_can_be_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(corpus_module, "builtin_training_clips", lambda: pytest.fail("rendered"))
+    assert len(training_clips(videos(tmp_path / "videos"), "moderate", with_builtin=False).clips) == 3
+    with pytest.raises(ValueError, match="--videos"):
+        training_clips(None, "moderate", with_builtin=False)
 
 
 def test_crops_larger_than_built_in_clips_come_from_videos_alone(
@@ -305,16 +350,16 @@ def test_crops_are_the_same_whether_memory_holds_their_videos_or_not(
     monkeypatch.setattr(corpus_module, "builtin_training_clips", lambda: iter(()))
     folder, size = videos(tmp_path / "videos"), CropSize(batch=1, frames=5, height=32, width=32)
     held = training_clips(folder, "moderate")
-    monkeypatch.setattr(corpus_module, "MEMORY_BYTES", 9 * 48 * 64 * 3)  # one of them
+    monkeypatch.setattr(videos_module, "MEMORY_BYTES", 9 * 48 * 64 * 3)  # one of them
     few = training_clips(folder, "moderate")
     assert [isinstance(clip, LazyVideo) for clip in few.clips] == [False, True, True]
     for seed in range(8):
         one, other = (source.draw_crop(size, np.random.default_rng(seed))[0] for source in (held, few))
         assert np.array_equal(one, other)
     for name, source in (("held", held), ("few", few)):
-        decoded = corpus_module.first_frames.cache_info().misses
+        decoded = videos_module.first_frames.cache_info().misses
         shards.write_shards(tmp_path / name, source, [size], 12, seed=0)
-        assert corpus_module.first_frames.cache_info().misses - decoded <= 2  # each video once
+        assert videos_module.first_frames.cache_info().misses - decoded <= 2  # each video once
     for path in (tmp_path / "held").iterdir():
         assert path.read_bytes() == (tmp_path / "few" / path.name).read_bytes()
 
@@ -327,7 +372,7 @@ def test_the_motion_of_videos_that_memory_does_not_hold_is_estimated_for_their_c
     monkeypatch.setattr(flow, "Raft", lambda **_: by_dis)
     folder, size = videos(tmp_path / "videos", 2), CropSize(batch=1, frames=5, height=32, width=32)
     held = training_clips(folder, "moderate", moving=True)
-    monkeypatch.setattr(corpus_module, "MEMORY_BYTES", 0)
+    monkeypatch.setattr(videos_module, "MEMORY_BYTES", 0)
     few = training_clips(folder, "moderate", moving=True)
     assert held.motions is not None and len(held.motions) == 2 and few.motions is not None and not len(few.motions)
     for seed in range(4):

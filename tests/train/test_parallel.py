@@ -66,7 +66,13 @@ def launch(tmp_path: Path, name: str, processes: int, parallel: str, kill: int =
     script.write_text(SCRIPT)
     command = [sys.executable]
     if processes > 1:
-        command += ["-m", "torch.distributed.run", "--standalone", f"--nproc-per-node={processes}"]
+        command += [
+            "-m",
+            "torch.distributed.run",
+            "--standalone",
+            "--local-addr=127.0.0.1",
+            f"--nproc-per-node={processes}",
+        ]
     done = subprocess.run(
         [*command, str(script), str(folder), parallel, str(kill)],
         capture_output=True,

@@ -1,5 +1,6 @@
 """The fixed prompt: what transformers' UMT5 says of it, padded and masked as Wan2.1 does, is what the network reads."""
 
+import functools
 import json
 import os
 import sys
@@ -9,9 +10,9 @@ from typing import Any
 
 import pytest
 import torch
+from mini_umt5 import write_text_encoder
 from safetensors.torch import load_file, save_file
-from tokenizers import Tokenizer, models, pre_tokenizers, processors
-from transformers import PreTrainedTokenizerFast, UMT5Config, UMT5EncoderModel
+from transformers import PreTrainedTokenizerFast, UMT5EncoderModel
 from wan_sources import SMALL, official, preset
 
 from oasis.model.loading import load_model
@@ -19,27 +20,7 @@ from oasis.train.convert import ConversionRequest, Prompt, convert, embed_prompt
 from oasis.train.stages import PRESETS
 
 CONFIG = SMALL.dit
-WORDS = ("<pad>", "</s>", "<unk>", "sharp", "video", "high", "quality")
-
-
-def text_encoder(
-    folder: Path, *, width: int = CONFIG.text_dim, vocabulary: int = 16, dtype: torch.dtype = torch.float32
-) -> Path:
-    """Write a UMT5 of a few hundred random weights and a tokenizer of seven words, as diffusers does."""
-    torch.manual_seed(3)
-    sizes = UMT5Config(vocab_size=vocabulary, d_model=width, d_kv=4, d_ff=16, num_layers=2, num_heads=3)
-    encoder = UMT5EncoderModel(sizes)
-    for tensor in encoder.state_dict().values():
-        tensor.add_(0.3 * torch.randn(tensor.shape))
-    encoder.to(dtype).save_pretrained(folder / "text_encoder")
-    word_tokenizer = Tokenizer(models.WordLevel({word: number for number, word in enumerate(WORDS)}, unk_token="<unk>"))
-    word_tokenizer.pre_tokenizer = pre_tokenizers.Whitespace()
-    word_tokenizer.post_processor = processors.TemplateProcessing(single="$A </s>", special_tokens=[("</s>", 1)])
-    fast = PreTrainedTokenizerFast(
-        tokenizer_object=word_tokenizer, pad_token="<pad>", eos_token="</s>", unk_token="<unk>"
-    )
-    fast.save_pretrained(folder / "tokenizer")
-    return folder
+text_encoder = functools.partial(write_text_encoder, width=CONFIG.text_dim)
 
 
 @pytest.fixture

@@ -33,9 +33,9 @@ from oasis.studies.ablation.request import AblationRequest as AblationRequest
 from oasis.studies.profile import measure as profiling
 from oasis.train import run as training
 from oasis.train import stages
-from oasis.train.dataset import hashes_of_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import FAMILIES, PRESETS, Stage
+from oasis.train.videos import hashes_of_videos
 
 ROUNDS = 6
 COMMAND = "oasis ablate"

@@ -11,8 +11,9 @@ from oasis import files, runs
 from oasis.errors import UserError
 from oasis.model import tensors
 from oasis.model.configs import WAN_SMALL
-from oasis.train.dataset import ClipCrops, hashes_of_videos, read_videos
+from oasis.train.dataset import ClipCrops
 from oasis.train.pretrain import autoencoder, flow, layouts
+from oasis.train.videos import hashes_of_videos, read_videos
 
 RECORD = "pretraining.json"
 CORE_STEPS = 50

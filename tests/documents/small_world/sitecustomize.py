@@ -10,6 +10,7 @@ import hashlib
 import importlib.machinery
 import marshal
 import os
+import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -203,8 +204,23 @@ def short_stages(stages: Any) -> None:
             preset,
             stages=shorten(preset.stages),
             routed=shorten(preset.routed),
+            crops=preset.crops and {sizes[0].name: 8},
             rule="budget:ratio=0.7",  # small clips cannot save more than half
         )
+
+
+@shrinks("oasis.train.loop")
+def short_time_limit(loop: Any) -> None:
+    """With $KILL_AT_CHECKPOINT, let a scheduler kill the job after its first step and checkpoint."""
+    save = loop.Trainer._save
+
+    def save_and_die(trainer: Any, step: int) -> None:
+        save(trainer, step)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    if "KILL_AT_CHECKPOINT" in os.environ:
+        change(loop, SAVE_SECONDS=0.0)
+        change(loop.Trainer, _save=save_and_die)
 
 
 @shrinks("oasis.train.publish")

@@ -1,0 +1,114 @@
+"""Estimate the peak memory of a training step by running it on fake tensors, which have shapes but no values."""
+
+import warnings
+
+import torch
+from torch import Tensor, nn
+from torch._subclasses.fake_tensor import FakeTensorMode
+
+from oasis.model.configs import OasisConfig
+from oasis.model.layers import rotary_table
+from oasis.model.memory import _TensorMemory
+from oasis.model.oasis import Oasis, network_without_values
+from oasis.routing import RoutingTable
+from oasis.train import memory_estimate
+from oasis.train.dataset import Batch
+from oasis.train.encoder import WanEncoder, encoder_config
+from oasis.train.loop import micro_batch_count
+from oasis.train.losses import Objective
+from oasis.train.parallel import Processes
+from oasis.train.perceptual import features_without_values
+from oasis.train.stages import CropSize, Preset, Stage
+
+
+def peak_step_bytes(
+    preset: Preset, stage: Stage, table: RoutingTable | None, processes: Processes, *, stored_latents: bool
+) -> int:
+    """Return the most bytes of tensors that one process holds on its device during a stage.
+
+    Workspaces of kernels and gaps between allocations are not included.
+    """
+    objective = _objective_without_values(preset, stage, table, stored_latents=stored_latents)
+    trained = [parameter.nbytes // processes.shards for parameter in objective.parameters() if parameter.requires_grad]
+    helpers = _parameter_bytes(objective) - _parameter_bytes(objective.model)
+    # On a GPU, Adam updates all tensors at once.
+    peaks = [2 * max(trained) if processes.device == "cpu" else sum(trained)]
+    with FakeTensorMode(allow_non_fake_inputs=True) as fake_mode:
+        _give_fake_tensors(objective, processes.device)
+    for size in set(stage.sizes):
+        _fill_caches(objective.model, size, processes.device)
+        share = size.batch // processes.world
+        parts = micro_batch_count(share, stage.accumulate)
+        with fake_mode, warnings.catch_warnings(action="ignore"):
+            batch = _fake_batch(preset.config, size, share // parts, processes.device, stored_latents=stored_latents)
+            peak = _peak_beyond_gradients(objective, batch, processes.shards, bf16=preset.bf16, is_first=parts == 1)
+        peaks.append(peak)
+    return memory_estimate.weight_bytes(preset.config, stage, processes).device + helpers + max(peaks)
+
+
+def _objective_without_values(
+    preset: Preset, stage: Stage, table: RoutingTable | None, *, stored_latents: bool
+) -> Objective:
+    model = network_without_values(preset.config)
+    model.dit.checkpointing = preset.checkpointing
+    if table is not None:
+        model.dit.route(table)
+    features = features_without_values(preset.features) if "perceptual" in stage.losses else None
+    if stored_latents or preset.config.vae.kind == "small":
+        return Objective(model, stage, features)
+    with torch.device("meta"):
+        return Objective(model, stage, features, WanEncoder(encoder_config(preset.config)))
+
+
+def _parameter_bytes(module: nn.Module) -> int:
+    return sum(parameter.nbytes for parameter in module.parameters())
+
+
+def _give_fake_tensors(module: nn.Module, device: str) -> None:
+    state = {
+        name: torch.empty(value.shape, dtype=value.dtype, device=device) for name, value in module.state_dict().items()
+    }
+    module.load_state_dict(state, assign=True)
+
+
+def _fill_caches(model: Oasis, size: CropSize, device: str) -> None:
+    """Compute what the network caches for later calls, which must not get fake tensors."""
+    grid = model.dit.grid(memory_estimate.latent_shape(model.config, size))
+    rotary_table(grid, model.config.dit.head_dim, like=torch.empty(0, device=device))
+
+
+def _fake_batch(config: OasisConfig, size: CropSize, crops: int, device: str, *, stored_latents: bool) -> Batch:
+    frames, height, width = size.frames, size.height, size.width
+    with torch.device(device):
+        return Batch(
+            lq=torch.empty(crops, 3, frames, height // config.scale, width // config.scale),
+            hr=torch.empty(crops, 3, frames, height, width),
+            latents=torch.empty(crops, *memory_estimate.latent_shape(config, size)) if stored_latents else None,
+            flow=torch.empty(crops, frames - 1, height, width, 2),
+            visible=torch.empty(crops, frames - 1, height, width, dtype=torch.bool),
+        )
+
+
+def _peak_beyond_gradients(objective: Objective, batch: Batch, shards: int, *, bf16: bool, is_first: bool) -> int:
+    """Return the peak of a forward and backward pass, relative to its end, when only the gradients remain.
+
+    With `is_first`, the gradients arise during the pass. Otherwise those of an earlier micro-batch exist throughout.
+    """
+    gradients = []
+
+    def keep_shard(parameter: Tensor) -> None:
+        parameter.grad = None
+        if is_first:
+            gradients.append(parameter.new_empty(parameter.numel() // shards))
+
+    trained = [parameter for parameter in objective.parameters() if parameter.requires_grad]
+    hooks = [parameter.register_post_accumulate_grad_hook(keep_shard) for parameter in trained]
+    with _TensorMemory() as memory:
+        objective.state_dict()  # its views register the weights, which would otherwise count when they are transposed
+        weights = memory.now
+        with torch.autocast(batch.lq.device.type, torch.bfloat16, enabled=bf16):
+            losses = objective(batch, range(len(batch.lq)))
+        objective.weighted_sum(losses).backward()
+    for hook in hooks:
+        hook.remove()
+    return memory.peak - weights - sum(gradient.nbytes for gradient in gradients)

@@ -1,0 +1,216 @@
+"""Find the user's training videos, leave out test clips, check the others, and read their first frames."""
+
+import functools
+import itertools
+import re
+import string
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, TypeVar
+
+import numpy as np
+from jaxtyping import UInt8
+from tqdm import tqdm
+
+from oasis import video
+from oasis.data import cards, clips
+from oasis.errors import UserError
+from oasis.files import records
+from oasis.train.stages import CropSize
+from oasis.video import folders
+
+Frames = UInt8[np.ndarray, "_t _h _w 3"]
+_Result = TypeVar("_Result")
+REAL_FRAMES = 100
+MEMORY_BYTES = 4 * 2**30
+"""Bytes of videos that memory holds; further videos are decoded again whenever crops are cut out of them."""
+FPS = (8, 240)
+"""Accepted frame rates of training videos; others suggest a slide show, slow motion or wrong timestamps."""
+_LARGE_SIDE = 1000  # pixels on the short side, above which a clip is reduced by 2: such clips are rarely sharp
+_DERIVED_SUFFIX = re.compile(r"(?<=\d)[_-].*")
+"""What tools append to the number of a clip that they cut up, as in BasicSR's sub-image 000_s001."""
+_NEARBY_FOLDERS = 4
+
+
+class LazyVideo:
+    """The first frames of a video, decoded whenever crops are cut out of them."""
+
+    def __init__(self, path: Path, shape: tuple[int, ...], sizes: Sequence[CropSize] = ()) -> None:
+        self.path = path
+        self.shape = shape
+        self.sizes = tuple(sizes)
+
+    def __getitem__(self, where: Any) -> Frames:
+        return first_frames(self.path, self.sizes)[where]
+
+
+def read_videos(folder: Path, sizes: Sequence[CropSize] = ()) -> dict[str, Frames | LazyVideo]:
+    """Return the first frames of every clip in `folder`, by path; memory holds `MEMORY_BYTES` of them.
+
+    Raises:
+        UserError: Names all videos that are damaged, too small for crops of `sizes`, or outside the range of `FPS`.
+            What their headers show is reported before any is read in full.
+    """
+    paths = training_videos(folder)
+    list(map_videos(functools.partial(_check_header, sizes=sizes), paths, "checking videos"))
+    first_frames.cache_clear()  # the file may have been replaced
+    videos: dict[str, Frames | LazyVideo] = {}
+    bytes_held = 0
+    for path, frames in map_videos(lambda path: first_frames(path, tuple(sizes)), paths, "reading videos"):
+        bytes_held += frames.nbytes
+        videos[str(path)] = frames if bytes_held <= MEMORY_BYTES else LazyVideo(path, frames.shape, sizes)
+    return videos
+
+
+def map_videos(
+    function: Callable[[Path], _Result], paths: Iterable[Path], title: str
+) -> Iterator[tuple[Path, _Result]]:
+    """Yield each video with a function's result. At the end, raise one UserError for all on which it failed."""
+    problems = []
+    for path in tqdm(paths, desc=title, unit="video", disable=None, leave=False):
+        try:
+            yield path, function(path)
+        except ValueError as error:
+            problems.append(str(error))
+    if problems:
+        raise UserError("; ".join(problems))
+
+
+def _check_header(path: Path, sizes: Sequence[CropSize]) -> None:
+    info = video.clip_info(path, frames=_frames_to_read(sizes))
+    if not FPS[0] <= info.fps <= FPS[1]:
+        raise UserError(
+            f"{path}: has {float(info.fps):.3g} frames per second, but training needs {FPS[0]} to {FPS[1]}; "
+            "convert or remove this video"
+        )
+    check_crop_sizes(str(path), (info.frames, info.height, info.width), sizes)
+
+
+def _frames_to_read(sizes: Sequence[CropSize]) -> int:
+    return max([REAL_FRAMES, *(size.frames for size in sizes)])
+
+
+def holds_crops(shape: Sequence[int], sizes: Sequence[CropSize]) -> bool:
+    """Return whether a clip of this shape (frames, rows, columns) is large enough for crops of all sizes."""
+    return all(shape[0] >= size.frames and shape[1] >= size.height and shape[2] >= size.width for size in sizes)
+
+
+def check_crop_sizes(name: str, shape: Sequence[int], sizes: Sequence[CropSize]) -> None:
+    """Raise UserError unless `holds_crops`."""
+    for size in sizes:
+        if not holds_crops(shape, [size]):
+            raise UserError(
+                f"training clip {name} has {shape[0]} frames of {shape[2]}x{shape[1]} pixels, but a crop needs "
+                f"{size.frames} frames of {size.width}x{size.height}; remove it, or set smaller crops with --stages"
+            )
+
+
+@functools.lru_cache(maxsize=1)
+def first_frames(path: Path, sizes: tuple[CropSize, ...] = ()) -> Frames:
+    """Return the first frames of a video. The last call is cached.
+
+    Frames whose short side exceeds 1000 pixels are halved, unless crops of `sizes` would no longer fit.
+    """
+    count = _frames_to_read(sizes)
+    frames = []
+    for frame in itertools.islice(video.frame_arrays(path), count):
+        height, width, _ = frame.shape
+        is_halved = min(height, width) > _LARGE_SIDE and holds_crops((count, height // 2, width // 2), sizes)
+        frames.append(reduce_by_2(frame[None]) if is_halved else frame[None])
+    return np.concatenate(frames)
+
+
+def reduce_by_2(frames: Frames) -> Frames:
+    """Average 2x2 pixels, rounded; an odd last row or column is dropped."""
+    rows = frames[:, :-1:2].astype(np.uint16) + frames[:, 1::2]
+    sums = rows[:, :, :-1:2] + rows[:, :, 1::2]
+    return ((sums + 2) // 4).astype(np.uint8)
+
+
+def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str, str]:
+    """Return the SHA-256 of each training clip in `folder` by relative path; `with_test_clips` adds test clips."""
+    paths = clips.find_clips(folder).values() if with_test_clips else training_videos(folder)
+    return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in paths}
+
+
+def training_videos(folder: Path) -> list[Path]:
+    """Return the clips in `folder`, excluding (with a warning) those in a dataset's test split."""
+    paths = list(clips.find_clips(folder).values())
+    held_out = dict.fromkeys(_listed_test_clips(paths), "of their dataset")
+    for card in map(cards.load, cards.card_names()):
+        held_out |= {path: card.title for path in paths if _is_among_training_clips(path, card)}
+        if suspects := [path for path in paths if path not in held_out and _is_in_test_set(path, card.name)]:
+            warnings.warn(
+                f"{folder}: these training clips seem to belong to the test set {card.title}, on which the model's "
+                f"scores would be optimistic: {_summarise(suspects)}",
+                stacklevel=3,
+            )
+    for test_set in sorted(set(held_out.values())):
+        warnings.warn(
+            f"{folder}: these clips are excluded from training because they belong to the test set {test_set}: "
+            f"{_summarise([path for path in held_out if held_out[path] == test_set])}",
+            stacklevel=3,
+        )
+    remaining = [path for path in paths if path not in held_out]
+    if not remaining:
+        raise UserError(f"{folder}: all of its clips belong to their dataset's test set; train on other clips")
+    return remaining
+
+
+def _summarise(paths: Sequence[Path]) -> str:
+    return clips.summarise_names([Path(path.parent.name, path.name) for path in paths])
+
+
+def _nearby_folders(path: Path) -> list[str]:
+    """Return the lower-case names of the nearest folders above a clip, from the innermost on."""
+    return [name.lower() for name in reversed(path.absolute().parts[-_NEARBY_FOLDERS - 1 : -1])]
+
+
+def _is_in_test_set(path: Path, test_set: str) -> bool:
+    names = _nearby_folders(path)
+    return test_set in names and not any("train" in name for name in names[: names.index(test_set)])
+
+
+def _is_among_training_clips(path: Path, card: cards.DatasetCard) -> bool:
+    """Return whether a clip is, or was cut from, a test clip that is stored in a training split, as those of REDS4."""
+    return any(
+        _DERIVED_SUFFIX.sub("", name.stem) in (layout.names or card.clips.names or ())
+        and _is_in_split(name, pattern.partition("/")[0], card.name)
+        for layout in card.layouts
+        if layout.with_others
+        for pattern in layout.gt
+        for name in (path.absolute(), path.resolve())
+    )
+
+
+def _is_in_split(path: Path, split: str, test_set: str) -> bool:
+    """Return whether a nearby folder is named after the split (train_sharp_sub) or its dataset (REDS, for REDS4)."""
+    for folder in _nearby_folders(path):
+        words = set(re.findall(r"[a-z0-9]+", folder))
+        if split in folder or test_set in words:
+            return True
+        if words & {"val", "valid", "validation", "test"}:  # other splits use the same numbers for other clips
+            return False
+        if test_set.rstrip(string.digits) in words:
+            return True
+    return False
+
+
+def _listed_test_clips(paths: Sequence[Path]) -> Iterator[Path]:
+    """Yield the clips that a nearby test list names, such as Vimeo-90K's sep_testlist.txt, and those cut from them."""
+    ends = {Path(clip).with_suffix("").parts for clip in _clips_in_test_lists(paths) if "/" in clip}
+    lengths = {len(end) for end in ends}
+    for path in paths:
+        *parents, name = path.absolute().with_suffix("").parts
+        candidates = [(*parents, name), (*parents, re.sub(r"_s\d+$", "", name))]
+        if any(parts[-length:] in ends for parts in candidates for length in lengths):
+            yield path
+
+
+def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
+    """Yield the first word of each line of the test lists next to the clips, or up to three folders above."""
+    parents = {path.absolute().parent for path in paths}
+    for folder in {folder for parent in parents for folder in (parent, *parent.parents[:3])}:
+        for file in (*folder.glob("*testlist*.txt"), *folder.glob("meta_info*test*.txt")):
+            yield from (line.split()[0] for line in records.read_text(file).splitlines() if line.strip())
