@@ -1,9 +1,11 @@
 """Shared code of the scripts: argument parsing from usage texts, running `oasis` commands, and result tables."""
 
+import contextlib
 import os
 import platform
 import shlex
-from collections.abc import Callable, Collection, Iterable, Sequence
+import shutil
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -74,3 +76,19 @@ def append_rows(path: Path | None, table: pd.DataFrame) -> None:
     """Write rows below those that a CSV file has already, if there is one; without a path do nothing."""
     if path:
         files.write_csv(path, pd.concat([files.read_csv(path) if path.exists() else None, table]), digits=None)
+
+
+@contextlib.contextmanager
+def chromium() -> Iterator[Any]:
+    """Yield Playwright's handle of the installed Chromium; SystemExit if there is none."""
+    from playwright.sync_api import sync_playwright
+
+    names = ("chromium", "chromium-browser", "google-chrome")
+    path = next(filter(None, map(shutil.which, names)), None)
+    if path is None:
+        raise SystemExit(f"none of {', '.join(names)} is installed, so the page cannot be opened")
+    with sync_playwright() as driver:
+        browser = driver.chromium.launch(executable_path=path, args=["--no-sandbox"])
+        print("Chromium", browser.version)
+        yield browser
+        browser.close()

@@ -10,6 +10,7 @@ import multiprocessing.forkserver
 import multiprocessing.spawn
 import os
 import resource
+import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -267,3 +268,23 @@ def quick() -> Iterator[None]:
         patch.setattr(alike, "RESAMPLES", 5)
         patch.setattr(alike, "PERMUTATIONS", 20)
         yield
+
+
+BROWSERS = ("chromium", "chromium-browser", "google-chrome")
+
+
+@pytest.fixture(scope="session")
+def browser() -> Iterator[object]:
+    """Return a running Chromium; skip where there is none, or no playwright."""
+    sync = pytest.importorskip(
+        "playwright.sync_api", reason="playwright is not installed: the page is not tested in a browser"
+    )
+    path = next(filter(None, map(shutil.which, BROWSERS)), None)
+    if path is None:
+        pytest.skip(f"none of {', '.join(BROWSERS)} is installed: the page is not tested in a browser")
+    with sync.sync_playwright() as driver:
+        running = driver.chromium.launch(
+            executable_path=path, args=["--no-sandbox"]
+        )  # a container may have no user namespaces
+        yield running
+        running.close()

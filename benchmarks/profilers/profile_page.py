@@ -7,15 +7,13 @@ Arguments:
     --repeats N=5    number of times that the page is opened
 """
 
-import shutil
 from functools import partial
 from pathlib import Path
 
 import pandas as pd
 from profile_report import profile_report
-from scripts import run_script
+from scripts import chromium, run_script
 
-BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 SORT = """async () => {
   const head = document.querySelector("section.open th[data-measure]:not([data-measure=''])");
   const start = performance.now();
@@ -41,23 +39,13 @@ MILLISECONDS = {
 
 def time_page_in_browser(repeats: int, folder: Path) -> None:
     """Open the page from disk in fresh windows; print the median and the largest of all times."""
-    from playwright.sync_api import sync_playwright
-
-    path = next(filter(None, map(shutil.which, BROWSERS)), None)
-    if path is None:
-        raise SystemExit(
-            f"none of {', '.join(BROWSERS)} is installed, so the page was written but not timed in a browser"
-        )
     milliseconds = []
-    with sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=path, args=["--no-sandbox"])
-        print("Chromium", browser.version)
+    with chromium() as browser:
         for _ in range(repeats):
             page = browser.new_page(viewport={"width": 1280, "height": 900})
             page.goto((folder / "index.html").as_uri())
             milliseconds.append({name: page.evaluate(script) for name, script in MILLISECONDS.items()})
             page.close()
-        browser.close()
     print(pd.DataFrame(milliseconds).agg(["median", "max"]).T.to_string(float_format="%.0f ms"))
 
 

@@ -2,8 +2,6 @@
 
 const QUERY_COLOR = "#00e5ff";
 const MAX_ASPECT = 8;
-/** The lattice is not marked if its dots would hide the map. */
-const MAX_DOTS = 100;
 
 /**
  * Return a frame's width divided by its height.
@@ -73,7 +71,9 @@ function drawFrame(canvas, scene, t) {
   context.imageSmoothingEnabled = false;
   context.drawImage(heatMap(scene, t), left, top, maps.grid.w * tokenWidth, maps.grid.h * tokenHeight);
 
-  context.lineWidth = Math.max(Math.sqrt(canvas.width) / 10, 1.5);
+  context.lineWidth = Math.max(Math.sqrt(canvas.width + canvas.height) / 12, 1.5);
+  context.shadowColor = "black"; // keeps the marks visible on bright maps
+  context.shadowBlur = context.lineWidth;
   const [frames, rows, columns] = outline.keys;
   if (frames.includes(t)) {
     const inset = context.lineWidth / 2;
@@ -106,16 +106,17 @@ function centreOf(maps, canvas, [, y, x]) {
 }
 
 /**
- * Mark the stored queries of a frame, and join the last click to the query that it snapped to.
+ * Mark the stored queries of a frame unless all are stored, and join the last click to the query that it snapped to.
  * @param {HTMLCanvasElement} canvas
  * @param {Scene} scene
  * @param {number} t
  */
 function drawLattice(canvas, { view, maps, clicked }, t) {
   const context = contextOf(canvas);
+  context.shadowBlur = 0;
   const { lattice } = maps;
-  const side = context.lineWidth;
-  if (lattice.t.includes(t) && lattice.y.length * lattice.x.length <= MAX_DOTS) {
+  const side = 2 * devicePixelRatio;
+  if (lattice.t.includes(t) && lattice.y.length * lattice.x.length < maps.grid.h * maps.grid.w) {
     context.fillStyle = QUERY_COLOR;
     for (const token of lattice.y.flatMap((y) => lattice.x.map((x) => [t, y, x]))) {
       const [x, y] = centreOf(maps, canvas, token);

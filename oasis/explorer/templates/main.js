@@ -61,7 +61,8 @@ function showControls(view) {
 function moveHead([pages, rows, columns]) {
   const group = groupOf(current);
   const order = headOrder(current);
-  const number = order[order.indexOf(headNumber(current)) + (pages + rows) * group.heads + columns];
+  const rowLength = group.heads * layersPerRow(group);
+  const number = order[order.indexOf(headNumber(current)) + pages * group.heads + rows * rowLength + columns];
   if (number === undefined) return;
   change(headAt(group, number));
   headButtons[number].focus();

@@ -42,7 +42,6 @@ function createHeads(view) {
   });
   const isVideo = mapsOf(view).grid.t > 1;
   const panels = isVideo ? ", in the query's frame (left) and in the others (right)" : "";
-  byId("heads").style.setProperty("--heads", String(group.heads));
   byId("heads").classList.toggle("single-frame", !isVideo);
   byId("thumbnail-hint").textContent =
     `Each map is a head's mean attention within ${data.thumbnailRadius} tokens of the query${panels}.`;
@@ -57,13 +56,24 @@ function headOrder(view) {
   return range(headButtons.length).sort((a, b) => (values ? values[b] - values[a] : a - b));
 }
 
+/**
+ * Return how many layers share a row, so that a deep model with few heads fits on the screen.
+ * @param {Group} group
+ */
+function layersPerRow({ layers, heads }) {
+  return clamp(Math.floor(12 / heads), 1, Math.ceil(layers.length / 8));
+}
+
 /** @param {View} view */
 function arrangeHeads(view) {
   const { heads } = groupOf(view);
+  const blocks = range(layersPerRow(groupOf(view)));
   const isByLayer = view.sort === "layer";
-  const cells = isByLayer ? ["head", ...range(heads)].map((label) => element("span", String(label))) : [];
+  const header = [isByLayer ? "layer" : "rank", ...range(heads).map((head) => (isByLayer ? `h${head}` : ""))];
+  const cells = blocks.flatMap(() => header.map((label) => element("span", label)));
+  byId("heads").style.gridTemplateColumns = blocks.map(() => `max-content repeat(${heads}, var(--head))`).join(" ");
   headOrder(view).forEach((number, rank) => {
-    if (rank % heads === 0) cells.push(element("span", isByLayer ? `layer ${rank / heads}` : `rank ${rank + 1}`));
+    if (rank % heads === 0) cells.push(element("span", String(isByLayer ? rank / heads : rank + 1)));
     cells.push(headButtons[number]);
   });
   byId("heads").replaceChildren(...cells);

@@ -56,7 +56,9 @@ function menusOf(group) {
 function initialQuery(maps, axis) {
   const stored = latticeAxes(maps)[axis];
   const inner = stored.filter((position, index) =>
-    maps.outlines.every(([, axes]) => axes[axis][index].length < 3 || axes[axis][index].slice(1, -1).includes(position)),
+    maps.outlines.every(
+      ([, axes]) => axes[axis][index].length < 3 || axes[axis][index].slice(1, -1).includes(position),
+    ),
   );
   const candidates = inner.length ? inner : stored;
   return candidates[Math.floor((candidates.length - 1) / 2)];

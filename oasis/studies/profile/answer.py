@@ -61,7 +61,9 @@ def read_answer(folder: Path) -> Answer:
             if not path.is_file() or routing_hash(RoutingTable.load(path)) != measured[name]["patterns_sha256"]:
                 del measured[name]
                 notes.insert(0, f"{path.name} has changed; run `oasis profile` with its --rule to measure it.")
-        if ROUTED not in measured:
+        if ROUTED in measured:
+            notes = _negative_results(measured[ROUTED], measured[RANDOM]) + notes
+        else:
             measured.pop(RANDOM, None)
         seconds = comparison["dense_seconds"]
         rows = [_row(LABELS[name], values, seconds) for name, values in measured.items()]
@@ -75,6 +77,15 @@ def _row(label: str, measured: Mapping[str, Any], dense_seconds: float) -> tuple
     psnr = f"{psnr_from_mse(mse, data_range=1):.1f} dB" if mse else "identical"
     flops = f"{measured['attention_flops_ratio']:.0%}"
     return label, flops, f"{ratio * dense_seconds:.3g} s", f"{1 / ratio:.2f}x", psnr
+
+
+def _negative_results(routed: Mapping[str, Any], random: Mapping[str, Any]) -> list[str]:
+    notes = []
+    if routed["time_ratio"] >= 1:
+        notes.append("The routing saved no time.")
+    if routed["mse"] > random["mse"]:
+        notes.append("The random routing stayed closer to the dense output; try another --statistic.")
+    return notes
 
 
 def _notes(comparison: Mapping[str, Any], device: str) -> list[str]:

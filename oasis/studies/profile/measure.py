@@ -307,7 +307,12 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     clip, frames = plan.clips[len(plan.clips) // 2]
     typical_maps = TypicalMaps(adapter, clip, frames)
     recorders = [_map_recorder(plan, adapter)] if request.explorer_detail else []
-    with replacing_results(out, "profile", candidates.ROUTING_FILE, candidates.CANDIDATES_FILE) as folder:
+    optional_files = [candidates.ROUTING_FILE, candidates.CANDIDATES_FILE]
+    if (out / storage.FOLDER / storage.INDEX_FILE).is_file():
+        optional_files.append(storage.FOLDER)  # so that it moves aside with the rest of its run
+    elif recorders:
+        files.check_overwrite([out / storage.FOLDER])
+    with replacing_results(out, "profile", *optional_files) as folder:
         observers = [(clip, typical_maps), *((plan.explored.name, recorder) for recorder in recorders)]
         _write_tables(plan, folder, _measure_clips(plan, pool, observers))
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.

@@ -1,11 +1,11 @@
 """Choose the clip that the head explorer shows, and record a model adapter's attention maps on it."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 import torch.nn.functional as F
-from jaxtyping import UInt8
+from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from oasis.data.clips import LoadedClip
@@ -16,8 +16,16 @@ from oasis.heads.sampled_maps import record_layer, unknown_placement
 from oasis.heads.upscalers import UpscalerAdapter
 from oasis.routing import Pattern
 
-PROBES = 3
-"""The number of changed pixels that must agree on the position of a window."""
+PROBES = ((1, 1), (2, 2), (1, 2))
+"""The pixels that locate a window: inside a block of 4x4, which the borders of windows rarely cross."""
+
+
+class Window(NamedTuple):
+    """A window's index along the batch axis, and its first pixel."""
+
+    item: int
+    top: int
+    left: int
 
 
 def choose_clip(clips: Sequence[LoadedClip], name: str | None = None) -> LoadedClip:
@@ -96,34 +104,44 @@ class MapRecorder:
 
 
 @torch.inference_mode()
-def locate_windows(adapter: ModelAdapter, frame: UInt8[Tensor, "1 3 h w"]) -> dict[int, tuple[int, int, int]]:
-    """Return, by layer, the batch index, top and left of the window at the centre of a frame.
+def locate_windows(adapter: ModelAdapter, frame: UInt8[Tensor, "1 3 h w"]) -> dict[int, Window]:
+    """Return, by layer, the window at the centre of a frame.
 
     Networks pad, shift and order their windows in many ways, so this changes a pixel and finds the token that changes
-    most. A layer is left out unless neighbouring pixels agree, which they do not if tokens are larger or dilated.
+    most. A layer is left out unless it has one token per pixel and all `PROBES` agree on a regular window.
     """
+    height, width = frame.shape[2:]
+    area = height * width
 
     def values_by_layer(pixels: Tensor) -> dict[int, Tensor]:
         values = {}
 
         def keep(call: AttentionCall) -> None:
-            if call.layer is not None and call.grid.t == 1:
+            if call.layer is not None and call.grid.t == 1 and 1 <= len(call.query) * call.grid.frame / area < 4:
                 tokens = call.in_order(call.value)[:, :, -call.grid.tokens :]
                 values[call.layer] = tokens.unflatten(2, (call.grid.h, call.grid.w)).clone()
 
         adapter.run(pixels, keep)
         return values
 
-    if min(frame.shape[2:]) < PROBES:
+    if min(height, width) < 4:
         return {}
     original = values_by_layer(frame)
-    found: dict[int, set[tuple[int, int, int]]] = {layer: set() for layer in original}
-    for step in range(PROBES):
-        y, x = (side // 8 * 4 + step for side in frame.shape[2:])  # borders of windows are usually multiples of 4
+    found: dict[int, set[Window | None]] = {layer: set() for layer in original}
+    for down, right in PROBES:
+        y, x = height // 8 * 4 + down, width // 8 * 4 + right
         changed = frame.clone()
         changed[..., y, x] = torch.where(frame[..., y, x] < 128, 255, 0)
         for layer, values in values_by_layer(changed).items():
-            change = (values - original[layer]).square().sum(dim=(1, 4))
-            item, row, column = map(int, torch.unravel_index(change.argmax(), change.shape))
-            found[layer].add((item, y - row, x - column))
-    return {layer: windows.pop() for layer, windows in found.items() if len(windows) == 1}
+            found[layer].add(_window_of_pixel((values - original[layer]).square().sum(dim=(1, 4)), y, x))
+    return {layer: window for layer, (window, *others) in found.items() if window and not others}
+
+
+def _window_of_pixel(change: Float[Tensor, "windows h w"], y: int, x: int) -> Window | None:
+    """Return the window, unshifted or shifted by half, that explains how the tokens changed with a pixel."""
+    item, *token = map(int, torch.unravel_index(change.argmax(), change.shape))
+    corner = []
+    for pixel, position, side in zip((y, x), token, change.shape[1:], strict=True):
+        nearby = (pixel - position + error for error in (0, -1, 1))  # after a convolution, a neighbour may change most
+        corner += [start for start in nearby if start % side in (0, side // 2)][:1]
+    return Window(item, *corner) if len(corner) == 2 else None

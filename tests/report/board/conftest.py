@@ -1,6 +1,5 @@
 """A page made of every kind of row, and a real Chromium where there is one."""
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,8 +8,6 @@ from hostile import load, write_frames, write_reports
 
 from oasis.report.board.rows import Rows
 from oasis.report.board.site import write_site
-
-BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 
 
 @pytest.fixture(scope="session")
@@ -26,23 +23,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="session")
 def rows(site: Path) -> Rows:
     return load(site)
-
-
-@pytest.fixture(scope="session")
-def browser() -> Iterator[object]:
-    """Return a running Chromium; skip where there is none, or no playwright."""
-    sync = pytest.importorskip(
-        "playwright.sync_api", reason="playwright is not installed: the page is not tested in a browser"
-    )
-    path = next(filter(None, map(shutil.which, BROWSERS)), None)
-    if path is None:
-        pytest.skip(f"none of {', '.join(BROWSERS)} is installed: the page is not tested in a browser")
-    with sync.sync_playwright() as driver:
-        running = driver.chromium.launch(
-            executable_path=path, args=["--no-sandbox"]
-        )  # a container may have no user namespaces
-        yield running
-        running.close()
 
 
 @pytest.fixture

@@ -1,0 +1,99 @@
+"""Measure the size of the head explorer's folder, and its speed in Chromium.
+
+Without --run, the page has the shape of the full-size model: 360 heads over 9x45x80 tokens. Its queries and keys are
+random, and all layers share the maps of the first.
+
+Arguments:
+    --run FOLDER   a folder of `oasis profile` to measure instead
+    --repeats N=5  number of times that the page is opened
+"""
+
+import tempfile
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import torch
+from scripts import chromium, run_script
+
+from oasis import heads, video
+from oasis.data import builtin
+from oasis.explorer import page, storage
+from oasis.heads.sampled_maps import record_layer
+from oasis.routing.heads import COLUMNS, KEY_COLUMNS
+
+LAYERS, HEADS, WIDTH, GRID = 30, 12, 128, (9, 45, 80)
+PATTERNS = ("frame", "sliding-r1x2x2")
+CLICKS = 10
+MILLISECONDS = """async ([selector, share]) => {
+  let start = 0;  // the start of the navigation
+  if (selector) {
+    const targets = document.querySelectorAll(selector);
+    const target = targets[Math.floor(share * targets.length)];
+    const { left, top, width, height } = target.getBoundingClientRect();
+    start = performance.now();
+    target.dispatchEvent(new MouseEvent("click", { clientX: left + share * width, clientY: top + share * height }));
+  }
+  const explorer = document.getElementById("explorer");
+  if (explorer.ariaBusy === "true") {
+    await new Promise(done => new MutationObserver(done).observe(explorer, { attributes: true }));
+  }
+  if (!document.querySelector("#frames canvas")) throw new Error("nothing was drawn");
+  await new Promise(done => requestAnimationFrame(() => setTimeout(done)));
+  return performance.now() - start;
+}"""
+"""Clicks an element, and returns the time until the new maps are painted."""
+TARGETS = {"click on a frame": "#frames canvas", "click on a head that is not loaded": "#heads button"}
+
+
+def full_size_recording() -> storage.Recording:
+    tokens = heads.Tokens.of({"video": GRID})
+    query, key = torch.randn(2, 1, HEADS, tokens.count, WIDTH, generator=torch.Generator().manual_seed(0))
+    scale = 3 * WIDTH**-0.5  # spreads the weights over all stored levels, so that they compress badly
+    call = heads.AttentionCall(
+        module="random", layer=0, query=query, key=key, value=key, tokens=tokens, scale=scale, compute=lambda: key
+    )
+    frames = video.frames_to_tensor(builtin.render_clip("china-pan", frames=GRID[0], height=180, degraded=False).hr)
+    recording, placement = storage.Recording("random"), storage.Placement(frames=list(range(GRID[0])))
+    record_layer(recording, call, heads.parse_local_patterns(PATTERNS), placement, list(frames))
+    recording.layers.update(dict.fromkeys(range(LAYERS), recording.layers[0]))
+    return recording
+
+
+def write_full_size_page(folder: Path) -> None:
+    keys = pd.MultiIndex.from_product([range(LAYERS), range(HEADS), PATTERNS, ["random"]], names=KEY_COLUMNS)
+    rows = pd.DataFrame(np.random.default_rng(0).random((len(keys), len(COLUMNS))), columns=COLUMNS)
+    rows = rows.assign(model="full size", weights_sha256="0", dtype="float32", timestep=0)
+    rows[KEY_COLUMNS] = keys.to_frame(index=False)
+    rows[["T", "H", "W"]] = GRID
+    storage.write_recordings(folder / storage.FOLDER, [full_size_recording()])
+    index = storage.read_index(folder / storage.FOLDER)
+    data = page.explorer_data("full size", [page.layer_group(rows, "")], index, storage.FOLDER)
+    (folder / "index.html").write_text(page.standalone_page(data, [], {}), encoding="utf-8")
+
+
+def measure_page(folder: Path, repeats: int) -> None:
+    print(f"{sum(path.stat().st_size for path in folder.rglob('*')) / 1e6:.1f} MB")
+    times = []
+    with chromium() as browser:
+        for _ in range(repeats):
+            tab = browser.new_page(viewport={"width": 1400, "height": 1100})
+            tab.goto((folder / "index.html").resolve().as_uri())
+            times.append(("open", tab.evaluate(MILLISECONDS, [None, 0])))
+            for name, selector in TARGETS.items():
+                times += [(name, tab.evaluate(MILLISECONDS, [selector, click / CLICKS])) for click in range(CLICKS)]
+            note = tab.inner_text("#storage-note")
+            tab.close()
+    table = pd.DataFrame(times, columns=["action", "time"]).groupby("action", sort=False)["time"].agg(["median", "max"])
+    print(note, table.to_string(float_format="%.0f ms"), sep="\n")
+
+
+def profile_explorer(run: Path | None, repeats: int) -> None:
+    with tempfile.TemporaryDirectory() as temporary:
+        if run is None:
+            write_full_size_page(Path(temporary))
+        measure_page(run or Path(temporary), repeats)
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_script(__doc__, profile_explorer))

@@ -1,0 +1,38 @@
+"""Take the README's screenshot of the head explorer, after `python analysis/profile_heads.py`.
+
+Arguments:
+    --run FOLDER=runs/profile-tiny  a folder of `oasis profile`
+    --view TEXT                     the part of the page's address after "#" (default: the README's view)
+    --out PLACE=reports/head-explorer.png  the image to write
+"""
+
+import io
+from pathlib import Path
+
+from PIL import Image
+from PIL.PngImagePlugin import PngInfo
+from scripts import chromium, run_script
+
+from oasis import files
+from oasis.report import charts
+
+VIEW = "layer=5&head=2&query=2,12,10"
+
+
+def take_screenshot(run: Path, view: str | None, out: Path) -> None:
+    files.check_overwrite([out], may_replace=charts.is_oasis_figure)
+    with chromium() as browser:
+        tab = browser.new_page(viewport={"width": 1280, "height": 1200})
+        tab.goto(f"{(run / 'index.html').resolve().as_uri()}#{view or VIEW}")
+        explorer = tab.wait_for_selector("#explorer[aria-busy=false]")
+        tab.add_style_tag(content="#explorer { padding: .7rem; } #detail details, #storage-note { display: none; }")
+        image = Image.open(io.BytesIO(explorer.screenshot())).convert("RGB")
+    metadata = PngInfo()
+    metadata.add_text("Software", charts.SOFTWARE)
+    with files.replacing_file(out) as temporary:
+        image.save(temporary, optimize=True, pnginfo=metadata)
+    print(f"{out}: {out.stat().st_size / 1000:.0f} kB")
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_script(__doc__, take_screenshot))

@@ -1,0 +1,92 @@
+"""What the explorer stores: its size, its clip, the position of windows, and the arguments of `HeadExplorer`."""
+
+import base64
+import math
+from fractions import Fraction
+
+import numpy as np
+import pytest
+import torch
+from explorer_pages import PlantedModel, explore, planted_clip
+from mini_models import moving
+from PIL import Image
+
+from oasis import heads
+from oasis.data.clips import LoadedClip
+from oasis.errors import UserError
+from oasis.explorer import storage
+from oasis.heads.sampled_maps import record_layer
+from oasis.routing import FRAME
+from oasis.routing.grid import Grid
+from oasis.studies.profile.recording import choose_clip, locate_windows
+
+
+@pytest.mark.parametrize("sides", [(5, 24, 40), (9, 45, 80), (33, 45, 80), (1, 128, 128), (1, 1, 9000), (64, 1, 1)])
+def test_noise_fits_into_the_size_of_a_head(sides: tuple[int, int, int]) -> None:
+    grid = Grid(*sides)
+    lattice = storage.choose_lattice(grid, grid)
+    assert len(lattice.y) * len(lattice.x) >= min(grid.frame, 10)
+    queries = len(lattice.t) * len(lattice.y) * len(lattice.x)
+    cells = grid.t * math.ceil(grid.h / lattice.pool) * math.ceil(grid.w / lattice.pool)
+    generator = np.random.default_rng(0)
+    weights = 2 ** generator.uniform(-16, 0, (queries, cells))
+    assert 360 * len(storage.encode_head(weights, generator.random((queries, grid.t + 2)))) < 190e6
+
+
+def test_a_thumbnail_is_centred_on_the_query() -> None:
+    key = torch.eye(32)[None, None]
+    query = key.view(2, 4, 4, 32).roll((1, -1), (0, 2)).view_as(key)  # one column to the right, in the other frame
+    tokens, recording = heads.Tokens.of({"video": (2, 4, 4)}), storage.Recording("")
+    call = heads.AttentionCall(
+        module="", layer=0, query=query, key=key, value=key, tokens=tokens, scale=30, compute=None
+    )
+    record_layer(recording, call, [FRAME], storage.Placement(), [])
+    thumbnail = np.frombuffer(base64.b64decode(recording.layers[0].thumbnails[0]), np.uint8).reshape(2, 7, 7)
+    assert (np.argwhere(thumbnail) - (0, 3, 3)).tolist() == [[1, 0, -3], [1, 0, 1]]
+
+
+def test_the_default_clip_has_colour_and_motion() -> None:
+    clip = moving(6, 24, 40)
+    still = clip[:1].expand_as(clip)
+    videos = {"grey": clip[:, :1].expand_as(clip), "cut": torch.cat([still[:3], 255 - still[:3]]), "moving": clip}
+    clips = [LoadedClip(name=name, lq=frames, hr=None, fps=Fraction(25)) for name, frames in videos.items()]
+    assert (choose_clip(clips).name, choose_clip(clips, "cut").name) == ("moving", "cut")
+    with pytest.raises(UserError, match="grey, cut, moving"):
+        choose_clip(clips, "other")
+
+
+@pytest.mark.slow
+def test_the_windows_of_dat_light_are_located(published, monkeypatch) -> None:
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("dat-light")))
+    adapter = heads.load("dat-light")
+    windows = locate_windows(adapter, moving(1, 32, 32))
+    expected = {}
+    for layer in range(18):  # two branches per block, and every second block is shifted
+        is_shifted = layer // 2 % 2
+        item, short, long = (1, 12, 16) if is_shifted else (2, 16, 0)
+        expected[layer] = (item, long, short) if layer % 2 else (item, short, long)
+    assert windows == expected
+
+
+def test_frames_are_taken_in_every_usual_form() -> None:
+    clip = (255 * planted_clip()).round().to(torch.uint8)
+    array = clip.permute(0, 2, 3, 1).numpy()
+    for frames in (clip, clip / 255, array, [Image.fromarray(frame) for frame in array]):
+        assert torch.equal(torch.stack(heads.HeadExplorer(PlantedModel(), frames=frames).frames), clip)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("frames", "a.mp4"), ("frames", -torch.ones(3, 4, 4)), ("detail", 0), ("forwards", 3), ("forwards", [5])],
+)
+def test_invalid_arguments_are_named(name: str, value: object, tmp_path) -> None:
+    with pytest.raises(UserError, match=name):
+        explore(PlantedModel(), **{name: value}).save(tmp_path / "heads.html")
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_folder_of_other_files_is_left_alone(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("oasis.heads.explorer.MAX_EMBEDDED_BYTES", 0)
+    (tmp_path / "heads_files" / "mine").mkdir(parents=True)
+    with pytest.raises(UserError, match="heads_files"):
+        explore(PlantedModel()).save(tmp_path / "heads.html")
