@@ -9,7 +9,9 @@ Arguments:
 """
 
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -72,19 +74,34 @@ def write_full_size_page(folder: Path) -> None:
     (folder / "index.html").write_text(page.standalone_page(data, [], {}), encoding="utf-8")
 
 
+def time_actions(tab: Any, folder: Path) -> Iterator[tuple[str, float, float]]:
+    """Open the page and click through it. Yield each action with its wall time and the CPU time of the tab."""
+    tab.goto((folder / "index.html").resolve().as_uri())
+    opening = tab.evaluate(MILLISECONDS, [None, 0])
+    session = tab.context.new_cdp_session(tab)
+    session.send("Performance.enable")
+
+    def cpu_milliseconds() -> float:
+        metrics = session.send("Performance.getMetrics")["metrics"]
+        return next(1000 * metric["value"] for metric in metrics if metric["name"] == "ProcessTime")
+
+    yield "open", opening, cpu_milliseconds()
+    for name, selector in TARGETS.items():
+        for click in range(CLICKS):
+            before = cpu_milliseconds()
+            yield name, tab.evaluate(MILLISECONDS, [selector, click / CLICKS]), cpu_milliseconds() - before
+
+
 def measure_page(folder: Path, repeats: int) -> None:
     print(f"{sum(path.stat().st_size for path in folder.rglob('*')) / 1e6:.1f} MB")
-    times = []
+    times: list[tuple[str, float, float]] = []
     with chromium() as browser:
         for _ in range(repeats):
             tab = browser.new_page(viewport={"width": 1400, "height": 1100})
-            tab.goto((folder / "index.html").resolve().as_uri())
-            times.append(("open", tab.evaluate(MILLISECONDS, [None, 0])))
-            for name, selector in TARGETS.items():
-                times += [(name, tab.evaluate(MILLISECONDS, [selector, click / CLICKS])) for click in range(CLICKS)]
+            times += time_actions(tab, folder)
             note = tab.inner_text("#storage-note")
             tab.close()
-    table = pd.DataFrame(times, columns=["action", "time"]).groupby("action", sort=False)["time"].agg(["median", "max"])
+    table = pd.DataFrame(times, columns=["action", "wall", "CPU"]).groupby("action", sort=False).agg(["median", "max"])
     print(note, table.to_string(float_format="%.0f ms"), sep="\n")
 
 

@@ -4,9 +4,11 @@
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 /** @param {string} id */
 const control = (id) => /** @type {HTMLInputElement} */ (byId(id));
-/** @param {Element} canvas */
+/** @param {Element} canvas It is drawn on the CPU, which is faster for small canvases. */
 const contextOf = (canvas) =>
-  /** @type {CanvasRenderingContext2D} */ (/** @type {HTMLCanvasElement} */ (canvas).getContext("2d"));
+  /** @type {CanvasRenderingContext2D} */ (
+    /** @type {HTMLCanvasElement} */ (canvas).getContext("2d", { willReadFrequently: true })
+  );
 /** @param {number} length */
 const range = (length) => [...Array(length).keys()];
 /** @type {(value: number, low: number, high: number) => number} */

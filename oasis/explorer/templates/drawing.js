@@ -27,22 +27,31 @@ function geometryOf({ grid, placement }, frame) {
 }
 
 /**
- * Return the heat map of one frame with a pixel per token. Over an image, low attention is translucent.
+ * @param {Uint8ClampedArray} bytes
+ * @param {number} pixel
+ * @param {number} color An index into the colour scale.
+ * @param {number} opacity
+ */
+function setHeat(bytes, pixel, color, opacity = 1) {
+  for (let channel = 0; channel < 3; channel++) bytes[4 * pixel + channel] = data.heatColors[color][channel];
+  bytes[4 * pixel + 3] = 255 * opacity;
+}
+
+/**
+ * Return the heat map of one frame with a pixel per cell. Over an image, low attention is translucent.
  * @param {Scene} scene
  * @param {number} t
  */
 function heatMap(scene, t) {
   const { view, maps, row, images } = scene;
-  const pixels = new ImageData(maps.grid.w, maps.grid.h);
-  for (let y = 0; y < maps.grid.h; y++) {
-    for (let x = 0; x < maps.grid.w; x++) {
-      const heat = SCALES[view.scale].heat(weightAt(scene, [t, y, x]) / (row.peak || 1));
-      const offset = 4 * (y * maps.grid.w + x);
-      pixels.data.set(data.heatColors[Math.round(255 * heat)], offset);
-      pixels.data[offset + 3] = view.image && images.length ? 255 * (0.35 + 0.9 * heat) : 255;
-    }
-  }
-  const canvas = newCanvas(maps.grid.w, maps.grid.h);
+  const { rows, columns } = cellsOf(maps);
+  const pixels = new ImageData(columns, rows);
+  const bytes = pixels.data;
+  row.weights.subarray(t * rows * columns, (t + 1) * rows * columns).forEach((weight, cell) => {
+    const heat = SCALES[view.scale].heat(weight / (row.peak || 1));
+    setHeat(bytes, cell, Math.round(255 * heat), view.image && images.length ? 0.35 + 0.9 * heat : 1);
+  });
+  const canvas = newCanvas(columns, rows);
   contextOf(canvas).putImageData(pixels, 0, 0);
   return canvas;
 }
@@ -69,11 +78,13 @@ function drawFrame(canvas, scene, t) {
   const { top, left, tokenHeight, tokenWidth } = geometryOf(maps, canvas);
   if (view.image && images.length) context.drawImage(images[t], 0, 0, canvas.width, canvas.height);
   context.imageSmoothingEnabled = false;
-  context.drawImage(heatMap(scene, t), left, top, maps.grid.w * tokenWidth, maps.grid.h * tokenHeight);
+  const { w, h } = maps.grid;
+  const { pool } = maps.lattice;
+  context.drawImage(heatMap(scene, t), 0, 0, w / pool, h / pool, left, top, w * tokenWidth, h * tokenHeight);
 
   context.lineWidth = Math.max(Math.sqrt(canvas.width + canvas.height) / 12, 1.5);
   context.shadowColor = "black"; // keeps the marks visible on bright maps
-  context.shadowBlur = context.lineWidth;
+  context.shadowOffsetX = context.shadowOffsetY = context.lineWidth / 2;
   const [frames, rows, columns] = outline.keys;
   if (frames.includes(t)) {
     const inset = context.lineWidth / 2;
@@ -113,7 +124,7 @@ function centreOf(maps, canvas, [, y, x]) {
  */
 function drawLattice(canvas, { view, maps, clicked }, t) {
   const context = contextOf(canvas);
-  context.shadowBlur = 0;
+  context.shadowColor = "transparent";
   const { lattice } = maps;
   const side = 2 * devicePixelRatio;
   if (lattice.t.includes(t) && lattice.y.length * lattice.x.length < maps.grid.h * maps.grid.w) {

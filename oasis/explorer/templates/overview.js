@@ -16,19 +16,18 @@ const formatStatistic = (value) =>
  */
 function thumbnail({ grid, thumbnails }, head) {
   const [height, width] = [grid.h, grid.w].map((side) => 2 * Math.min(data.thumbnailRadius, side - 1) + 1);
-  const heats = bytesOf(thumbnails[head]);
-  const panels = heats.length / (height * width);
-  const pixels = new ImageData(panels * (width + 1) - 1, height);
-  heats.forEach((heat, index) => {
+  const colors = bytesOf(thumbnails[head]);
+  const totalWidth = (colors.length / (height * width)) * (width + 1) - 1; // with a gap between the panels
+  const bytes = new Uint8ClampedArray(4 * height * totalWidth);
+  colors.forEach((color, index) => {
     const y = Math.floor(index / width) % height;
     const x = Math.floor(index / (height * width)) * (width + 1) + (index % width);
-    const offset = 4 * (y * pixels.width + x);
-    pixels.data.set(data.heatColors[heat], offset);
-    pixels.data[offset + 3] = 255;
+    setHeat(bytes, y * totalWidth + x, color);
   });
-  const canvas = newCanvas(pixels.width, height);
-  contextOf(canvas).putImageData(pixels, 0, 0);
-  return canvas;
+  const canvas = newCanvas(totalWidth, height);
+  contextOf(canvas).putImageData(new ImageData(bytes, totalWidth), 0, 0);
+  // Hundreds of canvases on the page would slow down every repaint.
+  return Object.assign(new Image(), { src: canvas.toDataURL(), alt: "" });
 }
 
 /** @param {View} view */

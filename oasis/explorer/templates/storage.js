@@ -61,7 +61,7 @@ function loadImages(view) {
     const image = new Image();
     image.src = `data:image/jpeg;base64,${data.recordings[view.pass].images[frame]}`;
     await image.decode();
-    return image;
+    return createImageBitmap(image);
   };
   const { frames } = mapsOf(view).placement;
   return cached(`pass${view.pass}-frames${frames}`, () => Promise.all(frames.map(load)));
@@ -91,8 +91,9 @@ function decodeRow(head, maps, query) {
 
   const { rows, columns } = cellsOf(maps);
   const cells = grid.t * rows * columns;
+  const differences = new Uint8Array(head, 4 * floats * queries + cells * index, cells);
   let level = 0;
-  const weights = Float32Array.from(new Uint8Array(head, 4 * floats * queries + cells * index, cells), (difference) => {
+  const weights = new Float32Array(differences).map((difference) => {
     level = (level + difference) % data.levels;
     return level === data.levels - 1 ? 0 : peak * 2 ** (-level / data.levelsPerOctave);
   });

@@ -80,7 +80,7 @@ interface Scene {
   view: View;
   maps: LayerMaps;
   row: Row;
-  images: HTMLImageElement[];
+  images: ImageBitmap[];
   outline: { name: string; keys: number[][]; mass: number };
   clicked?: Position;
 }

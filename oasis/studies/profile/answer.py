@@ -62,7 +62,7 @@ def read_answer(folder: Path) -> Answer:
                 del measured[name]
                 notes.insert(0, f"{path.name} has changed; run `oasis profile` with its --rule to measure it.")
         if ROUTED in measured:
-            notes = _negative_results(measured[ROUTED], measured[RANDOM]) + notes
+            notes = _caveats(comparison) + notes
         else:
             measured.pop(RANDOM, None)
         seconds = comparison["dense_seconds"]
@@ -79,9 +79,12 @@ def _row(label: str, measured: Mapping[str, Any], dense_seconds: float) -> tuple
     return label, flops, f"{ratio * dense_seconds:.3g} s", f"{1 / ratio:.2f}x", psnr
 
 
-def _negative_results(routed: Mapping[str, Any], random: Mapping[str, Any]) -> list[str]:
+def _caveats(comparison: Mapping[str, Any]) -> list[str]:
+    routed, random = comparison["routings"][ROUTED], comparison["routings"][RANDOM]
     notes = []
-    if routed["time_ratio"] >= 1:
+    if comparison.get("busy"):
+        notes.append("UNRELIABLE TIMES: other programs were using the CPU.")
+    elif routed["time_ratio"] >= 1:
         notes.append("The routing saved no time.")
     if routed["mse"] > random["mse"]:
         notes.append("The random routing stayed closer to the dense output; try another --statistic.")

@@ -1,6 +1,8 @@
 """Run the dense model and its routings on frames that were not profiled, and measure time and output change."""
 
+import os
 import statistics
+import time
 import warnings
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -8,6 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import psutil
 import torch
 from einops import rearrange
 from jaxtyping import Float, UInt8
@@ -29,6 +32,8 @@ BUILTIN_CLIPS = {"train": "chelsea-over-flower", "test": "astronaut-over-china"}
 """For each split of the built-in clips, a clip of the other split."""
 UNUSED_SEED = 100
 MAX_SEARCHED_CLIPS = 8
+BUSY_CORES = 0.25
+"""Times are unreliable if other processes take more than this of the cores that the model needs."""
 Pixels = Float[Tensor, "t 3 y x"]
 
 
@@ -93,7 +98,10 @@ def compare_routings(
 
     # The dense model comes last, so that what remains of the warm-up never flatters a routing.
     calls = {name: partial(seconds_of, name) for name in [*reversed(list(tables)), DENSE]}
+    started, others_before = time.monotonic(), _cpu_seconds_of_others()
     times = list(islice(in_rounds(calls), rounds))
+    taken_cores = (_cpu_seconds_of_others() - others_before) / max(time.monotonic() - started, 1)
+    spare_cores = max((os.cpu_count() or 1) - torch.get_num_threads(), 0)
     rows: dict[str, dict[str, Any]] = {}
     for name, table in tables.items():
         if not (mse := (outputs[name].double() - outputs[DENSE].double()).square().mean()).isfinite():
@@ -110,9 +118,15 @@ def compare_routings(
         "size": [len(frames), *frames.shape[2:]],
         "timed": "whole model" if isinstance(adapter, OasisAdapter | UpscalerAdapter) else "one step and the decoder",
         "rounds": rounds,
+        "busy": taken_cores > spare_cores + BUSY_CORES,
         "dense_seconds": statistics.median(seconds[DENSE] for seconds in times),
         "routings": rows,
     }
+
+
+def _cpu_seconds_of_others() -> float:
+    machine = psutil.cpu_times()
+    return machine.user + machine.nice + machine.system - time.process_time()
 
 
 def _forward(adapter: ModelAdapter, frames: Tensor, table: RoutingTable | None) -> Callable[[], Tensor]:

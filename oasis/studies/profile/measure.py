@@ -42,6 +42,7 @@ from oasis.heads import (
 )
 from oasis.heads.adapters import PATTERNS
 from oasis.heads.calls import CombinedObserver
+from oasis.heads.pipelines import DiffusersAdapter
 from oasis.heads.upscalers import UpscalerAdapter
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, candidates, decide, densities
@@ -368,7 +369,7 @@ def _record_of_comparison(plan: _Plan, routings: Mapping[str, RoutingTable], out
     """Return the entries `bench` and `comparison` of run.json. A comparison that fails is skipped with a warning."""
     request = plan.request
     record: dict[str, Any] = {}
-    if request.bench:
+    if request.bench and _can_upscale(plan.adapter):
         best = answer.SUMMARIES if answer.SUMMARIES in routings else answer.ROUTED
         record["bench"] = shlex.join([*request.bench, str(out / answer.FILES[best])])
     if request.rounds:
@@ -380,6 +381,11 @@ def _record_of_comparison(plan: _Plan, routings: Mapping[str, RoutingTable], out
                 plan.adapter, sample, routings, rounds=request.rounds, device=request.device
             )
     return record
+
+
+def _can_upscale(adapter: ModelAdapter) -> bool:
+    """Return whether `oasis bench` can run a model; of diffusers pipelines, it runs only DOVE's architecture."""
+    return not isinstance(adapter, DiffusersAdapter) or adapter.transformer.config.get("patch_size_t") == 2
 
 
 def _write_densities(
