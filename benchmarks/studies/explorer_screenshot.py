@@ -16,7 +16,7 @@ from scripts import chromium, run_script
 from oasis import files
 from oasis.report import charts
 
-VIEW = "layer=5&head=2&query=2,12,10"
+VIEW = "layer=2&head=4&query=2,12,10&scale=log"
 
 
 def take_screenshot(run: Path, view: str | None, out: Path) -> None:
