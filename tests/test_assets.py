@@ -4,6 +4,7 @@ import importlib.resources
 import json
 import re
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -55,7 +56,7 @@ def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeig
         digits = load_model(name).weights_sha256
         assert digits.startswith(name.partition("@")[2]) and digits != tiny.weights_sha256
         table = loading.packaged_routing("tiny-routed@c6a45b96")
-        result = load_model(name.partition("@")[0], mark_as_trained(table, digits))
+        result = load_model(name.partition("@")[0], replace(table, weights_sha256=digits))
         assert result.weights_sha256 == digits and FRAME in result.model.dit.patterns[0]
 
 

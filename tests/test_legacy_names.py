@@ -305,3 +305,21 @@ def test_a_loader_that_serves_many_modules_is_left_unchanged(monkeypatch):
         spec = ours.find_spec("oasis.benchmark.datasets.inputs")
     assert spec.loader.exec_module is not print
     assert shared.exec_module is print
+
+
+def test_3de2ca0_scores_outputs_and_splits_scenes(tmp_path: Path) -> None:
+    from oasis import video
+    from oasis.benchmark import datasets, inputs, method_selection, request, scores
+    from oasis.stack import cuts, interface
+
+    video.write_clip(tmp_path / "a.mkv", torch.full((2, 3, 32, 32), 90, dtype=torch.uint8), 25)
+    settings = request.BenchRequest(methods=("bicubic",), metrics="psnr")
+    prepared = inputs.PreparedDataset(datasets.find_datasets(tmp_path / "a.mkv")[0], None, tmp_path / "work")
+    (method,) = method_selection.choose_methods(settings, tmp_path)
+    outputs = [method.output(clip, print) for clip in prepared.clips]
+    plans = scores.plans_on_common_region({method: outputs}, prepared, settings, print)
+    scored = scores.score_outputs(method, prepared, outputs, settings, 1, print)
+    assert scored.rows == scores.score_plan(plans[method], prepared, 1).rows and scored.rows[0].value == 60
+
+    frames = [interface.Frame(torch.zeros(3, 8, 8), number, starts_scene=number == 2) for number in range(5)]
+    assert list(cuts.in_scenes(lambda scene: [len(list(scene))], find_cuts=False)(frames)) == [2, 3]

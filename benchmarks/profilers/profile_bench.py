@@ -1,4 +1,4 @@
-"""Run `oasis bench` with the given arguments, and measure its time, memory and disk space.
+"""Run `oasis bench` with the given arguments, and measure its time, memory, disk space and CPU load.
 
     python benchmarks/profilers/profile_bench.py --data FOLDER --methods bicubic,rlfn
 
@@ -46,6 +46,7 @@ def main() -> int:
     _, arguments = argparse.ArgumentParser(description=__doc__).parse_known_args()
     start = time.monotonic()
     peaks = Peaks()
+    psutil.cpu_percent()
     command = [sys.executable, "-u", "-m", "oasis", "bench", *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as run:
         threading.Thread(target=watch, args=(run, peaks), daemon=True).start()
@@ -53,7 +54,8 @@ def main() -> int:
             print(f"[{time.monotonic() - start:6.0f} s, {peaks.total / 1e9:.1f} GB] {line}", end="", flush=True)
     print(
         f"{time.monotonic() - start:.0f} s; peak memory {peaks.total / 1e9:.2f} GB in all and "
-        f"{peaks.process / 1e9:.2f} GB in one process; peak disk space {peaks.disk / 1e9:.1f} GB"
+        f"{peaks.process / 1e9:.2f} GB in one process; peak disk space {peaks.disk / 1e9:.1f} GB; "
+        f"the machine's cores were {psutil.cpu_percent():.0f} % busy"
     )
     return run.returncode
 

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 
 from tqdm import tqdm
 
@@ -12,10 +13,13 @@ from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.errors import UserError
+from oasis.networks.loader import Routing
 from oasis.runs.arguments import check_arguments
 from oasis.runs.dist import Engine
 from oasis.score.api_arguments import parse_metrics
 from oasis.score.devices import choose_device
+
+Routings: TypeAlias = Routing | Sequence[Routing]
 
 
 def bench(
@@ -44,6 +48,7 @@ def bench(
     budget: str | float | None = None,
     seed: int = 0,
     names: Sequence[str] | str | Mapping[str, Sequence[str] | str] = (),
+    routing: Routings | Mapping[str, Routings] | None = None,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -85,6 +90,8 @@ def bench(
         budget: Enlarge the sample until this time is spent: seconds, or a text such as "30m".
         seed: The seed of the sample.
         names: How outputs are named, such as ``"{clip}_x4"`` or ``"result=calendar"``: for all methods, or by name.
+        routing: A routing.json, a `RoutingTable` or ``"none"``, for all models or by name. A list gives a row for each.
+            By default a model runs with the routing that it was trained with, if any.
 
     Returns:
         The table, which can be printed and saved.
@@ -118,6 +125,7 @@ def bench(
         dtypes=tuple((name, value.removeprefix("torch.")) for name, value in _by_method(dtype)),
         tiles=_by_method(tile),
         names=tuple(_naming_rules(names)),
+        routings=tuple(_routings(routing)),
         engine=engine,
         sample=sample and int(sample),
         budget=parse_budget(budget),
@@ -139,6 +147,14 @@ def _naming_rules(names: Sequence[str] | str | Mapping[str, Sequence[str] | str]
     for method, rules in (names if isinstance(names, Mapping) else {"": names}).items():
         check_arguments({"names": rules})
         yield from ((method, rule) for rule in ([rules] if isinstance(rules, str) else rules or ()))
+
+
+def _routings(option: Routings | Mapping[str, Routings] | None) -> Iterator[tuple[str, Routing]]:
+    for method, chosen in (option if isinstance(option, Mapping) else {"": option}).items():
+        for routing in chosen if isinstance(chosen, list | tuple) else filter(None, [chosen]):
+            if not isinstance(routing, Routing):
+                raise UserError(f"routing is {routing!r:.80}; pass a routing.json, a RoutingTable or 'none'")
+            yield method, routing
 
 
 def _existing(path: Path | str | None) -> Path | None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from oasis import files
+from oasis.benchmark.datasets.inputs import SCRATCH
 from oasis.files.ownership import first_lines, visible_names
 from oasis.runs.store import CHECKSUM
 
@@ -16,7 +17,6 @@ WORK_ENTRIES = (
 """Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
 FEATURES = ".oasis-features"
 """The subfolder of the work folder in which methods share what metrics compute from the ground truth."""
-_PARTIAL_OUTPUTS = f"outputs/*/*/.*.{'[0-9a-f]' * 8}.mkv"
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
 
 
@@ -57,9 +57,8 @@ def using_folders(out: Path, work: Path) -> Iterator[None]:
 
 
 def _remove_temporary_files(work: Path) -> None:
-    shutil.rmtree(work / FEATURES, ignore_errors=True)
-    for path in (*work.glob(_PARTIAL_OUTPUTS), *work.glob(f"first-[0-9]*/{_PARTIAL_OUTPUTS}")):
-        path.unlink(missing_ok=True)
+    for name in (FEATURES, SCRATCH):
+        shutil.rmtree(work / name, ignore_errors=True)
 
 
 def _at_risk_in_output(out: Path) -> list[Path]:

@@ -4,30 +4,37 @@ import contextlib
 import json
 import os
 from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from oasis import networks
 from oasis.benchmark.methods import network_choices
-from oasis.benchmark.methods.base import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.command import INPUT, OUTPUT, CommandMethod
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.methods.python import FunctionMethod, IsolatedMethod
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError
-from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.model.loading import NO_ROUTING
+from oasis.networks.loader import LoadedModel, ModelSpec, Routing
 from oasis.report.board.site import GT_NAME
 from oasis.report.html import file_name
+from oasis.results.store import ResultStore
 from oasis.runs.user_code import split_reference
 
 
-def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
+def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None = None) -> list[Method]:
     """Return all methods of a request, built-in ones first. User code is loaded and tried; networks are not yet.
 
     Args:
         request: The methods and their options.
         heads: See `network_choices.choose_networks`.
+        store: Has what earlier runs found out about the methods.
 
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
@@ -36,19 +43,56 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     code = [name for name in names or () if split_reference(name) or is_script(name) or _is_reduced_user_code(name)]
     builtin_names = None if names is None else [name for name in names if name not in code]
     choices = network_choices.choose_networks(builtin_names, request.model, heads)
-    methods = _networks(choices, request)
-    overridden = {key for key, _ in (*request.dtypes, *request.tiles)}
+    overridden = {key for key, _ in (*request.dtypes, *request.tiles, *request.routings)}
+    methods = []
+    for choice in choices:
+        methods += _for_each_routing(partial(_networks, [choice], store=store), request, [choice.model], "")
     for name in code:
-        methods += _resolve("", name, request, heads)
+        methods += _for_each_routing(partial(_resolve, "", name, heads=heads, store=store), request, [name], "")
     for index, (title, source) in enumerate(request.named):
-        methods += _resolve(title, source, _with_overrides_of(request, index, title), heads)
+        resolve = partial(_resolve, title, source, heads=heads, store=store)
+        methods += _for_each_routing(
+            resolve, _with_overrides_of(request, index, title), [index, title or source], title
+        )
         _set_naming_rules(methods[-1], index, request)
         if {index, methods[-1].title} & overridden and not isinstance(methods[-1], ModelMethod):
-            raise UserError(f"--dtype and --tile apply to models, and {methods[-1].title} is none; leave them out")
+            raise UserError(
+                f"--dtype, --tile and --routing apply to models, and {methods[-1].title} is none; leave them out"
+            )
     for method in methods:
         method.uses_cache = request.cache
+        method.may_lack_frames = not request.can_sample
     _check_names(methods, request)
     return methods
+
+
+def _for_each_routing(
+    build: Callable[[BenchRequest], list[Method]], request: BenchRequest, keys: Sequence[object], title: str
+) -> list[Method]:
+    """Build a method for each routing under its `keys`. Unless the user has named that row, the routing does."""
+    routings = request.routings_of(keys) or request.routings_of([""])
+    methods: list[Method] = []
+    for number, routing in enumerate(routings, start=1):
+        built = build(replace(request, routings=(("", routing),)))
+        routed = [method for method in built if isinstance(method, ModelMethod) and method.overrides.routing == routing]
+        for method in routed if len(routings) > 1 else filter(_differs_from_default, () if title else routed):
+            label = _label_of_routing(routing, number)
+            method.name = file_name(f"{method.name.removesuffix('-dense')}-{label}")
+            method.title = f"{method.title}, {label}"
+        methods += built if number == 1 else routed
+    return methods or build(request)
+
+
+def _differs_from_default(method: ModelMethod) -> bool:
+    return bool(method.routing or (isinstance(method, NetworkMethod) and method.choice.table))
+
+
+def _label_of_routing(routing: Routing, number: int) -> str:
+    if not isinstance(routing, str | Path):
+        return f"routing-{number}"
+    if routing == NO_ROUTING:
+        return "dense"
+    return Path(routing).absolute().parent.name if Path(routing).stem == "routing" else Path(routing).stem
 
 
 def _set_naming_rules(method: Method, index: int, request: BenchRequest) -> None:
@@ -64,7 +108,8 @@ def _check_names(methods: list[Method], request: BenchRequest) -> None:
     known = {"", *titles, *dict(request.named), *range(len(request.named))}
     known |= {method.name for method in methods if isinstance(method, NetworkMethod)}
     options = {"version": request.versions, "dtype": request.dtypes, "tile": request.tiles, "names": request.names}
-    for option, pairs in options.items():
+    known |= {source for _, source in request.named if isinstance(source, str)}
+    for option, pairs in (*options.items(), ("routing", request.routings)):
         if unused := [key for key, _ in pairs if key not in known]:
             raise UserError(
                 f"{option} has the key {unused[0]!r}, which is not a method; use one of {', '.join(titles)}"
@@ -86,17 +131,23 @@ def _with_overrides_of(request: BenchRequest, index: int, title: str) -> BenchRe
     )
 
 
-def _networks(choices: list[network_choices.NetworkChoice], request: BenchRequest) -> list[Method]:
-    return [NetworkMethod(choice, request.device, request.overrides(choice.title, choice.name)) for choice in choices]
+def _networks(
+    choices: list[network_choices.NetworkChoice], request: BenchRequest, store: ResultStore | None
+) -> list[Method]:
+    return [
+        NetworkMethod(choice, request.device, request.overrides(choice.title, choice.name), store) for choice in choices
+    ]
 
 
-def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
+def _resolve(
+    title: str, source: MethodSource, request: BenchRequest, heads: Path, store: ResultStore | None
+) -> list[Method]:
     if isinstance(source, ScriptSpec):
-        return [CommandMethod("", title, source)]
+        return [CommandMethod("", title, source, store)]
     if isinstance(source, ModelSpec):
-        return _resolve_spec(title, source, request, heads)
+        return _resolve_spec(title, source, request, heads, store)
     if isinstance(source, str | Path):
-        return _resolve_text(title, source, request, heads)
+        return _resolve_text(title, source, request, heads, store)
     if not callable(source) and not isinstance(source, LoadedModel):
         raise UserError(
             f"the method {title!r} is a {type(source).__name__}; pass a callable, a ModelSpec, text or a path"
@@ -108,12 +159,14 @@ def _resolve(title: str, source: MethodSource, request: BenchRequest, heads: Pat
     return [FunctionMethod(file_name(title), title, source, request.device, version, request.overrides(title))]
 
 
-def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
+def _resolve_spec(
+    title: str, spec: ModelSpec, request: BenchRequest, heads: Path, store: ResultStore | None
+) -> list[Method]:
     if is_script(spec.source):
-        return [CommandMethod("", title, ScriptSpec.from_options(**spec.to_json()))]
+        return [CommandMethod("", title, ScriptSpec.from_options(**spec.to_json()), store)]
     code = split_reference(spec.source)
     if code is None and spec == ModelSpec(spec.source):
-        return _resolve_text(title, spec.source, request, heads)
+        return _resolve_text(title, spec.source, request, heads, store)
     takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
     if code is None and not takes_options:
         raise UserError(
@@ -121,24 +174,28 @@ def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Pat
             "--method that names your code (file.py:Name) or an ONNX file"
         )
     title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
-    return [IsolatedMethod(file_name(title), title, spec, request.device, request.overrides(title))]
+    return [IsolatedMethod(file_name(title), title, spec, request.device, request.overrides(title), store)]
 
 
-def _resolve_text(title: str, source: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
+def _resolve_text(
+    title: str, source: str | Path, request: BenchRequest, heads: Path, store: ResultStore | None
+) -> list[Method]:
     text = os.path.expanduser(source)
     if _is_reduced_user_code(text):
         title = title or Path(text).resolve().name
-        return [IsolatedMethod(file_name(title), title, ModelSpec(text), request.device, request.overrides(title))]
+        return [
+            IsolatedMethod(file_name(title), title, ModelSpec(text), request.device, request.overrides(title), store)
+        ]
     if _is_network(source):
         choices = network_choices.choose_networks([text], request.model, heads)
-        return _networks(_renamed(choices, title), request)
+        return _networks(_renamed(choices, title), request, store)
     if is_script(text):
-        return [CommandMethod("", title, text)]
+        return [CommandMethod("", title, text, store)]
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
         return [OutputsMethod(file_name(title), title, Path(text))]
     if split_reference(text):
-        return _resolve_spec(title, ModelSpec(text), request, heads)
+        return _resolve_spec(title, ModelSpec(text), request, heads, store)
     known_names = ", ".join(("oasis", *network_choices.OASIS_MODELS, *networks.NAMES, *RECIPES))
     raise UserError(
         f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "

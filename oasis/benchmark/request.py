@@ -1,22 +1,22 @@
 """The settings of a benchmark run."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from oasis.benchmark.methods.base import Log as Log
 from oasis.benchmark.methods.protocol import Overrides
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.errors import UserError
-from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loader import LoadedModel, ModelSpec, Routing
 from oasis.runs.dist import Engine
 from oasis.score import registry
 from oasis.score.align import policy
 
 MethodSource: TypeAlias = str | Path | ModelSpec | ScriptSpec | LoadedModel | Callable[..., Any]
 """A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
-Log: TypeAlias = Callable[[str], Any]
 _UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
@@ -58,6 +58,7 @@ class BenchRequest:
         figure: Regions for the qualitative figure.
         dtypes: Precisions by a method's title or by its index in `named`; "" applies to all models.
         tiles: Values of --tile, likewise.
+        routings: Values of --routing, likewise. Several under one key give a row each.
         names: Rules that map the names of outputs to clips, likewise; "" applies to all folders and commands.
         engine: Whether jobs run on this machine or on a Ray cluster.
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
@@ -85,6 +86,7 @@ class BenchRequest:
     figure: tuple[str, ...] = ()
     dtypes: tuple[tuple[str | int, str], ...] = ()
     tiles: tuple[tuple[str | int, str], ...] = ()
+    routings: tuple[tuple[str | int, Routing], ...] = ()
     names: tuple[tuple[str | int, str], ...] = ()
     engine: Engine = "local"
     delete_outputs: bool = False
@@ -117,7 +119,11 @@ class BenchRequest:
         def chosen(values: dict[str | int, str]) -> str | None:
             return next((values[key] for key in keys if key != "" and key in values), values.get(""))
 
-        return Overrides(chosen(dict(self.dtypes)), chosen(dict(self.tiles)))
+        return Overrides(chosen(dict(self.dtypes)), chosen(dict(self.tiles)), dict(self.routings).get(""))
+
+    def routings_of(self, keys: Sequence[object]) -> list[Routing]:
+        """Return the routings that were chosen under these keys."""
+        return [routing for key, routing in self.routings if key in keys]
 
     @property
     def allowed(self) -> policy.Policy:

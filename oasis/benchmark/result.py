@@ -13,8 +13,6 @@ from oasis.report.board.cells import BoardTable
 from oasis.report.board.rows import Rows
 from oasis.report.reported_rows import ReportedRow
 
-MAX_PROBLEMS = 5
-
 
 @dataclass(frozen=True, repr=False)
 class BenchResult:
@@ -82,10 +80,7 @@ class BenchResult:
         return path
 
     def __repr__(self) -> str:
-        lines = [paper_table.as_text(self.tables), *self.problems[:MAX_PROBLEMS]]
-        if len(self.problems) > MAX_PROBLEMS:
-            lines.append(f"and {len(self.problems) - MAX_PROBLEMS} more")
-        return "\n".join(lines)
+        return paper_table.as_text(self.tables)
 
     def _repr_markdown_(self) -> str:
         return paper_table.as_markdown(self.tables)

@@ -1,7 +1,7 @@
 """`oasis bench`: run methods on datasets, and measure their quality, time and FLOPs.
 
-Outputs, scores and times are cached in the work folder, keyed on what they depend on. An interrupted run resumes, and a
-run with more methods, datasets or weights computes only what is missing.
+Outputs, scores and times are stored in the work folder, by identity. An interrupted run resumes, and a run
+with more methods, datasets or weights computes only what is missing.
 """
 
 import errno
@@ -20,14 +20,16 @@ from oasis import files, runs
 from oasis.benchmark.costs import method_profiling
 from oasis.benchmark.datasets.discovery import find_datasets, unused_folders
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.execution import jobs as execution
+from oasis.benchmark.execution import jobs
 from oasis.benchmark.execution.cluster import check_cluster
 from oasis.benchmark.execution.sampling import Sampling
 from oasis.benchmark.folder_checks import check_folders, using_folders
+from oasis.benchmark.legacy_outputs import adopt_legacy_results
 from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.methods.base import NetworkMethod, release_models
+from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.methods.network_choices import RECOMMENDED
 from oasis.benchmark.planning import forecast, plan_summary, required_weights
+from oasis.benchmark.planning.changes import describe_changes
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow, table_rows
 from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
@@ -39,6 +41,8 @@ from oasis.benchmark.tables.paper_outputs import Paper
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
+from oasis.files.tables import Timing
+from oasis.results.store import ResultStore
 from oasis.runs import allocator, dist, limits
 from oasis.runs.executor import Executor, local_resources
 from oasis.runs.formatting import format_duration
@@ -61,7 +65,6 @@ class Bench:
     log: Log
     started: float = field(default_factory=time.monotonic)
     failed_downloads: set[str] = field(default_factory=set, init=False)
-    costs: dict[str, method_profiling.MethodCosts] = field(default_factory=dict, init=False)
     _is_profiled: bool = field(default=False, init=False)
     _publishing_seconds: float = field(default=2.0, init=False)
 
@@ -72,7 +75,11 @@ class Bench:
         request = self.request
         self.results = ResultsFolder(self.out, self.log)
         check_folders(self.out, self.work)
-        self.methods = choose_methods(request, self.heads)
+        self.store = ResultStore(self.work)
+        self.store.load_hashes()
+        self.profiler = method_profiling.CostProfiler(request, self.store, self.log)
+        self.costs = self.profiler.costs
+        self.methods = choose_methods(request, self.heads, self.store)
         output_folders = [
             Path(source) for _, source in request.named if isinstance(source, str | Path) and os.path.isdir(source)
         ]
@@ -113,7 +120,11 @@ class Bench:
         """
         resources = local_resources(self.workers, self.request.device)
         try:
-            with using_folders(self.out, self.work), dist.open_executor(self.request.engine, resources) as executor:
+            with (
+                using_folders(self.out, self.work),
+                self.store.opened(),
+                dist.open_executor(self.request.engine, resources) as executor,
+            ):
                 self._prepare(executor)
                 rows = self._execute(executor)
                 return self._finish(rows)
@@ -134,19 +145,22 @@ class Bench:
             inputs = [path for dataset in self.datasets for path in dataset.paths]
             inputs += [path for method in self.methods for path in method.input_files()]
             check_cluster(executor, self.work, inputs)
-        if obstacle := self._log_plan(executor.resources):
-            raise UserError(obstacle)
         if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
             self._profile_heads()
+        for row in self.rows:
+            adopt_legacy_results(row)
+        if obstacle := self._log_plan(executor.resources):
+            raise UserError(obstacle)
+        for method in self.methods:
+            self.results.claim(method, {"", self.request.align})
         allocator.keep_freed_memory()  # as in the jobs
 
     def _execute(self, executor: Executor) -> list[BenchRow]:
         """Score a sample and then all frames, as far as the request asks. Return the rows that have exact scores."""
         resources = executor.resources
-        rows = self._rows(self.prepared_datasets)
+        rows = self.rows
         planned = self.planner.forecast(rows, resources)
         for row in rows:
-            row.scores.cache.adopt_legacy_records()
             folder = next(iter(row.clips.values())).output_path(row.method.name).parent
             runs.log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
         if self.request.budget is not None:
@@ -157,9 +171,12 @@ class Bench:
         finished = self._score_exactly(rows, resources, executor) if goes_on else []
         executor.close()
         sampling.update()
-        for row in sampling.rows:
+        for row, draws in sampling.draws().items():
             if row not in finished:
-                self.tabulation.add_estimates(row, sampling.scored(row))
+                self.tabulation.add(row, draws)
+        for method in self.methods:  # a command's identity loses the files that turn out to be its logs
+            self.results.label(method.name, identity=method.identity)
+            self.store.note(["method", method.name], method.version.parts)
         return finished
 
     @cached_property
@@ -215,8 +232,8 @@ class Bench:
 
     def _publish_estimates(self, sampling: Sampling) -> None:
         start = time.monotonic()
-        for row in sampling.rows:
-            self.tabulation.add_estimates(row, sampling.scored(row))
+        for row, draws in sampling.draws().items():
+            self.tabulation.add(row, draws)
         self._publish()
         self._publishing_seconds = time.monotonic() - start
         self.log(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
@@ -224,9 +241,7 @@ class Bench:
     def _score_exactly(self, rows: Sequence[BenchRow], resources: Resources, executor: Executor) -> list[BenchRow]:
         """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
         planned = self.planner.forecast(rows, resources)
-        running = execution.Execution(
-            planned, rows, executor, self.log, self.paper.shown_clips(), deadline=self.deadline
-        )
+        running = jobs.Execution(planned, rows, executor, self.log, self.paper.shown_clips(), deadline=self.deadline)
         open_rows = Counter(row.prepared.dataset for row in rows)
         for row in running.finished_rows():
             has_changed = self.tabulation.add(row)
@@ -248,7 +263,7 @@ class Bench:
         result = self.paper.with_figures(self._publish(), self.work)
         for row, (dataset, clip) in itertools.product(rows, self.paper.shown_clips()):
             if self.request.delete_outputs and row.prepared.dataset == dataset:
-                execution.delete_if_scored(row, clip)
+                jobs.delete_if_scored(row, clip)
         return result
 
     @cached_property
@@ -268,7 +283,7 @@ class Bench:
         metrics = itertools.chain(*self.metrics.values())
         self.failed_downloads = required_weights.download_weights([*metrics, *networks], self.log)
         if is_default:
-            self.methods = choose_methods(self.request, self.heads)
+            self.methods = choose_methods(self.request, self.heads, self.store)
             for name in self.failed_downloads.intersection(RECOMMENDED):
                 self.log(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
 
@@ -307,7 +322,9 @@ class Bench:
         self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
         for line in (*self.remarks, *required_weights.describe_skipped_metrics(self.skipped_metrics)):
             self.log(line)
-        rows = self._rows([replace(prepared, generates=False) for prepared in self.prepared_datasets])
+        rows = self.rows
+        for line in itertools.chain(*map(describe_changes, rows)):
+            self.log(line)
         planned = self.planner.forecast(rows, resources)
         self.log(plan_summary.describe_resources(self.request.device, planned.resources))
         for line in plan_summary.describe_protocols(self.methods, is_sampled=self.request.asks_for_estimates):
@@ -323,29 +340,34 @@ class Bench:
             self.log(line)
         for line in plan_summary.describe_duration(planned, self.planner, self.methods):
             self.log(line)
+        if budget := self.request.budget:
+            seconds = Sampling(rows, self.sample_size, self.planner, resources).seconds_until_bounds()
+            for line in plan_summary.describe_misfits(seconds, budget, time.monotonic() - self.started):
+                self.log(line)
         return next(planned.obstacles(sys.maxsize if self.request.budget else free), None)
 
     @cached_property
     def prepared_datasets(self) -> list[PreparedDataset]:
-        """The datasets, cut to the requested length."""
+        """The datasets, cut to the requested length. Their files are generated when a job needs them."""
         return [
-            PreparedDataset(dataset, self.request.frames, self.work, self.request.allowed.matrix)
+            PreparedDataset(dataset, self.request.frames, self.work, self.request.allowed.matrix, generates=False)
             for dataset in self.datasets
         ]
 
-    def _rows(self, datasets: Sequence[PreparedDataset]) -> list[BenchRow]:
-        """Return all rows: within a table the user's methods, then the fastest."""
+    @cached_property
+    def rows(self) -> list[BenchRow]:
+        """All rows: within a table the user's methods, then the fastest."""
         custom = [method for method in self.methods if not isinstance(method, NetworkMethod)]
         methods = [*custom, *sorted(self.networks, key=lambda network: self.planner.seconds_per_frame(network) or 0.0)]
-        return [row for prepared in datasets for row in table_rows(methods, prepared, self.request)]
+        return [row for data in self.prepared_datasets for row in table_rows(methods, data, self.request, self.store)]
 
     def _profile_methods(self) -> None:
         """Count and time the models, once, while no job is running."""
         if not self._is_profiled:
             self._is_profiled = True
-            self.costs |= method_profiling.profile_methods(
-                self.methods, self.prepared_datasets, self.request, self.results
-            )
+            self.profiler.profile(self.methods, self.prepared_datasets)
+            for rows, fingerprint, row_type in self.profiler.exports:
+                self.results.put_rows(rows, fingerprint, row_type, self.request.device, ())
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark.costs import routing_fidelity
@@ -362,4 +384,5 @@ class Bench:
 
     def _publish(self) -> BenchResult:
         problems = list(itertools.chain(*self.tabulation.problems.values()))
-        return self.results.publish(problems, all_metrics=self.request.metrics is not None)
+        timed = {row.subject for rows, _, kind in self.profiler.exports for row in rows if kind is Timing}
+        return self.results.publish(problems, all_metrics=self.request.metrics is not None, timed=timed)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from oasis.cli.models import add_model_options, model_options
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
+from oasis.cli.values import parse_routing
 from oasis.errors import UserError
 from oasis.runs import allocator
 from oasis.runs.limits import available_cpus
@@ -89,6 +90,15 @@ def add(commands: Commands) -> None:
         metavar="TxHxW",
         help="frames per chunk and LQ pixels per tile, or 'whole' (default: whole, except for OASIS and key frames)",
     )
+    protocol.add_argument(
+        "--routing",
+        dest="routings",
+        action=_PerMethod,
+        type=parse_routing,
+        metavar="FILE",
+        help="routing.json from `oasis profile`, or 'none'; repeat it for a row each (default: the routing that the "
+        "model was trained with, if any)",
+    )
     scripts = parser.add_argument_group(
         "scripts and their outputs (these options apply to the --method before them)",
         "A command takes {input} (PNG frames) or {input_video}, or many clips as {input_videos} or {input_clips}. "
@@ -130,6 +140,7 @@ def _bench(args: argparse.Namespace) -> int:
         figure=tuple(args.figure),
         dtypes=args.dtypes or (),
         tiles=args.tiles or (),
+        routings=args.routings or (),
         names=args.names or (),
         sets=_names(args.sets),
         frames=args.limit,

@@ -59,6 +59,7 @@ MODULES = {
     "benchmark.method_types": "benchmark.methods.base",
     "benchmark.missing": "benchmark.planning.required_weights",
     "benchmark.network_choices": "benchmark.methods.network_choices",
+    "benchmark.output_matching": "score.output_matching",
     "benchmark.output_folder": "benchmark.tables.output_folder",
     "benchmark.outputs_method": "benchmark.methods.outputs",
     "benchmark.paper": "benchmark.tables.paper_outputs",
@@ -260,8 +261,15 @@ MODULES = {
 """Current module by legacy module. An entry for a package also covers its submodules."""
 NAMES = {
     "benchmark.costs": {"*": "benchmark.costs.method_profiling"},
+    "benchmark.costs.method_profiling": {"profile_methods": "compat._benchmark:profile_methods"},
+    "benchmark.costs.timing": {"time_networks": "compat._benchmark:time_networks"},
     "benchmark.datasets": {"*": "benchmark.datasets.discovery"},
-    "benchmark.datasets.discovery": {"BenchedSet": "Dataset", "find_sets": "find_datasets", "ClipSize": "InputSize"},
+    "benchmark.datasets.discovery": {
+        "BenchedSet": "Dataset",
+        "find_sets": "find_datasets",
+        "ClipSize": "InputSize",
+        "LOSSLESS": "score.output_matching:LOSSLESS",
+    },
     "benchmark.datasets.inputs": {
         "Material": "PreparedDataset",
         "hash_if_there": "hash_if_readable",
@@ -277,21 +285,54 @@ NAMES = {
         "OutputsEntrant": "benchmark.methods.outputs:OutputsMethod",
         "OutputsMethod": "benchmark.methods.outputs:OutputsMethod",
         "Output": "MethodOutput",
+        "ModelMethod": "benchmark.methods.model:ModelMethod",
+        "ModelSummary": "benchmark.methods.model_summary:ModelSummary",
+        "NetworkMethod": "benchmark.methods.network:NetworkMethod",
+        "release_models": "benchmark.methods.network:release_models",
+        "UserCodeMethod": "Method",
     },
-    "benchmark.methods.command": {"ScriptEntrant": "CommandMethod"},
+    "benchmark.methods.command": {
+        "ScriptEntrant": "CommandMethod",
+        "SHELL_OPERATORS": "benchmark.methods.script_process:SHELL_OPERATORS",
+    },
+    "benchmark.methods.dependencies": {"MAX_HASHED_BYTES": "results.file_hashes:MAX_HASHED_BYTES"},
+    "benchmark.methods.drift_check": {"recorded_drift": "compat._benchmark:recorded_drift"},
     "benchmark.methods.network_choices": {"Method": "NetworkChoice", "choose_methods": "choose_networks"},
     "benchmark.methods.protocol": {"Protocol": "InferenceProtocol"},
-    "benchmark.methods.python": {"FunctionEntrant": "FunctionMethod", "IsolatedEntrant": "IsolatedMethod"},
+    "benchmark.methods.python": {
+        "FunctionEntrant": "FunctionMethod",
+        "IsolatedEntrant": "IsolatedMethod",
+        "PLAUSIBLE_MEAN": "benchmark.methods.inference:PLAUSIBLE_MEAN",
+    },
     "benchmark.methods.script_spec": {"Recipe": "ScriptRecipe"},
     "benchmark.methods.stopwatch": {"Lap": "Elapsed"},
-    "benchmark.planning.forecast": {"Estimate": "ResourceEstimate", "Forecast": "PlanForecast"},
+    "benchmark.planning.forecast": {
+        "Estimate": "ResourceEstimate",
+        "Forecast": "PlanForecast",
+        "FRAME": "benchmark.planning.plan:FRAME",
+        "FILE_SECONDS": "benchmark.planning.plan:FILE_SECONDS",
+    },
     "benchmark.planning.plan": {"Job": "PlannedJob"},
-    "benchmark.planning.previews": {"write_pictures": "write_previews"},
+    "benchmark.planning.previews": {
+        "write_pictures": "write_previews",
+        "write_clip_previews": "compat._benchmark:write_clip_previews",
+        "are_current": "compat._benchmark:are_current",
+        "copy_previews": "compat._benchmark:copy_previews",
+        "write_frame_previews": "compat._benchmark:write_frame_previews",
+        "frame_folder": "compat._benchmark:frame_folder",
+    },
     "benchmark.planning.required_weights": {"empty_columns": "describe_skipped_metrics"},
-    "benchmark.planning.rows": {"Row": "BenchRow"},
+    "benchmark.planning.rows": {"Row": "BenchRow", "survey": "compat._benchmark:survey"},
     "benchmark.planning.sample_plan": {"Step": "SampleStep", "Cell": "SampleCell", "Round": "SampleRound"},
-    "benchmark.planning.scores": {"measures_for": "metrics_for", "Outcome": "CheckedScores"},
+    "benchmark.planning.scores": {
+        "measures_for": "metrics_for",
+        "Outcome": "CheckedScores",
+        "score_outputs": "compat._benchmark:score_outputs",
+        "score_plan": "compat._benchmark:score_plan",
+        "plans_on_common_region": "compat._benchmark:plans_on_common_region",
+    },
     "benchmark.request": {"Say": "Log", "What": "MethodSource"},
+    "benchmark.result": {"MAX_PROBLEMS": "compat._benchmark:MAX_PROBLEMS"},
     "benchmark.tables.qualitative_regions": {
         "Place": "FigureRegion",
         "complete_place": "complete_region",
@@ -456,6 +497,7 @@ NAMES = {
     "score.summary": {"MeasureMean": "MetricMean", "mean_of_measures": "metric_means"},
     "score.variants": {"default_measures": "default_metrics"},
     "score.verdict": {"judge_measure": "equivalence_test"},
+    "stack.cuts": {"in_scenes": "compat._benchmark:in_scenes"},
     "studies.folders": {"REPLACED": "files:REPLACED", "refuse_other_commands": "check_folder_command"},
     "studies.profile.attention_maps": {"Picture": "RgbImage"},
     "studies.stability.comparisons": {"PairMeasure": "PairMetric"},
@@ -543,6 +585,10 @@ KEYWORDS = {
 }
 """Current keyword by legacy keyword. "" stands for a former field of a class, which is kept as an attribute."""
 MEMBERS = {
+    "benchmark.methods.base": {
+        "MethodOutput": "computed=record.computed drift=record.drift sha256=record.sha256 hardware=record.hardware"
+    },
+    "benchmark.methods.inference": {"Written": "computed=record.computed"},
     "heads.description": {
         "VideoAdapter": "about=description at=at_timestep frame_of=first_frame_of_token pictures=background_images"
     },

@@ -44,6 +44,13 @@ def hash_sources(*modules: str) -> dict[str, str]:
     return dict(sorted(hashes.items()))
 
 
+@functools.cache  # a process keeps running what it imported
+def hash_folders(*folders: str) -> str:
+    """Return one hash of the Python code in some folders of OASIS, such as "model", by the same rules."""
+    paths = sorted(path for folder in folders for path in (Path(__file__).parents[1] / folder).rglob("*.py"))
+    return files.sha256_of_text(" ".join(_parse(path.read_bytes(), path.parent, "")[0] for path in paths))
+
+
 def _script_name() -> str:
     """Return the name under which the running script could be imported, or "" in an interactive session."""
     program = sys.modules["__main__"]

@@ -141,8 +141,8 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     """Align an output with its reference, using the first pairing of frames that passes the check."""
     allowed = policy.parse_policy(job.policy)
     if job.sample:
-        if job.sample.checks_alignment and _align_output(replace(job, sample=None), output).paired:
-            raise UserError("the output lacks some frames, so it cannot be sampled; leave out --sample and --budget")
+        if job.sample.checks_alignment:
+            _check_sample(replace(job, sample=None), output, job.sample.paired)
         return _AlignedClips(job, output, replace(allowed, as_is=not allowed.unregistered), job.sample.paired)
     compared = job.reference if job.has_reference else job.lq
     by_name = []
@@ -156,6 +156,14 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
             mismatch = mismatch or error
     assert mismatch
     raise mismatch
+
+
+def _check_sample(job: ClipJob, output: Path, sampled: PairedFrames) -> None:
+    """Run the alignment check on the beginning of a whole output, or on the frames of one that has only a sample."""
+    if len(sampled.output) < len(sampled.other):
+        _AlignedClips(job, output, policy.parse_policy(job.policy), sampled)
+    elif _align_output(job, output).paired:
+        raise UserError("the output lacks some frames, so it cannot be sampled; leave out --sample and --budget")
 
 
 class _AlignedClips:

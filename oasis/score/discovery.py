@@ -10,6 +10,7 @@ from pathlib import Path
 from oasis.data import cards, clips, layout
 from oasis.data.cards import DatasetCard
 from oasis.errors import UserError
+from oasis.score.output_matching import match_outputs
 from oasis.video import folders
 
 BUILTIN = "built-in"
@@ -60,12 +61,21 @@ def find_clips_to_score(
     of_one_clip = gt_clips is not None and len(names) == 1 and len(present) > 1
     generated = _without_gt_and_lq(present, gt_clips or {}, inputs, of_one_clip)
     by_method = _outputs_by_method(generated, names, of_one_clip=of_one_clip, among_others=generated != present)
+    if "" in by_method and outputs.is_dir() and any((gt_clips, dataset)):
+        by_method[""] = _matched(outputs, by_method[""], names, rules)
     located = {
         method: layout.find_dataset_clips(card, outputs, "outputs", clips_by_name=paths)
         for method, paths in by_method.items()
     }
     no_outputs = [name for name in present if name not in generated]
     return LocatedClips(card=card, names=names, outputs=located, truth=gt_clips, inputs=inputs, no_outputs=no_outputs)
+
+
+def _matched(folder: Path, outputs: dict[str, Path], names: Sequence[str], rules: Sequence[str]) -> dict[str, Path]:
+    """Return the outputs under the names of their clips. The others keep theirs, and are reported as skipped."""
+    matched = match_outputs(folder, outputs.values(), names, rules)
+    taken = set(matched.values())
+    return {name: path for name, path in outputs.items() if path not in taken} | matched
 
 
 def _are_single_images(outputs: Path, gt: Path | None) -> bool:

@@ -78,7 +78,7 @@ class FrameSample(NamedTuple):
     Attributes:
         paired: The frames that are read from the output and from its reference.
         scored: For each metric, the positions among those that it scores; for a pair, that of the later frame.
-        checks_alignment: Whether the output has all frames, and its length and its beginning are checked.
+        checks_alignment: Whether to check the alignment: on the beginning of a whole output, or on the frames read.
     """
 
     paired: PairedFrames

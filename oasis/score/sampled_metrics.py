@@ -44,10 +44,12 @@ def _order(unit: Unit, frames: int, seed: int, clip: str) -> Sequence[int]:
     return sampling.frame_order(frames, seed, clip) if unit == "frame" else [0]
 
 
-def frames_read(sample: Mapping[str, Sequence[int]], frames: int) -> list[int]:
+def frames_read(sample: Mapping[str, Sequence[int] | None], frames: int) -> list[int]:
     """Return the frames of a clip that are needed to score what was drawn for each metric, in ascending order."""
     needed: set[int] = set()
     for name, numbers in sample.items():
+        if numbers is None:  # the whole clip
+            return list(range(frames))
         length = {"frame": 1, "pair": 2, "clip": frames}[unit_of(name)]
         needed.update(number + offset for number in numbers for offset in range(length))
     return sorted(needed)

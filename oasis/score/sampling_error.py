@@ -85,11 +85,17 @@ def sampling_error(clips: Sequence[ClipSample], total_clips: int, metric: str = 
     return Bound(error) if error else Bound(None, "the sampled scores do not vary, but others may")
 
 
+def smallest_sample(metric: str, total_clips: int) -> tuple[int, int]:
+    """Return the clips that a bound needs, and the frames over all of them."""
+    if metric.partition("@")[0] in HEAVY_TAILED:
+        return total_clips, MIN_HEAVY_TAILED_FRAMES
+    return min(MIN_CLIPS, total_clips), MIN_FRAMES
+
+
 def _reason_for_no_bound(scored: list[ClipSample], incomplete: list[ClipSample], total_clips: int, family: str) -> str:
     if family in UNBOUNDED:
         return "one unscored pair of frames can dominate a temporal error"
-    min_clips = total_clips if family in HEAVY_TAILED else min(MIN_CLIPS, total_clips)
-    min_frames = MIN_HEAVY_TAILED_FRAMES if family in HEAVY_TAILED else MIN_FRAMES
+    min_clips, min_frames = smallest_sample(family, total_clips)
     sizes = [len(clip.values) for clip in incomplete]
     if len(scored) < min_clips:
         return f"an error bound needs {min_clips} of the clips"

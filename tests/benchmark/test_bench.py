@@ -15,14 +15,12 @@ from PIL import Image
 
 from oasis import files
 from oasis.benchmark import runner
-from oasis.benchmark.costs import routing_fidelity, timing
-from oasis.benchmark.methods import stopwatch
+from oasis.benchmark.costs import method_profiling, routing_fidelity, timing
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 from oasis.files import tables
 from oasis.report.board import columns, figures
-from oasis.runs import Store
 from oasis.runs.timing.machine import processor_name
 
 pytestmark = pytest.mark.slow
@@ -69,7 +67,7 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         patch.setattr(routing_fidelity, "CROP", (16, 24))
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
-        patch.setattr(timing, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
+        patch.setattr(method_profiling, "machine_is_idle", lambda: False)  # else it may be timed again
         draw = figures.write_plots  # seconds after every step; test_custom_methods.py has those of a bench half done
         patch.setattr(figures, "write_plots", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
         mini_models.checkpoint(folder / "little")
@@ -130,10 +128,7 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
     (outputs / "little-dense" / "city.mkv").unlink()
     for name in ("results", "methods", "frames", "pictures"):
         shutil.rmtree(run.out / name)
-    with pytest.MonkeyPatch.context() as patch:  # it takes another time, which its rows tell
-        elapsed = Store(outputs / "little-dense" / "checked").get("city")["lap"]
-        patch.setattr(stopwatch.Stopwatch, "elapsed", lambda self: stopwatch.Elapsed(*elapsed))
-        run.repeat()
+    run.repeat()
     assert (outputs / "little-dense" / "city.mkv").exists()
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == modified
 
@@ -141,7 +136,7 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
 def test_rows_keep_the_processor_that_timed_them_when_another_machine_resumes(
     run: BenchRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.methods.base.processor_name", lambda device: "another")
+    monkeypatch.setattr("oasis.benchmark.methods.model.processor_name", lambda device: "another")
     run.repeat()
     _, fingerprint = tables.read_rows(run.out / "results/measured/bicubic-vid4-bi.csv", tables.Score)
     assert fingerprint["bench"]["hardware"] == processor_name("cpu")

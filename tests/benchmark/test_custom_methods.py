@@ -196,14 +196,9 @@ def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None) -> N
     run = functools.partial(bench, {"other": nearest, "mine": mine}, data="SETS", sets=["reds4"], version="1")
     with pytest.raises(KeyboardInterrupt):
         run()
-    page = Path("runs/bench/leaderboard.md").read_text(encoding="utf-8")
-    first, second = page.split("\n## ")[1:3]
-    assert (
-        first.startswith("REDS4, bicubic, 1 of 4 clips, not at full length")
-        and "estimated" in first
-        and "| mine |" in first
-    )
-    assert "| other |" in second and "| mine |" not in second
+    with open("runs/bench/leaderboard.csv", encoding="utf-8") as file:
+        listed = {(row["dataset"], row["method"]) for row in csv.DictReader(file)}
+    assert listed == {("reds4-bi+estimates", "other"), ("reds4-bi+estimates", "mine"), ("reds4-bi", "other")}
     assert values()["mine"]["status"] == "estimate"
     stop.unlink()
     result = run()
@@ -235,7 +230,7 @@ def test_a_method_that_fails_on_a_later_clip_has_no_mean_and_the_others_go_on(em
     picky = lambda frames: nearest(frames[:2] if frames.shape[3] == 20 else frames)  # noqa: E731
     result = bench({"picky": picky, "plain": nearest}, data="clips", metrics="psnr")
     assert result.values.set_index("method")["status"].to_dict() == {"picky": "incomplete", "plain": "ok"}
-    assert not result.complete and "FAILED clips, picky, b: " in str(result) and "(2, 3, 64, 80)" in str(result)
+    assert not result.complete and "picky, b: " in result.problems[0] and "(2, 3, 64, 80)" in result.problems[0]
 
 
 @pytest.mark.slow
@@ -245,7 +240,7 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
     save(Path("dark/a"), gt // 2)
     result = bench({"run": lambda frames: nearest(frames) / 2, "brought": "dark"}, data="clips", metrics="psnr")
     assert result.values.set_index("method")["status"].to_dict() == {"run": "ok", "brought": "failed"}
-    assert "run was scored under --align as-is" in str(result) and result.problems[0].endswith("--align as-is")
+    assert "(--align as-is)" in " ".join(str(result).split()) and result.problems[0].endswith("--align as-is")
     assert_mentions(capsys.readouterr().err, "run colours gain")
     assert bench({"brought": "dark"}, data="clips", metrics="psnr", align="as-is").complete
 
@@ -264,7 +259,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
 @pytest.mark.slow
 def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
     save(Path("clips/a"), clip(3))
-    monkeypatch.setattr("oasis.benchmark.costs.timing.time_networks", lambda *_, **__: pytest.fail("it was timed"))
+    monkeypatch.setattr("oasis.benchmark.costs.timing.time_together", lambda *_, **__: pytest.fail("it was timed"))
     Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
     assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0

@@ -1,6 +1,7 @@
 """`--sample` and `--budget`: which frames are computed and scored, and what the tables say about them."""
 
 import csv
+import re
 import shutil
 import subprocess
 import time
@@ -254,6 +255,7 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--dry-run"]) == 0
     assert "--budget" in capsys.readouterr().out
     assert main(["bench", "--data", "clips", "--methods", "bicubic", "--budget", "1m", "--seed", "0"]) == 0
+    assert re.search(r"Bicubic.*not fit.*--budget \d+m", capsys.readouterr().out)
     result = run("bicubic", budget="1m")
     assert result.complete
     assert result.values["value"].isna().all()
@@ -261,12 +263,14 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
 
 
 @pytest.mark.slow
-def test_a_dataset_of_many_clips_does_not_starve_one_of_few(clock):
-    write_clips([f"{number:03d}" for number in range(8)])
-    shutil.copytree("clips/lq", "sets/VideoLQ")
-    Path("sets/REDS4/GT").mkdir(parents=True)
-    shutil.copy("clips/gt/000.mkv", "sets/REDS4/GT")
-    model = counting([], on_frames=clock.taking(10))
+def test_cheap_cells_of_every_dataset_get_an_error_bar_before_a_costly_one_grows(clock):
+    for name, clips in (("many", "abcdefghij"), ("few", "k")):
+        write_clips(clips)
+        shutil.move("clips", f"sets/{name}")
+    methods = {"slow": counting([], on_frames=clock.taking(100)), "fast": counting([], on_frames=clock.taking(10))}
     clock.now = time.monotonic()
-    values = run({"mine": model}, data="sets", metrics="sharpness", budget=175).values
-    assert list(values["frames"]) == pytest.approx([8, 8], abs=2)
+    run(methods, data="sets", sets="few", sample=1)  # shows their speeds
+    clock.now = time.monotonic()
+    values = run(methods, data="sets", budget=300).values.set_index("method")
+    assert values["sampling_error"]["fast"].notna().all()
+    assert values["sampling_error"]["slow"].isna().all()

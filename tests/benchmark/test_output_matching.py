@@ -12,9 +12,10 @@ from messages import raises_about
 from oasis import video
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.methods.outputs import OutputsMethod
-from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.data import cards
 from oasis.errors import UserError
+from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
+from oasis.score.request import ScoreRequest, plan
 
 Match = Callable[..., list[str]]
 
@@ -52,7 +53,9 @@ def match(samples: Path, tmp_path: Path) -> Match:
         ("a_2_out.mp4 a_out.mp4", "a a_2", "a_out.mp4 a_2_out.mp4"),
         ("a a.mp4 b.mkv b.mp4", "a b", "a b.mkv"),
         ("a a/movie.mp4 b.mp4 frames/b", "a b", "a frames/b"),
-        ("a.mp4 a_old old/a", "a", "a.mp4"),
+        ("gt/a a_x4 b_GT.mp4", "a b", "a_x4"),
+        ("gt sr", "input", "sr"),
+        ("a_0001.mp4 b_0002.mp4", "a b", "a_0001.mp4 b_0002.mp4"),
         ("run/a/sr run/x/y/sr", "a x-y", "run/a/sr run/x/y/sr"),
         ("frame/a_x4 video/a_x4.mp4", "a", "frame/a_x4"),
         ("a_night_x4 ab", "a", ""),
@@ -71,6 +74,8 @@ def test_each_clip_gets_its_best_output(match: Match, written: str, names: str, 
         ("a_n120 a_n150", "a"),
         ("a_n150.mp4 a_n120", "a"),
         ("one/a two/a", "a"),
+        ("a a_x4", "a"),
+        ("bicubic/a ours_a", "a"),
         ("frames/a/1.png frames/a/2.png video/a.mp4", "a"),
         ("input sr", "input"),
         ("flow input", "input"),
@@ -94,3 +99,39 @@ def test_the_outputs_of_another_dataset_are_not_taken(match: Match, tmp_path: Pa
     method = OutputsMethod("m", "m", tmp_path)
     list(method.prepare([Dataset(card=cards.load("videolq"), clips=("000", "001"), gt_paths={}, inputs={})]))
     assert method.paths == {"videolq": {"001": tmp_path / "run/001_x4"}}
+
+
+def test_the_plain_name_can_be_chosen_among_others(match: Match) -> None:
+    assert match("a.mp4 a_old old/a", "a", "{clip}") == ["a.mp4"]
+
+
+@pytest.mark.parametrize("written", ["iter_1000/a iter_2000/b", "a_ours b_bicubic", "a hr/b"])
+def test_clips_of_different_runs_are_not_mixed(match: Match, written: str) -> None:
+    with raises_about(f"ambiguous {written}"):
+        match(written, "a b")
+
+
+def vid4(name: str) -> Dataset:
+    return Dataset(card=cards.with_input(cards.load("vid4"), name), clips=("city",), gt_paths={}, inputs={})
+
+
+def test_each_input_gets_the_outputs_that_name_it(match: Match, tmp_path: Path) -> None:
+    match("Vid4/BIx4/city Vid4/BDx4/city", "")
+    method = OutputsMethod("m", "m", tmp_path)
+    list(method.prepare([vid4("bi"), vid4("bd")]))
+    assert [paths["city"].parent.name for paths in method.paths.values()] == ["BIx4", "BDx4"]
+
+
+def test_one_file_is_never_the_output_for_two_inputs(match: Match, tmp_path: Path) -> None:
+    match("Vid4/city", "")
+    with raises_about("ambiguous vid4-bi vid4-bd"):
+        list(OutputsMethod("m", "m", tmp_path).prepare([vid4("bi"), vid4("bd")]))
+
+
+def test_scoring_uses_the_same_matcher(match: Match, tmp_path: Path) -> None:
+    match("truth/a truth/b res/a_x4 res/b_x4 res/gt/a res/gt/b", "")
+    request = ScoreRequest(outputs=tmp_path / "res", gt=tmp_path / "truth")
+    assert [job.output.name for job in plan(request).jobs] == ["a_x4", "b_x4"]
+    match("res/a", "")
+    with raises_about("ambiguous a_x4"):
+        plan(request)

@@ -14,6 +14,7 @@ from oasis import runs, video
 from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.legacy_outputs import adopt_legacy_output
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
@@ -216,7 +217,8 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
     out = CLIP.output_path("mine")
     upscale_file(oasis.load_model("net.onnx"), CLIP.lq, out, UpscaleOptions(streams="none", restarts=False))
     runs.Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
-    output = method_of("net.onnx").output(CLIP, print)
+    adopt_legacy_output(method := method_of("net.onnx"), CLIP)
+    output = method.output(CLIP, print)
     assert output.cached == (output.elapsed.seconds == 7) == is_reused
 
 
@@ -267,7 +269,7 @@ def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, 
     method = method_of(oasis.load_model(network, key_frames=True))
     whole = method.output(replace(clip, work=Path("full")), print)
     expected = video.read_clip(whole.path).frames
-    assert whole.computed < 0.9 / repeats
+    assert whole.record.computed < 0.9 / repeats
     assert not method.needs_whole_clips
     counts = []
     for wanted, needed in (([3], range(9)), ([8, 9], range(17)), ([20, 33], [*range(25), 33])):

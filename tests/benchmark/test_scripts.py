@@ -1,5 +1,6 @@
 """Commands and recipes: what a script is given, where it runs, and what is kept of its outputs."""
 
+import functools
 import shutil
 import venv
 from pathlib import Path
@@ -17,6 +18,7 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.script_spec import RECIPES, load_recipe
 from oasis.cli import main
+from oasis.results.store import ResultStore
 
 COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
 
@@ -42,8 +44,11 @@ def make_clip(stem: str, frames: int = 2, height: int = 17) -> BenchClip:
     return BenchClip(name=f"{stem}; $(x)", stem=stem, lq=Path(stem), size=size, **fixed)
 
 
+store_of = functools.cache(ResultStore)
+
+
 def method_of(source: str, **options: object) -> CommandMethod:
-    return CommandMethod("m", "m", ScriptSpec(source, **options))
+    return CommandMethod("m", "m", ScriptSpec(source, **options), store_of(Path.cwd()))
 
 
 def assert_copies(method: CommandMethod, *clips: BenchClip) -> None:
@@ -160,10 +165,10 @@ def test_a_published_recipe_names_what_is_missing(name: str) -> None:
         method_of(name, clone=".")
     for path in recipe.weight_files or [""]:
         write(Path(recipe.weights, path))
+    shutil.copy(RECIPES[name], "mine.yaml")
     method = method_of(f"{name} --seed 1", clone=".")
     assert method.script.arguments[-2:] == ["--seed", "1"]
     assert_mentions(next(method.prepare([])), f"{recipe.commit} replaced")
-    shutil.copy(RECIPES[name], "mine.yaml")
     assert method_of("mine.yaml --seed 1", clone=".").identity == method.identity
 
 

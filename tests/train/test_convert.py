@@ -76,7 +76,13 @@ def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) ->
     assert record["weights_sha256"] == again["weights_sha256"]
     explained = record["embedding"]["r_squared_by_latent"]
     assert len(explained) == 16 and max(explained) > 0.3  # three crops of noise determine 49 numbers per latent well
-    assert record["embedding"]["crops"] == {"count": 3, "size": "5x64x64", "family": "moderate", "videos": {}, "built-in": True}
+    assert record["embedding"]["crops"] == {
+        "count": 3,
+        "size": "5x64x64",
+        "family": "moderate",
+        "videos": {},
+        "built-in": True,
+    }
     text = (tmp_path / "out" / "README.md").read_text()
     assert "3 crops" in text
     # The same network from a model folder's point of view: the fit is that of `oasis train --backbone` on the same

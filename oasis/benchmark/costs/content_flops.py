@@ -4,6 +4,7 @@ import contextlib
 import functools
 import itertools
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import torch
 from torch import Tensor
@@ -11,10 +12,12 @@ from torch import Tensor
 from oasis import runs, video
 from oasis.benchmark.costs.timing import CLIP_PIECE
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
-from oasis.benchmark.methods.base import ModelMethod
+from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import count_pass, random_clip
+from oasis.results.records import NoteRecord
+from oasis.results.store import ResultStore
 from oasis.runs.user_code import reporting_errors
 
 MAX_FRAMES = 32
@@ -26,11 +29,13 @@ def count_on_datasets(method: ModelMethod, datasets: Sequence[PreparedDataset]) 
     """Return the FLOPs per 320x180 frame for each dataset on which they differ from those of random input."""
     counts = {}
     for prepared in (prepared for prepared in datasets if method.applies_to(prepared.original)):
-        key = runs.hash_of_values(method=method.identity, protocol=str(method.protocol), clips=prepared.content)
-        count = functools.partial(method.call, method.title, _count, method.protocol, prepared.clips)
+        key = runs.hash_of_values(method=method.identity, clips=prepared.content)
+        store = ResultStore(prepared.work)
         with contextlib.suppress(ValueError):  # the caption then says that the count may depend on the content
-            store = runs.Store(prepared.work / "costs")
-            record = store.refresh(key[:16], count, lambda _: {}, force=not method.uses_cache)
+            if not (method.uses_cache and store.find(NoteRecord, key)):
+                clips = replace(prepared, generates=True).clips
+                store.add(key, NoteRecord(value=method.call(method.title, _count, method.protocol, clips)))
+            record = store.find(NoteRecord, key)[-1].value
             if record["differs"]:
                 counts[prepared.original.name] = record["flops"]
     return counts

@@ -4,9 +4,10 @@ Built-in networks are timed against each other, and the user's models one by one
 gets a process of its own.
 """
 
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from pathlib import Path
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import torch
@@ -15,12 +16,14 @@ import oasis
 from oasis import runs
 from oasis.benchmark.costs import content_flops, timing
 from oasis.benchmark.costs.fvcore_count import count_with_fvcore
+from oasis.benchmark.costs.timing import TimedCall
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.methods.base import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import machine_is_idle
-from oasis.benchmark.request import BenchRequest
-from oasis.benchmark.tables.output_folder import ResultsFolder
+from oasis.benchmark.request import BenchRequest, Log
 from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
@@ -28,8 +31,10 @@ from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import Size, format_size
+from oasis.results.records import CostRecord, TimingRecord
+from oasis.results.store import ResultStore
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing.machine import processor_name
+from oasis.runs.timing.machine import machine_state, processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
 
 SMALL = (5, 48, 80)
@@ -44,22 +49,16 @@ class MethodCosts:
 
     Attributes:
         parameters: Those that inference uses.
-        flops: For the timed clip, which is random.
         reads_values: Whether the model's work may depend on the content.
         remark: What limits the count.
-        timings: The timed calls of a user's model.
-        machine: Where they were measured.
         failures: Why it could not be counted or timed.
         seconds: The time per 320x180 input frame, if it was timed.
         flops_by_dataset: The FLOPs per such frame, for the datasets on which they differ from those of random input.
     """
 
     parameters: int | None = None
-    flops: int | None = None
     reads_values: bool = False
     remark: str = ""
-    timings: list[timing.TimedCall] = field(default_factory=list)
-    machine: dict[str, Any] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
     seconds: float | None = None
     flops_by_dataset: dict[str, float] = field(default_factory=dict)
@@ -76,142 +75,137 @@ class MethodCosts:
             yield f"The FLOPs of {title} {self.remark}"
 
 
-def profile_methods(
-    methods: Sequence[Method], datasets: Sequence[PreparedDataset], request: BenchRequest, results: ResultsFolder
-) -> dict[str, MethodCosts]:
-    """Count and time all models, and add the rows to the results. The numbers are cached in the work folder.
+@dataclass
+class CostProfiler:
+    """Counts and times models, or finds their records.
 
-    A model that cannot be counted or timed keeps empty cells, and the user is told why.
-
-    Args:
-        methods: All methods of the run.
-        datasets: Its datasets.
-        request: Its settings.
-        results: The output folder.
-
-    Returns:
-        The costs of each model by its name.
+    Attributes:
+        costs: What was found, by the identity of the model.
+        exports: The rows to export, each with their fingerprint and type. Their subjects are names.
     """
-    work = datasets[0].work
-    names = [method.name for method in methods]
-    results.put_rows([], {}, tables.Timing, request.device, names)  # the method behind a name may have changed
-    models = [method for method in methods if isinstance(method, ModelMethod)]
-    networks = [method for method in models if isinstance(method, NetworkMethod)]
-    seconds = _time_networks(networks, request, results, work)
-    # A command can only be timed from file to file, and then the table shows that time for every method.
-    is_timed = request.timed and all(method in models for method in methods if method.gets_input)
-    ours = [network for network in networks if network.choice.ours]
-    counts = _count_by_component(ours, work, full_size=request.studies_heads) if ours else []
-    by_name = {network.name: MethodCosts() for network in ours}
-    for method in (method for method in models if method not in ours):
-        costs = _cached_costs(method, request, results, work, timed=is_timed and method not in networks)
-        if costs.flops is not None:
-            counts.append(_total_row(method.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
-        if costs.reads_values:
-            costs.flops_by_dataset = content_flops.count_on_datasets(method, datasets)
-        seconds |= _put_timings(method, costs, results, request.device)
-        by_name[method.name] = costs
-    results.put_rows(counts, _count_settings(), tables.Cost, request.device, names)
-    return {name: replace(costs, seconds=seconds.get(name)) for name, costs in by_name.items()}
+
+    request: BenchRequest
+    store: ResultStore
+    log: Log
+    costs: dict[str, MethodCosts] = field(default_factory=dict)
+    exports: list[tuple[Sequence[Any], dict[str, Any], type[Any]]] = field(default_factory=list)
+
+    def profile(self, methods: Sequence[Method], datasets: Sequence[PreparedDataset]) -> None:
+        """Count and time all models. One that cannot be keeps empty cells, and the user is told why."""
+        models = [method for method in methods if isinstance(method, ModelMethod)]
+        counts = [row for model in models for row in self._counted(model, datasets)]
+        if self.request.studies_heads:
+            stored = self.store.cached([FULL_SIZE_MODEL, _count_settings()], lambda: _summary(_rows_of_full_size()))
+            counts += [tables.Cost(**row) for row in stored]
+        self.exports.append((counts, _count_settings(), tables.Cost))
+        timed = [model for model in models if self.request.timed and not model.summary.has_key_frames]
+        networks = [model for model in timed if isinstance(model, NetworkMethod)]
+        networks.sort(key=lambda network: not network.choice.ours)  # the first is the baseline
+        device, attention = self.request.device, self.request.studies_heads
+        if networks:
+            self._time(networks, partial(timing.time_together, networks, device, attention=attention), attention)
+        if any(method.gets_input and method not in models for method in methods):
+            return  # a command can only be timed from file to file, and the table then shows that time for all
+        for model in (model for model in timed if model not in networks):
+            arguments = (model.protocol, model.identity, device, timing.SIZE, timing.TURNS)
+            with self._noting_failure(model, "timed in memory"):
+                self._time([model], partial(model.call, model.title, _time_alone, *arguments), False)
+
+    @contextlib.contextmanager
+    def _noting_failure(self, model: ModelMethod, action: str) -> Iterator[None]:
+        try:
+            yield
+        except ValueError as error:
+            self.costs[model.identity].failures.append(failure := f"could not be {action}: {describe_error(error)}")
+            self.log(f"{model.title} {failure}")
+
+    def _counted(self, model: ModelMethod, datasets: Sequence[PreparedDataset]) -> list[tables.Cost]:
+        costs = self.costs[model.identity] = MethodCosts()
+        record = CostRecord()
+        with self._noting_failure(model, "counted"):
+            record = self._cost_record(model)
+        costs.parameters = record.parameters
+        costs.reads_values = record.reads_values
+        costs.remark = record.remark
+        if record.reads_values:
+            costs.flops_by_dataset = content_flops.count_on_datasets(model, datasets)
+        return [tables.Cost(**{**row, "subject": model.name}) for row in record.rows]
+
+    def _cost_record(self, model: ModelMethod) -> CostRecord:
+        oasis_model = model if isinstance(model, NetworkMethod) and model.choice.ours else None
+        with_fvcore = bool(oasis_model) and self.request.studies_heads
+        key = runs.hash_of_values(method=model.identity, with_fvcore=with_fvcore, **_count_settings())
+        if self.request.cache and (records := self.store.find(CostRecord, key)):
+            return records[-1]
+        self.log(f"counting {model.title} for a clip of {timing.describe_size()}")
+        if oasis_model:
+            record = CostRecord(rows=_summary(_rows_of_oasis(oasis_model, with_fvcore=with_fvcore)))
+        else:
+            record = model.call(model.title, _count, model.protocol, timing.SIZE)
+        if not model.edited_files():
+            self.store.add(key, record)
+        return record
+
+    def _time(self, models: Sequence[ModelMethod], measure: Callable[[], list[TimedCall]], attention: bool) -> None:
+        """Add the rows of a timing that has all these models, and with `attention` the attention layers."""
+        device = self.request.device
+        settings = [timing.SIZE, timing.TURNS, processor_name(device), torch.get_num_threads(), torch.__version__]
+        keys = {model.identity: runs.hash_of_values(method=model.identity, settings=settings) for model in models}
+        labels = [(model.name, model.identity) for model in models]
+        labels += [(label, label) for label in timing.ATTENTION if attention]
+        stored = self.store.find(TimingRecord, keys[models[0].identity]) if self.request.cache else []
+        subjects = {subject for _, subject in labels}
+        record = next((one for one in reversed(stored) if subjects <= {call["subject"] for call in one.calls}), None)
+        was_busy = record is not None and _timing_rows(record, labels, device)[1] and machine_is_idle()
+        if record is None or was_busy:
+            why = ", because the machine was busy before" if was_busy else ""
+            names = ", ".join(model.name for model in models)
+            self.log(f"timing {names} for a clip of {timing.describe_size()}{why}{timing.HOW_TO_SKIP}")
+            before = machine_state(device)
+            record = TimingRecord(calls=list(map(vars, measure())), machine=timing.describe_machine(device, before))
+            for key in () if any(model.edited_files() for model in models) else keys.values():
+                self.store.add(key, record)
+        rows, busy = _timing_rows(record, labels, device)
+        self.exports.append((rows, {**record.machine, "busy": busy}, tables.Timing))
+        for model in models:
+            self.costs[model.identity].seconds = timing.seconds_per_frame(rows)[model.name]
 
 
-def _time_networks(
-    networks: Sequence[NetworkMethod], request: BenchRequest, results: ResultsFolder, work: Path
-) -> dict[str, float]:
-    networks = [network for network in networks if request.timed and not network.summary.has_key_frames]
-    if not networks:
-        return {}
-    names = [network.name for network in networks]
-    results.log(f"timing {', '.join(names)} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
-    path = timing.time_networks(networks, request.device, work, attention=request.studies_heads)
-    rows, fingerprint = tables.read_rows(path, tables.Timing)
-    results.put_rows(rows, fingerprint, tables.Timing, request.device, names)
-    return timing.seconds_per_frame(rows)
+def _timing_rows(
+    record: TimingRecord, labels: Sequence[tuple[str, str]], device: str
+) -> tuple[list[tables.Timing], list[str]]:
+    calls = [TimedCall(**call) for call in record.calls]
+    named = [replace(call, subject=name) for name, subject in labels for call in calls if call.subject == subject]
+    return timing.timing_rows(named, device)
 
 
-def _put_timings(method: Method, costs: MethodCosts, results: ResultsFolder, device: str) -> dict[str, float]:
-    for failure in costs.failures:
-        results.log(f"{method.title} {failure}")
-    rows, busy = timing.timing_rows(costs.timings, device)
-    if rows:
-        results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [method.name])
-    return timing.seconds_per_frame(rows)
+def _time_alone(
+    loaded: LoadedModel, protocol: InferenceProtocol, subject: str, device: str, size: Size, turns: int
+) -> list[TimedCall]:
+    with reporting_errors(loaded.name):
+        return timing.time_calls(timing.model_calls(subject, loaded, protocol, size), turns, device)
 
 
-def _cached_costs(
-    method: ModelMethod, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool
-) -> MethodCosts:
-    turns = timing.TURNS if timed else 0
-    machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
-    settings = _count_settings() | {"turns": turns, "machine": machine, "protocol": str(method.protocol)}
-    key = runs.hash_of_values(name=method.name, method=method.identity, **settings)[:16]
-    store = runs.Store(work / "costs")
-    if request.cache and (record := store.get(key)):
-        costs = MethodCosts(**record | {"timings": [timing.TimedCall(**call) for call in record["timings"]]})
-        was_busy = bool(costs.timings) and all(call.busy for call in costs.timings)
-        if not (was_busy and machine_is_idle()):
-            return costs
-    action, advice = ("counting and timing", timing.HOW_TO_SKIP) if timed else ("counting", "")
-    results.log(f"{action} {method.title} for a clip of {timing.describe_size()}{advice}")
-    try:
-        costs = method.call(method.title, _measure, method.protocol, method.name, request.device, timing.SIZE, turns)
-    except ValueError as error:  # its process died
-        return MethodCosts(failures=[f"could not be profiled: {error}"])
-    if costs.timings:
-        costs.machine = timing.describe_machine(request.device)
-    if not costs.failures:
-        store.put(key, asdict(costs))
-    return costs
-
-
-def _measure(
-    loaded: LoadedModel, protocol: InferenceProtocol, name: str, device: str, size: Size, turns: int
-) -> MethodCosts:
-    """Count a model's FLOPs on the timed clip, and time it unless `turns` is 0 or it uses key frames."""
-    try:
-        costs = _count(loaded, protocol, size)
-    except ValueError as error:
-        costs = MethodCosts(failures=[f"could not be counted: {describe_error(error)}"])
-    if not turns or loaded.capabilities.key_frames:
-        return costs
-    try:
-        with reporting_errors("could not be timed in memory"):
-            costs.timings = timing.time_calls(timing.model_calls(name, loaded, protocol, size), turns, device)
-    except ValueError as error:
-        costs.failures.append(str(error))
-    return costs
-
-
-def _count(loaded: LoadedModel, protocol: InferenceProtocol, size: Size) -> MethodCosts:
+def _count(loaded: LoadedModel, protocol: InferenceProtocol, size: Size) -> CostRecord:
     profiles = [(profile_loaded(loaded, call), number) for call, number in protocol.calls(size).items()]
     flops = sum(profile.flops * number for profile, number in profiles)
     first = profiles[0][0]
     if first.estimated and not flops:
-        return MethodCosts()  # it computes outside PyTorch
+        return CostRecord()  # it computes outside PyTorch
     remarks = ["are estimated from a smaller input"] if first.estimated else []
     if first.missing_operators:
         remarks.append(f"do not include {', '.join(first.missing_operators)}")
-    remark = " and ".join(remarks)
-    return MethodCosts(parameters=first.parameters, flops=flops, reads_values=first.reads_values, remark=remark)
+    return CostRecord(
+        rows=_summary([_total_row(size, "executed", flops, first.parameters)]),
+        parameters=first.parameters,
+        reads_values=first.reads_values,
+        remark=" and ".join(remarks),
+    )
 
 
-def _count_by_component(networks: Sequence[NetworkMethod], work: Path, *, full_size: bool) -> list[tables.Cost]:
-    """Count OASIS models by component on the timed clip, with overlapping tiles. The rows are cached.
-
-    `full_size` adds the full-size OASIS, and fvcore's count of each model as a cross-check.
-    """
-    settings = _count_settings()
-
-    def write(path: Path) -> None:
-        rows = [row for network in networks for row in _rows_of_oasis(network, with_fvcore=full_size)]
-        rows += _rows_of_full_size() if full_size else ()
-        # Single layers, and convolutions within a part of the decoder, are left out.
-        summary = (row for row in rows if row.layer < 0 and (row.phase in ("dit", "total") or ": " not in row.part))
-        tables.write_rows(path, tables.Cost, summary, settings)
-
-    counted = {network.name: [network.identity, str(network.protocol)] for network in networks}
-    key = runs.hash_of_values(networks=counted, full_size=full_size, **settings)
-    return tables.read_rows(runs.Store(work / "costs").file(f"{key[:16]}.csv", write), tables.Cost)[0]
+def _summary(rows: Iterable[tables.Cost]) -> list[dict[str, Any]]:
+    """Leave out single layers, and convolutions within a part of the decoder."""
+    return [vars(row) for row in rows if row.layer < 0 and (row.phase in ("dit", "total") or ": " not in row.part)]
 
 
 def _count_settings() -> dict[str, Any]:
@@ -221,17 +215,17 @@ def _count_settings() -> dict[str, Any]:
 def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
     network, size = method.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
-    tiled = cost.operations(network.config, size, method.choice.table, tiling=method.protocol.tiling)
-    yield from cost.cost_rows(tiled, subject=method.name, case=format_size(size), itemsize=network.dtype.itemsize)
+    tiled = cost.operations(network.config, size, method.routing, tiling=method.protocol.tiling)
+    yield from cost.cost_rows(tiled, subject="", case=format_size(size), itemsize=network.dtype.itemsize)
     if not with_fvcore:
         return
-    untiled = cost.operations(network.config, SMALL, method.choice.table)
-    yield from cost.cost_rows(untiled, subject=method.name, case=format_size(SMALL), itemsize=4)
+    untiled = cost.operations(network.config, SMALL, method.routing)
+    yield from cost.cost_rows(untiled, subject="", case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)
     except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
         return
-    yield _total_row(method.name, SMALL, "fvcore", flops, cost.total(untiled).parameters)
+    yield _total_row(SMALL, "fvcore", flops, cost.total(untiled).parameters)
 
 
 def _rows_of_full_size() -> Iterator[tables.Cost]:
@@ -241,9 +235,9 @@ def _rows_of_full_size() -> Iterator[tables.Cost]:
         yield from cost.cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=format_size(FULL_SIZE), itemsize=2)
 
 
-def _total_row(name: str, size: Size, kind: Any, flops: int, parameters: int) -> tables.Cost:
+def _total_row(size: Size, kind: Any, flops: int, parameters: int) -> tables.Cost:
     return tables.Cost(
-        subject=name,
+        subject="",
         case=format_size(size),
         phase="total",
         part="",

@@ -13,19 +13,15 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from typing import Any, Literal
 
 import numpy as np
 import torch
 
-import oasis
-from oasis import runs
 from oasis.benchmark.methods import inference
-from oasis.benchmark.methods.base import NetworkMethod
-from oasis.benchmark.methods.network_choices import NetworkChoice
+from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
-from oasis.benchmark.methods.stopwatch import Stopwatch, machine_is_idle
+from oasis.benchmark.methods.stopwatch import Stopwatch
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.model.attention import attend
@@ -35,7 +31,7 @@ from oasis.routing.grid import Grid
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import timing
 from oasis.runs.precision import exact_float32
-from oasis.runs.timing.machine import MachineState, machine_record, machine_state, processor_name
+from oasis.runs.timing.machine import MachineState, machine_record, machine_state
 from oasis.runs.timing.rounds import MIN_ROUNDS
 from oasis.runs.user_code import reporting_errors
 from oasis.stack.capabilities import capabilities_of
@@ -231,65 +227,20 @@ def describe_machine(device: str, before: MachineState | None = None) -> dict[st
     return record | {"measured_with": "time.perf_counter", "size": describe_size()}
 
 
-def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *, attention: bool) -> Path:
-    """Time built-in networks against each other, or reuse cached timings, and return the file of rows.
+def time_together(networks: Sequence[NetworkMethod], device: str, *, attention: bool) -> list[TimedCall]:
+    """Time built-in networks against each other, with their identities as subjects.
 
     `attention` also times one attention layer by pattern and clip length. Raises UserError if a network fails.
     """
-    networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
-
-    def write_rows(path: Path) -> None:
-        calls: Calls = {}
-        for network in networks:
-            calls |= model_calls(network.name, network.loaded, network.protocol, SIZE)
-        before = machine_state(device)
-        with reporting_errors(f"{', '.join(network.name for network in networks)} could not be timed{HOW_TO_SKIP}"):
-            timed_calls = time_calls(calls, TURNS, device)
-        if attention:
-            timed_calls += time_calls(_attention_calls(device), TURNS, device)
-        rows, busy = timing_rows(timed_calls, device)
-        tables.write_rows(path, tables.Timing, rows, describe_machine(device, before) | {"busy": busy})
-
-    store = runs.Store(work / "times")
-    path = store.folder / f"{_cache_key(networks, device, attention=attention)[:16]}.csv"
-    if path.exists() and (_was_busy(path) or not all(network.uses_cache for network in networks)):
-        path.unlink()
-    return store.file(path.name, write_rows)
-
-
-def _cache_key(networks: Sequence[NetworkMethod], device: str, *, attention: bool) -> str:
-    return runs.hash_of_values(
-        weights=[network.identity for network in networks],
-        methods=[_with_absolute_paths(network.choice) for network in networks],
-        protocols=[str(network.protocol) for network in networks],
-        attention=[
-            {"subject": label, "patterns": shares, "grid": [length, *FRAME]}
-            for length in (LENGTHS if attention else ())
-            for label, shares in ATTENTION.items()
-        ],
-        attention_dtype=_attention_dtype(device),
-        size=SIZE,
-        turns=TURNS,
-        device=device,
-        machine=(processor_name(device), torch.get_num_threads(), torch.__version__),
-        oasis=oasis.__version__,
-    )
-
-
-def _with_absolute_paths(method: NetworkChoice) -> dict[str, str | None]:
-    model = str(Path(method.model).absolute()) if method.is_path else method.model
-    return {**vars(method), "model": model, "routing": str(method.routing.absolute()) if method.routing else None}
+    calls: Calls = {}
+    for identity, network in {network.identity: network for network in networks}.items():
+        calls |= model_calls(identity, network.loaded, network.protocol, SIZE)
+    with reporting_errors(f"{', '.join(network.name for network in networks)} could not be timed{HOW_TO_SKIP}"):
+        timed_calls = time_calls(calls, TURNS, device)
+    return timed_calls + (time_calls(_attention_calls(device), TURNS, device) if attention else [])
 
 
 def seconds_per_frame(rows: Sequence[tables.Timing]) -> dict[str, float]:
-    """Return the medians among the rows of `time_networks` by method, for a frame of 320x180."""
+    """Return the medians among some rows by method, for a frame of 320x180."""
     pixels = 180 * 320 / (SIZE[1] * SIZE[2])
     return {row.subject: row.p50 / row.frames * pixels for row in rows if row.frames}
-
-
-def _was_busy(path: Path) -> bool:
-    """Return whether cached timings were taken under load and the machine is idle now."""
-    try:
-        return bool(tables.read_rows(path, tables.Timing)[1].get("busy")) and machine_is_idle()
-    except ValueError:  # a damaged file is replaced too
-        return True

@@ -15,6 +15,8 @@ from oasis.data.pairs import Version
 from oasis.errors import UserError
 from oasis.report.board.datasets import canonical_name, card_of
 from oasis.report.html import file_name
+from oasis.results.file_hashes import hash_if_readable
+from oasis.score.output_matching import is_lossy
 from oasis.video import folders
 
 BUILTIN = "builtin-test"
@@ -22,7 +24,6 @@ DEFAULT_RECIPE = "bi"
 """The recipe for the LQ input of plain clips: MATLAB's bicubic, as in REDS."""
 OFF_CENTRE = ("bd-pfnl",)
 """Recipes whose input is shifted against the ground truth; only networks trained on them give aligned outputs."""
-LOSSLESS = ("ffv1", "ffvhuff", "huffyuv", "png", "bmp", "tiff", "rawvideo", "utvideo")
 
 
 class InputSize(NamedTuple):
@@ -78,7 +79,8 @@ class Dataset:
         return [*self.gt_paths.values(), *self.inputs.values()]
 
     @cached_property
-    def _infos(self) -> dict[Path, video.Info]:
+    def infos(self) -> dict[Path, video.Info]:
+        """What each file states about itself."""
         return {path: video.clip_info(path) for path in self.paths}
 
     @cached_property
@@ -92,16 +94,16 @@ class Dataset:
             assert sides is not None
             return InputSize(self.card.clips.lengths(clip)[0], sides.height, sides.width)
         if not self.inputs:
-            gt = self._infos[self.gt_paths[clip]]
+            gt = self.infos[self.gt_paths[clip]]
             return InputSize(gt.frames, gt.height // SCALE, gt.width // SCALE)
-        lq = self._infos[self.inputs[clip]]
-        scale = max(1, round(self._infos[self.gt_paths[clip]].width / lq.width)) if self.gt_paths else SCALE
+        lq = self.infos[self.inputs[clip]]
+        scale = max(1, round(self.infos[self.gt_paths[clip]].width / lq.width)) if self.gt_paths else SCALE
         return InputSize(lq.frames, lq.height, lq.width, scale)
 
     @cached_property
     def hashes(self) -> dict[Path, str]:
         """The SHA-256 of each file. Hashing is faster than decoding."""
-        return {path: folders.hash_clip_files(path) for path in self.paths}
+        return {path: hash_if_readable(path) for path in self.paths}
 
     @property
     def content(self) -> str:
@@ -112,12 +114,12 @@ class Dataset:
     def lossy_clips(self) -> list[str]:
         """Return the clips whose ground truth, or without one whose input, is compressed lossily."""
         paths = (self.gt_paths or self.inputs).items()
-        return [clip for clip, path in paths if is_lossy(self._infos[path].decoder) and not _is_lossless_x264(path)]
+        return [clip for clip, path in paths if is_lossy(self.infos[path].decoder) and not _is_lossless_x264(path)]
 
     def altered_clips(self) -> list[str]:
         """Return the clips whose content or frame size is known to differ from the published dataset."""
         paths = (self.gt_paths or self.inputs).items()
-        sizes = {clip: f"{self._infos[path].width}x{self._infos[path].height}" for clip, path in paths}
+        sizes = {clip: f"{self.infos[path].width}x{self.infos[path].height}" for clip, path in paths}
         return [clip for clip in sizes if clip in self.different or self._published_size(clip) not in ("", sizes[clip])]
 
     def _published_size(self, clip: str) -> str:
@@ -131,11 +133,6 @@ def _is_lossless_x264(path: Path) -> bool:
         return False
     with path.open("rb") as file:
         return re.search(rb"x264 - core .* rc=cqp .*qp=0\b", file.read(65536)) is not None
-
-
-def is_lossy(decoder: str) -> bool:
-    """Return whether a decoder, as named by `video.Info`, belongs to a lossy format."""
-    return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))
 
 
 def plain_name(name: str) -> str:

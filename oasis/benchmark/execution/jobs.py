@@ -10,8 +10,7 @@ import shutil
 import time
 import warnings
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -20,11 +19,12 @@ from typing import Any
 from oasis import runs
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
-from oasis.benchmark.methods.base import Method, MethodOutput, release_models
+from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.planning import previews, scores
 from oasis.benchmark.planning.forecast import PlanForecast, ready_jobs
 from oasis.benchmark.planning.plan import Item, PlannedJob
-from oasis.benchmark.planning.rows import BenchRow
+from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.benchmark.request import Log
 from oasis.errors import UserError, one_line
 from oasis.report.board.datasets import title
@@ -76,8 +76,10 @@ class Execution:
         items = [job.item for job in forecast.jobs if job.kind == "finish"]
         self._first_items = {item.method: item for item in reversed(items)}
         self._open_clips = Counter(map(self._row_of, items))
-        self._open_methods = Counter((item.dataset, item.clip) for item in items)
-        self._missing: dict[Item, tuple[str, ...]] = {}
+        self._open_rows = defaultdict[tuple[str, str], list[BenchRow]](list)
+        for item in items:
+            self._open_rows[item.dataset, item.clip].append(self._row_of(item))
+        self._wanted: dict[PlannedJob, Wanted] = {}
         self._last_report = time.monotonic()
 
     def run(self) -> list[BenchRow]:
@@ -95,6 +97,7 @@ class Execution:
             release_models()
             limits.release_memory()
         self.executor.limit_workers(self.forecast.resources.workers)
+        self._generate_inputs()
         self._announce_clips()
         self._order.prepare()
         yield from self._submit_ready()
@@ -109,6 +112,11 @@ class Execution:
             elif (finished and not self.is_round) or time.monotonic() > self._last_report + PROGRESS_SECONDS:
                 self._report_progress(self._row_of(job.item))
             yield from finished
+
+    def _generate_inputs(self) -> None:
+        for item in (job.item for job in self.forecast.jobs if job.item.needs_input):
+            row = self._row_of(item)
+            row.prepared.generate(row.clips[item.clip])
 
     def _announce_clips(self) -> None:
         clips = defaultdict[Method, list[BenchClip]](list)
@@ -144,37 +152,19 @@ class Execution:
             return partial(_upscale, row.method, clip, item.frames, job.needs.cpus)
         if job.kind == "finish":
             return None
-        if _is_sampled(job) or (self.is_round and job.kind == "preview"):
-            return self._sampled_call(job, row)
-        path = row.outputs[item.clip].path
-        if job.kind == "preview" and path:
-            return partial(previews.write_clip_previews, clip, item.method, path)
-        if job.kind == "align" and path:
+        output = row.outputs[item.clip]
+        if job.kind == "preview":
+            return previews.ClipPreviews(clip, output, item.previewed_frame).write
+        if job.kind == "align" and output.path:
             return partial(scores.find_output_region, row.clip_job(item.clip), was_run=row.method.gets_input)
-        if job.kind == "score" and (metrics := self._missing_metrics(job)):
-            clip_job = replace(row.clip_job(item.clip), measures=metrics)
+        if wanted := row.missing(item.clip, item.wanted(job.metrics)):  # a new output may equal one that was scored
+            self._wanted[job] = wanted
+            clip_job = row.clip_job(item.clip, wanted)
             return partial(scores.score, clip_job, self._shared_features(item), was_run=row.method.gets_input)
         return None
 
-    def _sampled_call(self, job: PlannedJob, row: BenchRow) -> Callable[[], Any]:
-        name = job.item.clip
-        output = row.readable_output(name)
-        assert output is not None
-        if job.kind == "preview":
-            frame = row.previewed_frames[name]
-            folder = previews.frame_folder(row.clips[name], row.method, frame)
-            return partial(previews.write_frame_previews, row.clips[name], row.method.name, output, frame, folder)
-        clip_job = row.frame_scores.job(name, _sample_of(job), output)
-        return partial(scores.score, clip_job, self._shared_features(job.item), was_run=row.method.gets_input)
-
     def _shared_features(self, item: Item) -> Path | None:
         return self._features(item) if sum(dataset == item.dataset for dataset, _ in self._rows) > 1 else None
-
-    def _missing_metrics(self, job: PlannedJob) -> tuple[str, ...]:
-        """Return the metrics of a job that are not cached. A new output may equal one that was scored before."""
-        if job.item not in self._missing:
-            self._missing[job.item] = self._row_of(job.item).load_scores(job.item.clip)
-        return tuple(name for name in job.metrics if name in self._missing[job.item])
 
     def _features(self, item: Item) -> Path:
         key = runs.hash_of_values(dataset=item.dataset, clip=item.clip)
@@ -193,38 +183,36 @@ class Execution:
     def _record_output(self, item: Item, result: MethodOutput | ValueError | LostJob) -> bool:
         row = self._row_of(item)
         if isinstance(result, LostJob):
-            result = MethodOutput(None, error=f"{result}; try --tile or --limit")
+            remedy = "--tile" if row.method.protocol else "the script's options for tiles"
+            result = MethodOutput(None, error=f"{result}; try {remedy} or --limit")
         elif isinstance(result, ValueError):
-            has_worked = self.is_round and any(output.path for output in row.made_outputs().values())
+            has_worked = self.is_round and any(output.path for output in row.outputs.values())
             if item is self._first_items[item.method] and row.method.gets_input and not has_worked:
                 raise result
             result = MethodOutput(None, error=one_line(result))
-        (row.sampled if result.stored else row.outputs)[item.clip] = result
+        earlier = row.outputs.get(item.clip)
+        is_copied = earlier and earlier.record.sha256 in result.record.extends and earlier.path != result.path
+        if earlier and earlier.path and is_copied and not _shares_files(row, self._rows.values(), item.clip):
+            earlier.path.unlink(missing_ok=True)
+        row.set_output(item.clip, result)
         return result.path is not None and (row.method.takes_many_clips or not result.cached)
 
     def _record_scores(self, job: PlannedJob, result: scores.CheckedScores | LostJob) -> bool:
-        row = self._row_of(job.item)
-        clip = job.item.clip
-        metrics = job.metrics if _is_sampled(job) else self._missing_metrics(job)
+        wanted = self._wanted.pop(job)
         if isinstance(result, LostJob):
-            result = scores.CheckedScores(workload.failed_scores(metrics, result))
-        if _is_sampled(job):
-            row.frame_scores.add(clip, _sample_of(job), result)
-            return bool(result.scores.facts.frames)
-        if result.mismatch and clip not in row.misaligned:
-            row.misaligned.add(clip)
-            self.log(f"{row.method.title} on {clip}: {result.mismatch}; it is scored without correction")
-        row.scores.add(row.clip_job(clip), result.scores)
-        row.has_new_scores = True
-        return metrics == job.metrics and bool(result.scores.facts.frames)
+            result = scores.CheckedScores(workload.failed_scores(list(wanted), result))
+        self._row_of(job.item).add_scores(job.item.clip, wanted, result)
+        return tuple(wanted) == job.metrics and bool(result.scores.facts.frames)
 
     def _finish(self, item: Item) -> Iterator[BenchRow]:
         """Free the disk space of an item, and yield its row if that is now complete."""
         row = self._row_of(item)
-        if self.forecast.settings.deletes_outputs and not self.is_round and (item.dataset, item.clip) not in self.kept:
+        open_rows = self._open_rows[item.dataset, item.clip]
+        open_rows.remove(row)
+        is_needed = self.is_round or (item.dataset, item.clip) in self.kept or _shares_files(row, open_rows, item.clip)
+        if self.forecast.settings.deletes_outputs and not is_needed:
             delete_if_scored(row, item.clip)
-        self._open_methods[item.dataset, item.clip] -= 1
-        if not self._open_methods[item.dataset, item.clip]:
+        if not open_rows:
             shutil.rmtree(self._features(item), ignore_errors=True)
         self._open_clips[row] -= 1
         if not self._open_clips[row]:
@@ -242,16 +230,15 @@ class Execution:
 
 def delete_if_scored(row: BenchRow, clip: str) -> None:
     """Delete an output that the benchmark made, unless a later run will need it to repeat a failed metric."""
-    if row.method.gets_input and all(other.is_cached(clip) for other in (row, *row.peers)):
-        row.method.delete_output(row.clips[clip])
+    if all(other.is_cached(clip) for other in (row, *row.peers)):
+        row.delete_output(clip)
 
 
-def _is_sampled(job: PlannedJob) -> bool:
-    return any(name in job.item.sample for name in job.metrics)
-
-
-def _sample_of(job: PlannedJob) -> dict[str, Sequence[int]]:
-    return {name: job.item.sample[name] for name in job.metrics}
+def _shares_files(row: BenchRow, rows: Iterable[BenchRow], clip: str) -> bool:
+    """Return whether another row may read a row's output, as when one method has two names."""
+    others = [other for other in rows if other is not row and other.prepared is row.prepared]
+    paths = {other.outputs[clip].path for other in others if clip in other.outputs}
+    return row.outputs[clip].path in paths or any(other.method.identity == row.method.identity for other in others)
 
 
 def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:

@@ -2,25 +2,23 @@
 
 import math
 import time
-from collections.abc import Iterator, Sequence
-from statistics import fmean
+from collections import defaultdict
+from collections.abc import Sequence
+from operator import attrgetter
 
 from oasis.benchmark.execution.jobs import Execution
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
-from oasis.benchmark.planning.sample_plan import SampleCell, SampleRound, SampleStep, cells_of
-from oasis.benchmark.planning.scores import Scored
+from oasis.benchmark.planning.sample_plan import Draws, SampleCell, SampleRound, SampleStep, cells_of
 from oasis.benchmark.request import Log
-from oasis.files.tables import Estimate
 from oasis.report.board.estimates import NOT_SAMPLED
 from oasis.runs import limits
 from oasis.runs.executor import Executor
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
-from oasis.score import registry, sampled_metrics, undefined_frames
-from oasis.score.metrics.meter import Result
+from oasis.score import sampled_metrics
 
-FIRST_ROUND_SECONDS = 100.0
+FIRST_ROUND_SECONDS = 40.0
 MAX_ROUND_SECONDS = 1800.0
 MIN_ROUND_SECONDS = 5.0
 QUICK_ROUNDS = 2
@@ -28,7 +26,7 @@ QUICK_ROUNDS = 2
 
 
 class Sampling:
-    """The growing sample of some rows, into which `survey` has loaded what is cached.
+    """The growing sample of some rows.
 
     Args:
         rows: The rows.
@@ -54,9 +52,6 @@ class Sampling:
 
     def update(self) -> None:
         """Take note of all new scores and outputs."""
-        for row in self.rows:
-            for clip in row.scores.results:
-                row.frame_scores.add_exact(clip, is_misaligned=clip in row.misaligned)
         self.planner.observe(self.rows)
         for cell in self.cells:
             cell.advance()
@@ -141,48 +136,42 @@ class Sampling:
         request = self.planner.request
         if not (request.delete_outputs and request.sample):
             return
-        needed = {(cell.row, step.clip) for cell in self.cells for step in cell.steps[cell.done :]}
+        later = (cell.row.outputs.get(step.clip) for cell in self.cells for step in cell.steps[cell.done :])
+        needed = {output.path for output in later if output}
         for row in self.rows:
-            for name in row.made_outputs():
-                if row.method.gets_input and (row, name) not in needed:
-                    row.delete_outputs(name)
+            for name in [name for name, output in row.outputs.items() if output.path not in needed]:
+                row.delete_output(name)
 
-    def scored(self, row: BenchRow) -> Scored:
-        """Return the estimates of a row for each clip and metric."""
-        estimates = [estimate for cell in self.cells if cell.row is row for estimate in self._estimates(cell)]
-        fingerprint = row.scores.fingerprint() | {"lq_sha256": {}, "compared": {}, "seed": row.request.seed}
-        fingerprint["measures"] = {estimate.measure: estimate.version for estimate in estimates}
-        return Scored(estimates, fingerprint)
+    def draws(self) -> dict[BenchRow, Draws]:
+        """Return the sample of each row. The values of a column that have no bound get the same clips."""
+        reached = {cell: cell.draws for cell in self.cells}
+        unbounded = defaultdict[tuple[str, str], list[SampleCell]](list)
+        for cell in filter(attrgetter("lacks_bound"), self.cells):
+            unbounded[cell.row.prepared.dataset, cell.metric].append(cell)
+        for column in unbounded.values():
+            shared = min((reached[cell] for cell in column), key=len)
+            reached |= {cell: {clip: reached[cell][clip] for clip in shared} for cell in column}
+        by_row: dict[BenchRow, Draws] = {row: {} for row in self.rows}
+        for cell, draws in reached.items():
+            absent = self._why_absent(cell)
+            of_cell = {(clip, cell.metric): draws.get(clip, absent) for clip in cell.row.clips}
+            by_row[cell.row] = {**by_row[cell.row], **of_cell}
+        return by_row
 
-    def _estimates(self, cell: SampleCell) -> Iterator[Estimate]:
-        row = cell.row
-        reached = {step.clip: step for step in cell.steps[: cell.done]}
-        absent = Result(status="unavailable", reason=self._why_absent(cell))
-        for name, clip in row.clips.items():
-            known = row.frame_scores.known(name, cell.metric)
-            numbers = sorted(cell.numbers(reached[name])) if name in reached else []
-            values = {number: value for number in numbers if (value := known.values.get(number)) is not None}
-            undefined = {number: "in the sample" for number in numbers if number not in values}
-            note = undefined_frames.describe(cell.metric, undefined, len(numbers))
-            result = Result(status="ok" if values else "unavailable", reason=note)
-            result = (known.failure or result) if name in reached else absent
-            values = values if result.status == "ok" else {}
-            yield Estimate(
-                method=row.method.name,
-                dataset=row.prepared.dataset,
-                clip=name,
-                measure=cell.metric,
-                version=registry.find(cell.metric).version,
-                status=result.status,
-                value=fmean(values.values()) if values else None,
-                frames=0 if sampled_metrics.unit_of(cell.metric) == "clip" else len(values),
-                align=known.align,
-                output_sha256="",
-                reference_sha256="",
-                reason=" ".join(result.reason.split()),
-                population=sampled_metrics.population(cell.metric, clip.size.frames) - len(undefined),
-                sample=Estimate.format_sample(values),
-            )
+    def seconds_until_bounds(self) -> dict[BenchRow, float]:
+        """Estimate when each row that has no sample for an error bound gets its first one."""
+        cells = [cell for cell in self.cells if not cell.is_finished]
+        waiting = {cell.row for cell in cells} - {cell.row for cell in self.cells if cell.done >= cell.goal > 0}
+        rehearsal = self._new_round()
+        seconds: dict[BenchRow, float] = {}
+
+        def admits(cell: SampleCell, step: SampleStep, cost: float) -> bool:
+            if cell.row in waiting and step == cell.steps[cell.goal - 1]:
+                seconds.setdefault(cell.row, rehearsal.seconds + cost)
+            return len(seconds) < len(waiting)
+
+        rehearsal.fill(cells, math.inf, admits)
+        return seconds
 
     def _why_absent(self, cell: SampleCell) -> str:
         if cell.is_finished:

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import math
+import os
 import re
 import shutil
 import sys
@@ -10,7 +11,6 @@ import warnings
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
@@ -19,21 +19,27 @@ from tqdm import tqdm
 from oasis import runs, video
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods import dependencies
+from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.script_process import INPUTS, Script
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
-from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.errors import UserError
 from oasis.networks.spec import Convention
 from oasis.report.html import file_name
+from oasis.results.file_hashes import identify_file
+from oasis.results.identity import Identity
+from oasis.results.records import OutputRecord
+from oasis.results.store import ResultStore
 from oasis.runs.timing.machine import processor_name
 from oasis.score.align.policy import MATRICES
+from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.video import ffmpeg
 
 INPUT, OUTPUT = "{input}", "{output}"
 LAST_LINES = 3
+_WRITTEN = "files that commands wrote"
 
 
 class CommandMethod(Method):
@@ -46,31 +52,65 @@ class CommandMethod(Method):
     rules: Sequence[str] = ()
     """The values of --names."""
 
-    def __init__(self, name: str, title: str, command: str | ScriptSpec) -> None:
+    def __init__(self, name: str, title: str, command: str | ScriptSpec, results: ResultStore | None = None) -> None:
         spec = ScriptSpec(command) if isinstance(command, str) else command
         self.script = Script(spec)
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
         self.padding = Convention(frame_multiple=spec.frame_multiple, size_multiple=spec.size_multiple)
         self.takes_many_clips = "{}" in INPUTS[self.script.input]
         self._expected: list[BenchClip] = []
-        self._written: dict[Path, Written] = {}  # by `BenchClip.output_path`
+        self._results = results or ResultStore(Path())
+        self._files = self._current_files()
+        self._has_matched = False
 
     @cached_property
-    def identity(self) -> str:
-        """A hash of the command and its options, and of the scripts, settings and weights that it names."""
-        options = self.padding.declared() | ({"names": list(self.rules)} if self.rules else {})
-        if self.script.has_recipe:
-            options["output"] = [self.script.recipe.output_multiple, self.script.recipe.untagged_bt601]
-        return runs.hash_of_values(**self.script.dependencies(), **options)
+    def version(self) -> Identity:
+        """The command and its options, and the files that it may read."""
+        recipe = self.script.recipe
+        options = [self.padding.declared(), list(self.rules), recipe.output_multiple, recipe.untagged_bt601]
+        command = [self.script.arguments, self.script.python, recipe.copies, recipe.replacements]
+        weights = self.script.weights and os.path.relpath(self.script.weights, self.script.folder)
+        files = {os.path.relpath(path, self.script.folder): state for path, state in self._files.items()}
+        return Identity(
+            {"the command": runs.hash_of_values(command=command, options=options, weights=weights), **files}
+        )
+
+    def _current_files(self) -> dict[str, str]:
+        """Identify its files, without those that are still as a command wrote them."""
+        script = self.script
+        given = [*script.arguments, *script.recipe.copies.values(), str(script.weights or "")]
+        with contextlib.chdir(script.folder):
+            paths = dependencies.files_of_command(given, is_clone=script.clone is not None)
+        written = self._results.recall(_WRITTEN) or {}
+        files = dependencies.identify_files(paths).items()
+        return {path: state for path, state in files if written.get(os.path.relpath(path)) != state}
+
+    @contextlib.contextmanager
+    def _watching_files(self) -> Iterator[None]:
+        """Find what a call writes. If code, settings or weights change meanwhile, the user may have edited them."""
+        before = self._current_files()
+        try:
+            yield
+        finally:
+            written = dict(self._results.recall(_WRITTEN) or {})
+            for path, state in self._current_files().items() - before.items():
+                if not (path in before and path.endswith(dependencies.SOURCES)):
+                    written[os.path.relpath(path)] = state
+                    self._files.pop(path, None)
+            self._results.note(_WRITTEN, written)
+            vars(self).pop("version", None)
+
+    def edited_files(self) -> list[str]:
+        """Return the files that have changed since the start of the run."""
+        return [os.path.basename(path) for path, state in self._files.items() if identify_file(Path(path)) != state]
 
     @property
     def hardware(self) -> str:
         """The fastest device that the command can choose."""
         return processor_name("cuda" if torch.cuda.is_available() else "cpu")
 
-    def _cache_key(self, clip: BenchClip) -> dict[str, Any]:
-        is_decoded = self._padded(clip.size) != clip.size
-        return super()._cache_key(clip) | self._values(clip) | ({"matrix": clip.matrix} if is_decoded else {})
+    def _settings_for(self, clip: BenchClip) -> object:
+        return clip.matrix if self._padded(clip.size) != clip.size else None  # a padded output is decoded
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Say how far a recipe was tried, and skip the datasets whose scale it does not support."""
@@ -94,22 +134,23 @@ class CommandMethod(Method):
             self._expected = list(filter(self._lacks, clips))
 
     def _lacks(self, clip: BenchClip) -> bool:
-        output = self._written.get(clip.output_path(self.name)) or self.cached_output(clip)
-        return not (output and output.path and output.path.exists())
+        output = self.cached_output(clip)
+        return output is None or output.is_deleted
 
-    def write_output(self, clip: BenchClip) -> Written:
+    def output(self, clip: BenchClip, log: Log) -> MethodOutput:
         """Run the command on a clip and on the expected ones like it. Those that such a call leaves out run alone."""
         if clip in self._expected:
             kind = (clip.dataset, self._values(clip))
             batch = [other for other in self._expected if (other.dataset, self._values(other)) == kind]
             self._expected = [other for other in self._expected if other not in batch]
-            self._run(batch)
-            for other in batch:
-                if other != clip and not self._lacks(other):
-                    self.output(other, warnings.warn)  # cached now, in case the run is interrupted
-        if clip.output_path(self.name) not in self._written or self._lacks(clip):
-            self._run([clip])
-        return self._written[clip.output_path(self.name)]
+            for other, written in self._run(batch):
+                self.store_output(other, written)
+        return super().output(clip, log)
+
+    def write_output(self, clip: BenchClip) -> Written:
+        """Run the command on one clip."""
+        ((_, written),) = self._run([clip])
+        return written
 
     def _padded(self, size: InputSize) -> InputSize:
         multiple = math.lcm(self.script.recipe.output_multiple, size.scale * self.padding.padded_side(1)) // size.scale
@@ -122,8 +163,8 @@ class CommandMethod(Method):
         values = {"{scale}": scale, "{output_height}": scale * height, "{output_width}": scale * width}
         return {key: value for key, value in values.items() if key in self.script.placeholders}
 
-    def _run(self, batch: Sequence[BenchClip]) -> None:
-        """Call the command once, and keep its outputs. The clips share its time in proportion to their pixels."""
+    def _run(self, batch: Sequence[BenchClip]) -> Iterator[tuple[BenchClip, Written]]:
+        """Call the command once, and yield its outputs. The clips share its time in proportion to their pixels."""
         scratch = (batch[0].work / ".oasis-script").absolute()
         shutil.rmtree(scratch, ignore_errors=True)
         (scratch / "output").mkdir(parents=True)
@@ -132,29 +173,37 @@ class CommandMethod(Method):
             _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
             clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
         log = batch[0].output_path(self.name, ".log" if len(batch) == 1 else ".batch.log")
-        stopwatch = Stopwatch()
-        status = self.script.run(scratch, self._values(batch[0]), log)
-        elapsed = stopwatch.elapsed()
+        with self._watching_files():
+            stopwatch = Stopwatch()
+            status = self.script.run(scratch, self._values(batch[0]), log)
+            elapsed = stopwatch.elapsed()
         outputs = self._outputs(scratch / "output", named, status, log)
         for name, path in outputs.items():
             clip = named[name]
-            if not self._written:
+            if not self._has_matched:
+                self._has_matched = True
                 tqdm.write(f"{self.title}: matched {clip.name} to {path.relative_to(scratch)}", file=sys.stderr)
             share = math.prod(clip.size) / sum(math.prod(named[other].size) for other in outputs)
             time = Elapsed(*(share * seconds for seconds in elapsed))
-            self._written[clip.output_path(self.name)] = Written(self._keep(clip, path), time)
+            is_short = self.may_lack_frames and _readable_frames(path) < clip.size.frames
+            yield clip, Written(self._keep(clip, path), time, OutputRecord(is_short=is_short))
         shutil.rmtree(scratch)
 
     def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
-        """Return the outputs of a call, but only complete ones if it failed. A call on one clip must have an output."""
+        """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""
         harmless = self.script.recipe.harmless_error
         outputs = {}
         if not status or len(named) > 1 or (harmless and re.search(harmless, _log_tail(log))):
             outputs = self._match(folder, named)
-        if status:
-            outputs = {key: path for key, path in outputs.items() if _readable_frames(path) >= named[key].size.frames}
+        counts = {name: _readable_frames(path) for name, path in outputs.items()}
+        accepts_short = self.may_lack_frames and not status
+        short = [name for name, count in counts.items() if count < (1 if accepts_short else named[name].size.frames)]
+        outputs = {name: path for name, path in outputs.items() if name not in short}
         if missing := ", ".join(clip.name for name, clip in named.items() if name not in outputs):
             problem = "" if status else f", but wrote neither numbered frames nor a video to {OUTPUT}"
+            if short and not status:
+                written = f"{counts[short[0]]} of {named[short[0]].size.frames} frames"
+                problem = f", but wrote only {written} (if it always drops some, pass --align common)"
             message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {_log_tail(log)}"
             if len(named) == 1:
                 raise UserError(message)
@@ -169,14 +218,11 @@ class CommandMethod(Method):
         return matched
 
     def _keep(self, clip: BenchClip, path: Path) -> Path:
-        """Move an output into the cache, without its padding, and as RGB if the recipe knows its colour matrix."""
-        folder = clip.output_path(self.name, suffix="")
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir()
+        """Take an output from the script, without its padding, and as RGB if the recipe knows its colour matrix."""
         padded = self._padded(clip.size)
         is_bt601 = self.script.recipe.untagged_bt601
         if padded == clip.size and not is_bt601:
-            return path.rename(folder / path.name)
+            return path.rename(clip.scratch_path(self.name, "" if path.is_dir() else path.suffix))
         count, height, width, scale = clip.size
         info = video.clip_info(path)
         if (info.height, info.width) != (scale * padded.height, scale * padded.width):
@@ -189,8 +235,8 @@ class CommandMethod(Method):
             video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
         )
         cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
-        video.write_clip(folder / "output.mkv", cropped, info.fps)
-        return folder / "output.mkv"
+        video.write_clip(target := clip.scratch_path(self.name, ".mkv"), cropped, info.fps)
+        return target
 
 
 def _write_input(clip: BenchClip, size: InputSize, path: Path) -> None:

@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from oasis import runs, video
-from oasis.benchmark.datasets.inputs import BenchClip, hash_if_readable
+from oasis import video
+from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.stack import drift
 from oasis.stack.build import build_stack, isolated
 from oasis.stack.interface import Frame, Output, as_stepper, numbered
@@ -16,24 +16,10 @@ TOLERANCE = 4 * drift.TOLERANCE
 """The excess that is worth a warning: from there on, BasicVSR lost more than 1 dB on training clips."""
 
 
-def record_drift(model: Network, clip: BenchClip, out: Path) -> None:
-    """Check an output for drift, unless that was done before, and store the result beside it."""
-    if drift.can_drift(model, clip.size.frames):
-        runs.Store(out.parent / "checked").refresh(
-            f"{clip.stem}.drift",
-            lambda: {"frame": _first_drifting_frame(model, clip, out)},
-            lambda _: {"made": hash_if_readable(out)},
-        )
-
-
-def recorded_drift(clip: BenchClip, out: Path) -> int | None:
-    """Return the frame from which `record_drift` found this output to drift, or None."""
-    record = runs.Store(out.parent / "checked").get(f"{clip.stem}.drift") or {}
-    frame: int | None = record.get("frame")
-    return frame if frame is not None and record["made"] == hash_if_readable(out) else None
-
-
-def _first_drifting_frame(model: Network, clip: BenchClip, out: Path) -> int | None:
+def record_drift(model: Network, clip: BenchClip, out: Path) -> int | None:
+    """Return the frame from which an output drifts, for its record, or None."""
+    if not drift.can_drift(model, clip.size.frames):
+        return None
     stack = isolated(build_stack(model, None, restarts=False, check=False), model)
 
     def afresh(frames: Iterable[Frame]) -> Iterator[Output]:

@@ -6,6 +6,7 @@ import itertools
 import tempfile
 import time
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
@@ -25,6 +26,7 @@ from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
 from oasis.networks.state import preserved_state, seeded
+from oasis.results.records import OutputRecord
 from oasis.runs import user_code
 from oasis.runs.precision import exact_float32
 from oasis.stack.build import build_stack
@@ -42,7 +44,7 @@ class StoredFrames(NamedTuple):
 
     Attributes:
         shares: For the number of each frame, the share of its pixels that went through the network.
-        seconds: The time that computing them took, without writing them.
+        seconds: The time that computing them took, without start-up and file I/O.
     """
 
     path: Path
@@ -51,12 +53,11 @@ class StoredFrames(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A new output, its run time and, with key frames, the share of its pixels that went through the network."""
+    """A new output, its run time, and what else its writer knows of its record."""
 
     path: Path
     elapsed: Elapsed | None = None
-    computed: float | None = None
-    stored: StoredFrames | None = None
+    record: OutputRecord = OutputRecord()
 
 
 class _Upscaled(NamedTuple):
@@ -159,20 +160,16 @@ def write_output(
     earlier = earlier or StoredFrames(out, {}, 0.0)
     wanted = set(frames or range(clip.size.frames)).difference(earlier.shares) if frames or earlier.shares else None
     shares: dict[int, float] = {}
-    seconds = {number: earlier.seconds / len(earlier.shares) for number in earlier.shares}
-    reused = dict(seconds)
+    is_frame_wise = loaded.capabilities.gives_single_frames and protocol.tiling is None
+    clock = _ModelClock(is_frame_wise, [earlier.seconds / len(earlier.shares) for _ in earlier.shares])
 
     def computed() -> Generator[_Upscaled, None, None]:
-        outputs = _upscale_clip(loaded, protocol, clip, wanted)
+        outputs = _upscale_clip(loaded, protocol, clip, wanted, clock)
         with user_code.reporting_errors(f"{title} failed on {clip.name}"), contextlib.closing(outputs):
-            start = time.perf_counter()
-            for output in _with_progress(outputs, None if frames else clip.size.frames, f"{title}, {clip.name}"):
-                seconds[output.number] = time.perf_counter() - start
-                reused.pop(output.number, None)
-                yield output
-                start = time.perf_counter()
+            total = None if frames else clip.size.frames
+            yield from _with_progress(clock.timing(outputs), total, f"{title}, {clip.name}")
 
-    fps = video.clip_info(clip.lq, frames=2 if frames else None).fps
+    fps = video.FPS if clip.recipe else video.clip_info(clip.lq, frames=2 if frames else None).fps
     stopwatch = Stopwatch()
     # Features are spilled to the work folder, because /tmp is often small, or in RAM.
     with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
@@ -180,40 +177,72 @@ def write_output(
         first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
         video.write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
     elapsed = stopwatch.elapsed()
-    if frames is None:
-        record_drift(loaded.model, clip, out)
-    return Written(
-        out,
-        elapsed._replace(seconds=elapsed.seconds + sum(reused.values())),
-        fmean(shares.values()) if loaded.capabilities.key_frames else None,
-        StoredFrames(out, shares, sum(seconds.values())) if frames else None,
+    is_whole = len(shares) == clip.size.frames or frames is None
+    record = OutputRecord(
+        frames=None if is_whole else list(shares),
+        shares=list(shares.values()),
+        frame_seconds=clock.frame_seconds(),
+        computed=fmean(shares.values()) if loaded.capabilities.key_frames else None,
+        drift=record_drift(loaded.model, clip, out) if frames is None else None,
     )
+    copied_seconds = sum(clock.earlier[: max(0, len(shares) - len(clock.seconds))])
+    return Written(out, elapsed._replace(seconds=elapsed.seconds + copied_seconds), record)
+
+
+@dataclass
+class _ModelClock:
+    """Takes the time of each output frame, without that of reading and writing files."""
+
+    is_frame_wise: bool
+    earlier: list[float]
+    seconds: list[float] = field(default_factory=list)
+    _start: float = 0.0
+
+    def timing(self, outputs: Iterable[_Upscaled]) -> Iterator[_Upscaled]:
+        self._start = time.perf_counter()
+        for output in outputs:
+            self.seconds.append(time.perf_counter() - self._start)
+            yield output
+            self._start = time.perf_counter()
+
+    def reading(self, frames: Iterable[Tensor]) -> Iterator[Tensor]:
+        start = time.perf_counter()
+        for frame in frames:
+            self._start += time.perf_counter() - start
+            yield frame
+            start = time.perf_counter()
+
+    def frame_seconds(self) -> float:
+        """Return the mean time. A frame-wise model starts up during its first frame, which therefore does not count."""
+        return fmean(self.earlier + self.seconds[self.is_frame_wise :] or self.seconds)
 
 
 def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:
     """Yield new and earlier frames in order, each once, and record their numbers and computed shares in `shares`."""
     copied = map(_Upscaled, earlier.shares, _read(earlier.path), earlier.shares.values())
-    for output in heapq.merge(outputs, copied, key=attrgetter("number")):
+    for output in heapq.merge(copied, outputs, key=attrgetter("number")):
         if output.number not in shares:
             shares[output.number] = output.computed
             yield output.pixels
 
 
 def _upscale_clip(
-    loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None
+    loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None, clock: _ModelClock
 ) -> Generator[_Upscaled, None, None]:
     shrink = max(1, loaded.model.scale // clip.size.scale)
     if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
-        yield from _upscale(loaded, protocol, _read(clip.lq), shrink, wanted)
+        yield from _upscale(loaded, protocol, clock.reading(_read(clip.lq)), shrink, wanted)
     elif wanted:  # no other frame is even decoded
         numbers = sorted(wanted)
-        frames = _read(clip.lq, [number in wanted for number in range(clip.size.frames)])
+        frames = clock.reading(map(video.frames_to_tensor, clip.input_frames(numbers)))
+        if len(numbers) == 1 and not clock.earlier:  # the second run has no start-up
+            numbers, frames = numbers * 2, iter(list(frames) * 2)
         with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
             yield from (output._replace(number=numbers[output.number]) for output in outputs)
 
 
-def _read(path: Path, mask: Sequence[bool] | None = None) -> Iterator[UInt[Tensor, "3 h w"]]:
-    return map(video.frames_to_tensor, video.frame_arrays(path, keep_depth=True, mask=mask))
+def _read(path: Path) -> Iterator[UInt[Tensor, "3 h w"]]:
+    return map(video.frames_to_tensor, video.frame_arrays(path, keep_depth=True))
 
 
 def _with_progress(outputs: Iterable[_Upscaled], total: int | None, label: str) -> Iterator[_Upscaled]:

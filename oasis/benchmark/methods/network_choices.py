@@ -11,9 +11,10 @@ from oasis.benchmark.methods.protocol import diffusion_dtype
 from oasis.data import weights
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
+from oasis.heads.loaded_routing import route_loaded
 from oasis.model import spandrel
 from oasis.model.configs import MODELS
-from oasis.model.loading import packaged_routing
+from oasis.model.loading import NO_ROUTING, select_routing
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel, kind_of
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX
@@ -50,7 +51,7 @@ class NetworkChoice:
     name: str
     title: str
     model: str
-    routing: Path | None = None
+    routing: loader.Routing | None = None
 
     @property
     def ours(self) -> bool:
@@ -64,16 +65,17 @@ class NetworkChoice:
 
     @property
     def table(self) -> RoutingTable | None:
-        """The routing table, or None for dense models and other networks."""
-        if self.routing is not None:
-            return RoutingTable.load(self.routing)
-        return packaged_routing(self.model) if self.model == "tiny-routed" else None
+        """The routing table, or None for a dense model."""
+        return select_routing(self.model, self.routing)
 
     def load(self, device: str, dtype: str | None = None) -> LoadedModel:
         """Load the network on a device. Raises `MissingWeights` if its weights were not downloaded."""
         if dtype is None and kind_of(self.model) in ("oasis", "diffusers"):
             dtype = diffusion_dtype(device)
-        return loader.load(self.model, device=device, dtype=dtype, routing=self.table)
+        if self.ours:
+            return loader.load(self.model, device=device, dtype=dtype, routing=self.table or NO_ROUTING)
+        loaded = loader.load(self.model, device=device, dtype=dtype)
+        return route_loaded(loaded, table) if (table := self.table) else loaded
 
     def card(self, loaded: LoadedModel | None) -> MethodCard:
         """Return its card, without the number of parameters if it could not be loaded."""
@@ -105,7 +107,9 @@ class NetworkChoice:
             return known.what
         if self.ours and (loaded is None or not loaded.trained):
             return "UNTRAINED WEIGHTS."
-        return "A demonstration model that does not compete with published methods." if self.ours else ""
+        return (
+            "A demonstration model that does not compete with published methods." if self.model in OASIS_MODELS else ""
+        )
 
 
 def count_parameters(network: Network) -> int:
@@ -145,7 +149,7 @@ def _oasis_methods(model: str, heads: Path) -> list[NetworkChoice]:
         return [NetworkChoice(name=name, title=title, model=source) for source, (name, title) in OASIS_MODELS.items()]
     name, stored = Path(model).resolve().name, Path(model) / "routing.json"
     routing = stored if stored.exists() else heads / "routing.json"
-    dense = NetworkChoice(name=f"{name}-dense", title=f"{name}, dense", model=model)
+    dense = NetworkChoice(name=f"{name}-dense", title=f"{name}, dense", model=model, routing=NO_ROUTING)
     return [dense, NetworkChoice(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
 
 

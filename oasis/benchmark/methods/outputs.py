@@ -1,19 +1,22 @@
 """Finished outputs as a benchmark method."""
 
 import contextlib
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from oasis import runs, video
-from oasis.benchmark.datasets.discovery import Dataset, is_lossy, plain_name
-from oasis.benchmark.datasets.inputs import BenchClip, first_frames, hash_if_readable
+from oasis.benchmark.datasets.discovery import Dataset, plain_name
+from oasis.benchmark.datasets.inputs import BenchClip, first_frames
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
-from oasis.benchmark.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.errors import UserError
-from oasis.report.board.datasets import card_of
+from oasis.report.board.datasets import accepted_clip_names, card_of, dataset_name, input_name
+from oasis.results.file_hashes import hash_if_readable
+from oasis.results.identity import Identity
+from oasis.results.records import OutputRecord
+from oasis.score.output_matching import find_outputs, is_lossy, match_only_output, match_outputs
 from oasis.video import folders
 
 
@@ -29,6 +32,11 @@ class OutputsMethod(Method):
         self.folder = folder
         self.paths: dict[str, dict[str, Path]] = {}
         self._hashes: dict[str, str] = {}
+
+    @property
+    def version(self) -> Identity:
+        """Only its kind. Each of its scores belongs to the file that was scored."""
+        return Identity({"the kind of method": "finished outputs"})
 
     def identity_on(self, dataset: Dataset) -> str:
         """Return a hash of its outputs of a dataset."""
@@ -47,11 +55,21 @@ class OutputsMethod(Method):
                 f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
                 f"the clips, such as {self.folder / example}.mkv, or map their names with --names"
             )
+        self._check_each_has_one_input()
         for dataset in sets:
             yield from self._describe_matches(dataset)
             if missing := [clip for clip in dataset.clips if clip not in self.paths[dataset.name]]:
                 lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
                 yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
+
+    def _check_each_has_one_input(self) -> None:
+        owners: dict[Path, str] = {}
+        for dataset, paths in self.paths.items():
+            if shared := next((path for path in paths.values() if owners.setdefault(path, dataset) != dataset), None):
+                raise UserError(
+                    f"{shared} is ambiguous: it may be an output for {owners[shared]} or for {dataset}; put the "
+                    "outputs into folders with these names, or choose one with --sets"
+                )
 
     def _describe_matches(self, dataset: Dataset) -> Iterator[str]:
         """Yield one example for each pattern of the outputs' paths."""
@@ -66,23 +84,23 @@ class OutputsMethod(Method):
         dataset_folders = [entry for entry in inside if plain_name(entry.name) in dataset.spellings]
         dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
         folder = dataset_folders[0] if dataset_folders else self.folder
+        below = find_outputs(folder)
+        paths = [path for path in below if not _is_for_other_input(path.relative_to(self.folder.parent).parts, dataset)]
         other_sets = [] if dataset_folders else [other for other in sets if other is not dataset]
-        other_clips = {clip for other in other_sets for clip in other.clips}
-        # REDS4, UDM10 and VideoLQ all have a clip 000.
-        foreign = {entry for entry in inside if card_of(entry.name.lower()) and card_of(dataset.name)} - {folder}
-        paths = [path for path in find_outputs(folder) if foreign.isdisjoint(path.parents)]
-        names = [clip for clip in dataset.clips if clip not in other_clips]
-        matched = match_outputs(folder, paths, names, self.rules, other_clips.union(dataset.card.clips.names or ()))
+        foreign = {entry for entry in inside for other in other_sets if plain_name(entry.name) in other.spellings}
+        paths = [path for path in paths if foreign.isdisjoint(path.parents)]
+        other_clips = {clip for other in other_sets for clip in other.clips}.union(dataset.card.clips.names or ())
+        matched = match_outputs(folder, paths, dataset.clips, self.rules, other_clips)
         if not matched and dataset.card.clips.count == 1 and not other_sets:
-            return match_only_output(folder, paths, names[0], self.rules)
+            return match_only_output(folder, paths, dataset.clips[0], self.rules)
         return matched
 
     def applies_to(self, dataset: Dataset) -> bool:
         """Return whether it has any output of a dataset."""
         return bool(self.paths[dataset.name])
 
-    def caveats(self, dataset: Dataset) -> list[str]:
-        """Return a caveat if the outputs are lossily compressed, which affects the scores."""
+    def warnings(self, dataset: Dataset) -> list[str]:
+        """Return a warning if the outputs are lossily compressed, which affects the scores."""
         with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
             if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
                 return [f"The outputs of {self.title} are lossily compressed"]
@@ -95,12 +113,26 @@ class OutputsMethod(Method):
     def cached_output(self, clip: BenchClip) -> MethodOutput | None:
         """Return the user's file, unless only its first frames are scored."""
         path = self.paths[clip.dataset].get(clip.name)
-        return super().cached_output(clip) if path and clip.is_truncated else MethodOutput(path)
+        if path and clip.is_truncated:
+            return super().cached_output(clip)
+        return MethodOutput(path, record=OutputRecord(sha256=hash_if_readable(path) if path else ""))
 
     def write_output(self, clip: BenchClip) -> Written:
         """Cut the user's file to the length of the clip."""
-        target = clip.output_path(self.name, suffix="") / "frames"  # `first_frames` keeps a record beside its result
+        target = clip.scratch_path(self.name, "")
         return Written(first_frames(self.paths[clip.dataset][clip.name], clip.size.frames, target, clip.matrix))
 
-    def _cache_key(self, clip: BenchClip) -> dict[str, Any]:
-        return {"source": [hash_if_readable(self.paths[clip.dataset][clip.name]), clip.matrix]}
+    def _settings_for(self, clip: BenchClip) -> object:
+        path = self.paths[clip.dataset].get(clip.name)
+        return [path and hash_if_readable(path), clip.matrix]
+
+
+def _is_for_other_input(parts: Sequence[str], dataset: Dataset) -> bool:
+    """Return whether a path names another LQ input, or another dataset with such clips: many have a clip 000."""
+    words = {word for part in parts for word in (part.lower(), *re.findall(r"[^\W_]+", part.lower()))}
+    named = {dataset_name(word) for word in words if card_of(word)}
+    rivals = [name for name in named if (accepted_clip_names(name) or set()).intersection(dataset.clips)]
+    if rivals and card_of(dataset.name) and dataset_name(dataset.name) not in named:
+        return True
+    inputs = {input_name(word) for word in words} | {word[:2] for word in words if re.fullmatch(r"b[id](x\d)?", word)}
+    return any(inputs) and input_name(dataset.name) not in ("", *inputs)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks.loader import LoadedModel
+from oasis.networks.loader import LoadedModel, Routing
 from oasis.profiling.clips import Size
 
 DTYPES = ("float32", "bfloat16", "float16")
@@ -17,10 +17,11 @@ _UNLIMITED = 2**20
 
 @dataclass(frozen=True)
 class Overrides:
-    """What the user chose in place of a model's default protocol; None keeps the default."""
+    """What the user chose in place of a model's default protocol and routing; None keeps the default."""
 
     dtype: str | None = None
     tile: str | None = None
+    routing: Routing | None = None
 
     def __post_init__(self) -> None:
         if self.dtype not in (None, *DTYPES):

@@ -1,9 +1,8 @@
 """Python functions and torch modules as benchmark methods, named by path or given in memory."""
 
 import contextlib
-import functools
 import hashlib
-import secrets
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -13,31 +12,29 @@ import torch
 
 from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
-from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.methods import dependencies as method_hashes
-from oasis.benchmark.methods import inference, isolation
-from oasis.benchmark.methods.base import ModelMethod, ModelSummary
+from oasis.benchmark.methods import dependencies, inference, isolation
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
 from oasis.data.cards.methods import MethodCard
+from oasis.heads.loaded_routing import route_loaded
 from oasis.networks import loader
 from oasis.networks.base import SCALE
 from oasis.networks.inference import convention_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading import detection
+from oasis.networks.state import copy_module
+from oasis.results.store import ResultStore
+from oasis.routing import RoutingTable
 from oasis.runs.user_code import split_reference
-from oasis.video.source import has_high_bit_depth
 
 T = TypeVar("T")
+_loaded: list[LoadedModel] = []
+"""The model of an isolated process."""
 
 
 class _PythonMethod(ModelMethod):
     """A model that the user's code builds."""
-
-    _identity: str
-
-    @property
-    def identity(self) -> str:
-        return self._identity
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         yield from self.skip_other_scales(self.summary.scale, sets, may_downscale=not self.summary.is_user_code)
@@ -45,15 +42,6 @@ class _PythonMethod(ModelMethod):
 
     def card(self) -> MethodCard:
         return replace(super().card(), parameters=self.summary.parameters)
-
-    def _record(self, clip: BenchClip) -> dict[str, Any]:
-        """Versions that recorded no protocol gave user code whole clips, in 8 bits."""
-        record = super()._record(clip)
-        is_legacy = "of" in record and "protocol" not in record
-        is_unchanged = self.summary.is_user_code and self.overrides == DEFAULTS and self.protocol.tiling is None
-        if is_legacy and is_unchanged and clip.lq.exists() and not has_high_bit_depth(clip.lq):
-            return self._cache_key(clip) | record
-        return record
 
 
 class FunctionMethod(_PythonMethod):
@@ -71,13 +59,18 @@ class FunctionMethod(_PythonMethod):
         overrides: Overrides = DEFAULTS,
     ) -> None:
         super().__init__(name, title, device, overrides)
-        self.loaded = _load(function, title, device, overrides.dtype, isolated=False)
-        self.summary = ModelSummary.of(self.loaded, overrides)
-        self._identity = runs.hash_of_values(
-            version=secrets.token_hex(16) if version is None else version,
+        if self.routing and isinstance(function, LoadedModel):  # routing changes a model
+            function = replace(function, model=copy_module(function.model))
+        self.loaded = _load(function, title, device, overrides.dtype, self.routing, isolated=False)
+        summary = ModelSummary.of(self.loaded, overrides)
+        label = "its version" if version is not None else "perhaps its code (pass version= to reuse its results)"
+        key = runs.hash_of_values(
+            version=self.run if version is None else version,
             weights=self.loaded.weights_sha256,
             convention=convention_of(self.loaded.model),
         )
+        parts = {**summary.parts, label: key, "its name": name}  # several functions may share a version
+        self.summary = replace(summary, parts=parts, legacy_identity=key)
 
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with the model, in this process."""
@@ -98,18 +91,26 @@ class FunctionMethod(_PythonMethod):
 class IsolatedMethod(_PythonMethod):
     """Code named by path. Every clip runs in a fresh process, unless the model was declared stateless."""
 
-    def __init__(self, name: str, title: str, spec: ModelSpec, device: str, overrides: Overrides = DEFAULTS) -> None:
-        super().__init__(name, title, device, overrides)
+    def __init__(
+        self,
+        name: str,
+        title: str,
+        spec: ModelSpec,
+        device: str,
+        overrides: Overrides = DEFAULTS,
+        results: ResultStore | None = None,
+    ) -> None:
+        super().__init__(name, title, device, overrides, results)
         self.spec = spec
-        inspected = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device, overrides)
-        self.summary, self._identity = inspected
+        arguments = (f"{title} cannot be loaded", _inspect, spec, title, device, overrides, self.routing)
+        self.summary = self._summarise(spec.to_text(), lambda: isolation.call_isolated(*arguments))
 
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with the model, in another process."""
         # By the user's spec, because `summary.spec` also calls a model that leaks state stateless.
         keep = (self.name, self.identity) if self.spec.stateful is False else None
-        load = functools.partial(_load_once, self.summary.spec, self.title, self.device, self.overrides.dtype)
-        return isolation.call_isolated(context, _load_and_call, load, function, arguments, keep=keep)
+        settings = (self.summary.spec, self.title, self.device, self.overrides.dtype, self.routing)
+        return isolation.call_isolated(context, _load_and_call, settings, function, arguments, keep=keep)
 
     def input_files(self) -> list[Path]:
         """Return its code and its weights."""
@@ -117,11 +118,13 @@ class IsolatedMethod(_PythonMethod):
         return [Path(name) for name in (location, self.spec.weights) if name and Path(name).exists()]
 
 
-def _load(model: loader.Model, title: str, device: str, dtype: str | None, *, isolated: bool) -> LoadedModel:
+def _load(
+    model: loader.Model, title: str, device: str, dtype: str | None, routing: RoutingTable | None, *, isolated: bool
+) -> LoadedModel:
     loaded = _load_leniently(model, {"device": device, "name": title, "dtype": dtype}, isolated=isolated)
     if dtype is None and device != "cpu" and is_diffusion_model(loaded):
-        return replace(loaded, model=loader.load(loaded, device=device, dtype=diffusion_dtype(device)).model)
-    return loaded
+        loaded = replace(loaded, model=loader.load(loaded, device=device, dtype=diffusion_dtype(device)).model)
+    return route_loaded(loaded, routing) if routing else loaded
 
 
 def _load_leniently(model: loader.Model, options: dict[str, Any], *, isolated: bool) -> LoadedModel:
@@ -140,15 +143,26 @@ def _load_leniently(model: loader.Model, options: dict[str, Any], *, isolated: b
         return replace(loaded, assumed=(f"{error}. Trying the real clips as (t, c, h, w) in 0..1",))
 
 
-def _inspect(spec: ModelSpec, title: str, device: str, overrides: Overrides) -> tuple[ModelSummary, str]:
+def _inspect(
+    spec: ModelSpec, title: str, device: str, overrides: Overrides, routing: RoutingTable | None
+) -> ModelSummary:
     """Load a model, and identify it by its code, its weights, the files that it reads, and its output."""
-    with method_hashes.files_read() as read:
-        loaded = _load(spec, title, device, overrides.dtype, isolated=True)
+    with dependencies.files_read() as read, dependencies.variables_read() as variables:
+        loaded = _load(spec, title, device, overrides.dtype, routing, isolated=True)
         sample = _sample_output(loaded) if device == "cpu" else ""  # CUDA kernels are not deterministic
-    sources = scope.source_files() if (scope := getattr(loaded.model, "scope", None)) else []
-    files = method_hashes.hashes_of_files([*sources, *read]) + method_hashes.hashes_of_named_files(map(str, sources))
-    identity = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
-    return ModelSummary.of(loaded, overrides), identity
+    scope = getattr(loaded.model, "scope", None) or loaded.scope
+    sources = scope.source_files() if scope else []
+    named = dependencies.named_files(map(str, sources))
+    hashes = dependencies.hashes_of_files([*sources, *read]) + dependencies.hashes_of_named_files(map(str, sources))
+    legacy = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=hashes, sample=sample)
+    location, expression = split_reference(spec.source) or (spec.source, "")
+    given = [path for name in (location, spec.weights) if name for path in dependencies.files_below(Path(name), None)]
+    imported = [path for path, _ in scope.sources.values()] if scope else []
+    searched = {Path(entry).absolute() for entry in (*sys.path, *(scope.folders if scope else ()))}
+    summary = ModelSummary.of(loaded, overrides)
+    summary = summary.with_files({*sources, *imported, *named, *given, *read - searched}, Path(location).parent)
+    parts = {"how it is called": f"{expression} {convention_of(loaded.model)}", "its output on a trial clip": sample}
+    return replace(summary, parts={**summary.parts, **parts}, variables=sorted(variables), legacy_identity=legacy)
 
 
 def _sample_output(loaded: LoadedModel) -> str:
@@ -160,10 +174,7 @@ def _sample_output(loaded: LoadedModel) -> str:
     return ""
 
 
-@functools.cache  # within one process
-def _load_once(spec: ModelSpec, title: str, device: str, dtype: str | None) -> LoadedModel:
-    return _load(spec, title, device, dtype, isolated=True)
-
-
-def _load_and_call(load: Callable[[], LoadedModel], function: Callable[..., T], arguments: Sequence[Any]) -> T:
-    return function(load(), *arguments)
+def _load_and_call(settings: Sequence[Any], function: Callable[..., T], arguments: Sequence[Any]) -> T:
+    if not _loaded:
+        _loaded.append(_load(*settings, isolated=True))
+    return function(_loaded[0], *arguments)

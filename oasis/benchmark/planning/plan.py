@@ -61,6 +61,8 @@ class Item:
         metrics: Those of the whole clip without a cached result.
         sample: For each sampled metric, the frames or pairs without one.
         lacks_previews: Whether its images for the report are missing.
+        previewed_frame: The frame that they show of a sample.
+        needs_input: Whether the files of the whole clip must be generated.
     """
 
     dataset: str
@@ -73,6 +75,12 @@ class Item:
     metrics: tuple[str, ...] = ()
     sample: Mapping[str, Sequence[int]] = field(default_factory=dict)
     lacks_previews: bool = False
+    previewed_frame: int | None = None
+    needs_input: bool = True
+
+    def wanted(self, metrics: Sequence[str]) -> dict[str, Sequence[int] | None]:
+        """Return the sample of each of these metrics, or None for the whole clip."""
+        return {name: self.sample.get(name) for name in metrics}
 
     @property
     def scored_size(self) -> tuple[int, int, int]:

@@ -1,17 +1,24 @@
 """The sentences with which a run announces its data, devices, methods and duration."""
 
-from collections.abc import Iterator, Sequence
+import math
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.methods.base import Method, NetworkMethod
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.planning.forecast import PlanForecast
 from oasis.benchmark.planning.planner import Planner
-from oasis.report.board.datasets import input_name
+from oasis.benchmark.planning.rows import BenchRow
+from oasis.report.board.datasets import input_name, title
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
 from oasis.score.devices import describe_device
 
 HOUR = 3600
+BUDGET_MARGIN = 1.25
+"""Allows for planning, starting workers and writing tables."""
 
 
 def describe_dataset(prepared: PreparedDataset) -> str:
@@ -34,6 +41,8 @@ def describe_protocols(methods: Sequence[Method], *, is_sampled: bool) -> Iterat
     for method in methods:
         if method.protocol:
             yield f"{method.title}: {method.protocol}"
+        if isinstance(method, ModelMethod):
+            yield from method.describe_routing()
         if is_sampled and method.needs_whole_clips:
             is_custom = method.protocol and not isinstance(method, NetworkMethod)
             hint = " (pass --layout bchw if it upscales each frame alone)" if is_custom else ""
@@ -50,3 +59,13 @@ def describe_duration(planned: PlanForecast, planner: Planner, methods: Sequence
     unknown = [method for method in methods if planner.seconds_per_frame(method) is None]
     if titles := ", ".join(method.title for method in unknown if method.name in to_run):
         yield f"the estimate is a guess until these methods have run: {titles}"
+
+
+def describe_misfits(seconds: Mapping[BenchRow, float], budget: float, spent: float) -> Iterator[str]:
+    """Yield the methods that a budget leaves without an error bound, from the `seconds` until each row has one."""
+    needs = defaultdict[str, list[str]](list)
+    for row, estimate in seconds.items():
+        if (needed := spent + BUDGET_MARGIN * estimate) > budget:
+            needs[row.method.title].append(f"{title(row.prepared.dataset)} (--budget {math.ceil(needed / 60)}m)")
+    for method, datasets in needs.items():
+        yield f"{method} will not fit: its first error bar needs more time on {'; '.join(datasets)}"

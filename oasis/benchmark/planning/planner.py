@@ -9,13 +9,18 @@ import torch
 from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.methods.base import Method, ModelMethod, NetworkMethod
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.planning import plan
 from oasis.benchmark.planning.forecast import UNKNOWN_SECONDS, PlanForecast, typical_seconds
-from oasis.benchmark.planning.rows import BenchRow, survey
+from oasis.benchmark.planning.previews import ClipPreviews
+from oasis.benchmark.planning.rows import BenchRow, Wanted
+from oasis.benchmark.planning.scores import reads_input
 from oasis.benchmark.request import BenchRequest
 from oasis.runs import limits
 from oasis.runs.placement import Resources
+from oasis.score.sampled_metrics import frames_read
 
 FRAMES_FOR_WORKERS = 40
 """Fewer 1280x720 frames than this are finished in the calling process, because workers take seconds to start."""
@@ -33,11 +38,37 @@ class Planner:
     _observed: dict[Method, float] = field(default_factory=dict, init=False)
 
     def forecast(self, rows: Sequence[BenchRow], resources: Resources) -> PlanForecast:
-        """Load what is cached into the rows, and return the plan for the rest, with its forecast."""
-        for row in rows:
-            row.load_outputs()
+        """Return the plan for all that the exact scores of some rows lack, with its forecast."""
         self.observe(rows)
-        return self.forecast_items(list(survey(rows, self.inference)), rows, resources)
+        items = [self.item(row, name, dict.fromkeys(job.measures)) for row in rows for name, job in row.jobs.items()]
+        return self.forecast_items(items, rows, resources)
+
+    def item(self, row: BenchRow, name: str, wanted: Wanted, *, is_sample: bool = False) -> plan.Item:
+        """Return the work that gives a clip the wanted scores."""
+        clip = row.clips[name]
+        missing = row.missing(name, wanted)
+        frames = frames_read(wanted, clip.size.frames)
+        computed = 0
+        if missing or any(peer.missing(name, wanted) for peer in row.peers):
+            computed = row.method.frames_computed(set(frames).difference(row.stored_frames(name)), clip.size.frames)
+        if computed or (missing and row.peers):
+            missing = wanted  # a new output may differ from one that was deleted
+        shown = row.previewed_frames.get(name) if is_sample else None
+        lacks_previews = bool(computed) or ClipPreviews(clip, row.outputs[name], shown).are_missing
+        return plan.Item(
+            dataset=row.prepared.dataset,
+            method=row.method.name,
+            clip=name,
+            size=clip.size,
+            frames=frames,
+            has_gt=clip.gt is not None,
+            inference=replace(self.inference(row, clip), frames=computed) if computed else None,
+            metrics=tuple(metric for metric, numbers in missing.items() if numbers is None),
+            sample={metric: numbers for metric, numbers in missing.items() if numbers is not None},
+            lacks_previews=lacks_previews and (not is_sample or shown in frames),
+            previewed_frame=shown,
+            needs_input=needs_input(row, clip, wanted),
+        )
 
     def forecast_items(
         self, items: Sequence[plan.Item], rows: Sequence[BenchRow], resources: Resources
@@ -64,7 +95,7 @@ class Planner:
         method = row.method
         if not isinstance(method, ModelMethod):
             return method.gets_input
-        if (costs := self.costs.get(method.name)) is None:
+        if (costs := self.costs.get(method.identity)) is None:
             return not self.request.timed or method.summary.has_key_frames
         return costs.seconds is None or row.prepared.original.name in costs.flops_by_dataset
 
@@ -73,11 +104,15 @@ class Planner:
         seconds = defaultdict[Method, float](float)
         frames = defaultdict[Method, float](float)
         for row in rows:
-            for name, output in row.made_outputs().items():
+            for name, output in row.outputs.items():
                 if output.elapsed:
-                    seconds[row.method] += output.elapsed.seconds
-                    frames[row.method] += row.pixels(name, output) * row.clips[name].size.scale ** 2 / plan.FRAME
-        self._observed |= {method: max(0.0, seconds[method] / frames[method] - plan.FILE_SECONDS) for method in frames}
+                    size = row.clips[name].size
+                    count = len(output.frames or range(size.frames))
+                    area = count * plan.frame_area(size)
+                    without_files = max(0.0, output.elapsed.seconds - area * plan.FILE_SECONDS)
+                    seconds[row.method] += count * (output.record.frame_seconds or 0.0) or without_files
+                    frames[row.method] += area
+        self._observed |= {method: seconds[method] / frames[method] for method in frames}
 
     def observe_overhead(self, method: Method, executed: PlanForecast) -> None:
         """Learn how much longer a method's jobs take than their frames, as for loading it or checking for drift."""
@@ -117,11 +152,19 @@ class Planner:
             return 0.0
         if method in self._observed:
             return self._observed[method]
-        if method.name in self.costs and (seconds := self.costs[method.name].seconds):
+        if method.identity in self.costs and (seconds := self.costs[method.identity].seconds):
             return seconds
         if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":
             return typical_seconds(method.choice.model, _threads())
         return None
+
+
+def needs_input(row: BenchRow, clip: BenchClip, wanted: Wanted) -> bool:
+    """Return whether the files of a whole clip must be generated. A single-image network can do without them."""
+    if not clip.recipe or reads_input(wanted) or len(frames_read(wanted, clip.size.frames)) == clip.size.frames:
+        return True
+    method = row.method
+    return method.needs_whole_clips or (isinstance(method, ModelMethod) and not method.summary.reads_single_frames)
 
 
 def _threads() -> int:

@@ -1,17 +1,18 @@
 """Preview images for the HTML report: the centre crop of a frame, and an x-t slice."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 from einops import repeat
 from PIL import Image
 
-from oasis import files, runs, video
-from oasis.benchmark.datasets.inputs import BenchClip, hash_if_readable
-from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis import files, video
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods.base import MethodOutput
 from oasis.report.board.site import GT_NAME, SLICE
 from oasis.video.upright import Pixels
 
@@ -25,80 +26,65 @@ MAX_SAMPLED_CLIPS = 4
 """The clips of a sample that are shown, each by one frame."""
 
 
-def write_previews(clip: Path, folder: Path, name: str, checked: runs.Store) -> None:
-    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png, unless `checked` records that they are up to date.
+class ClipPreviews(NamedTuple):
+    """The previews of an output and of its ground truth: of a sampled `frame`, or else of the whole clip.
+
+    They are stored under the hashes of their sources, which they outlive.
+    """
+
+    clip: BenchClip
+    output: MethodOutput
+    frame: int | None
+
+    def _sources(self) -> Iterator[tuple[Path, Path, Sequence[int] | None]]:
+        """Yield the image, the source and the source's frames, first for the output."""
+        folder = self.clip.store.work / "pictures" / "by-hash"
+        record = self.output.record
+        first = record.extends[0] if record.extends and self.frame is not None else record.sha256  # as a sample grows
+        for path, key, frames in ((self.output.path, first, record.frames), (self.clip.gt, self.clip.gt_key, None)):
+            if path and self.output.path:
+                yield folder / f"{key[:24]}-{'all' if self.frame is None else self.frame}.png", path, frames
+
+    @property
+    def are_missing(self) -> bool:
+        """Whether `write` has something to do."""
+        return any(source.exists() and not image.exists() for image, source, _ in self._sources())
+
+    def write(self) -> None:
+        """Write the missing images into the work folder."""
+        for image, source, frames in self._sources():
+            with contextlib.suppress(ValueError, FileNotFoundError):  # an unreadable clip is reported in its scores
+                if self.frame is None and not image.exists():
+                    write_previews(source, image.parent, image.stem)
+                elif not image.exists():
+                    mask = [number == self.frame for number in frames or range(self.clip.size.frames)]
+                    (pixels,) = video.frame_arrays(source, mask=mask)
+                    _save(image, _centre(pixels))
+
+    def copy(self, method: str, folder: Path) -> None:
+        """Copy the images into a folder of the report."""
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, (image, _, _) in zip((method, GT_NAME), self._sources(), strict=False):
+            for source, target in zip(_paths(image.parent, image.stem), _paths(folder, name), strict=True):
+                if source.exists() and not (target.exists() and target.read_bytes() == source.read_bytes()):
+                    files.write_bytes(target, source.read_bytes())
+
+
+def write_previews(clip: Path, folder: Path, name: str, checked: object = None) -> None:
+    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `checked` is no longer used.
 
     The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
     downwards.
     """
-    paths = _paths(folder, name)
-    if not _is_current(clip, paths, checked):
-        _render_previews(clip, paths)
-        checked.put(_key(paths), {"of": hash_if_readable(clip)})
-
-
-def write_clip_previews(clip: BenchClip, method: str, output: Path) -> None:
-    """Write the previews of an output and of its ground truth into the work folder, where they outlive the output."""
-    for name, source in _sources(clip, method, output):
-        with contextlib.suppress(ValueError):  # an unreadable clip is reported in its scores
-            write_previews(source, _folder(clip), name, runs.Store(_folder(clip)))
-
-
-def are_current(clip: BenchClip, method: str, output: Path | None) -> bool:
-    """Return whether `write_clip_previews` has nothing to do."""
-    folder = _folder(clip)
-    sources = _sources(clip, method, output)
-    return all(_is_current(source, _paths(folder, name), runs.Store(folder)) for name, source in sources)
-
-
-def copy_previews(clip: BenchClip, method: str, folder: Path) -> None:
-    """Copy the previews of an output and of its ground truth into a folder of the report."""
-    folder.mkdir(parents=True, exist_ok=True)
-    for name in (method, GT_NAME) if clip.gt else (method,):
-        for path in filter(Path.exists, _paths(_folder(clip), name)):
-            files.write_bytes(folder / path.name, path.read_bytes())
-
-
-def write_frame_previews(clip: BenchClip, method: str, output: MethodOutput, frame: int, folder: Path) -> None:
-    """Write one frame of an output and of its ground truth into `frame_folder`."""
-    for name, source in _sources(clip, method, output.path):
-        stored = output.frames if output.frames and source == output.path else range(clip.size.frames)
-        with contextlib.suppress(ValueError):
-            (pixels,) = video.frame_arrays(source, mask=[number == frame for number in stored])
-            _save(folder / f"{name}.png", _centre(pixels))
-
-
-def frame_folder(clip: BenchClip, method: Method, frame: int) -> Path:
-    """Return the folder of a method's previews of a sampled frame."""
-    return _folder(clip) / f"{method.name}-{frame}-{method.output_key(clip)[:16]}"
-
-
-def _sources(clip: BenchClip, method: str, output: Path | None) -> Iterator[tuple[str, Path]]:
-    return ((name, path) for name, path in ((GT_NAME, clip.gt), (method, output)) if path and path.exists())
-
-
-def _folder(clip: BenchClip) -> Path:
-    return clip.work / "pictures" / clip.dataset / clip.stem
+    frame_path, slice_path = _paths(folder, name)
+    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip), MAX_FRAMES)]
+    rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
+    _save(slice_path, repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT))
+    _save(frame_path, parts[2 * len(parts) // 3])
 
 
 def _paths(folder: Path, name: str) -> tuple[Path, Path]:
     return folder / f"{name}.png", folder / f"{name}{SLICE}.png"
-
-
-def _key(paths: tuple[Path, Path]) -> str:
-    return runs.hash_of_values(image=paths[0].parts[-3:])
-
-
-def _is_current(clip: Path, paths: tuple[Path, Path], checked: runs.Store) -> bool:
-    return all(map(Path.exists, paths)) and checked.get(_key(paths)) == {"of": hash_if_readable(clip)}
-
-
-def _render_previews(clip: Path, paths: tuple[Path, Path]) -> None:
-    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip), MAX_FRAMES)]
-    rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
-    images = parts[2 * len(parts) // 3], repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT)
-    for path, pixels in zip(paths, images, strict=True):
-        _save(path, pixels)
 
 
 def _centre(frame: Pixels) -> Pixels:

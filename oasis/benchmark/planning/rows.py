@@ -1,193 +1,218 @@
-"""The state of one row of a table: what is cached of a method on a dataset, and what its jobs have returned."""
+"""One row of a table: what the store has of a method on a dataset, and the jobs that add to it.
 
-from collections.abc import Callable, Iterator, Sequence
+A sample and an exact run differ only in what they want: some frames of a clip, or None for the whole clip.
+"""
+
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
+from typing import TypeAlias
 
 from oasis import runs
-from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset, hash_if_readable
+from oasis.benchmark.datasets.blank_frames import find_blank_frames
+from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.base import Method, MethodOutput
-from oasis.benchmark.planning import previews
-from oasis.benchmark.planning.frame_scores import FrameScores
-from oasis.benchmark.planning.plan import Inference, Item
-from oasis.benchmark.planning.scores import Scored, plan_scoring, uncorrected
+from oasis.benchmark.planning import previews, scores
 from oasis.benchmark.request import BenchRequest
-from oasis.score import sampling
+from oasis.results.aggregate import FrameDraw, KnownScores
+from oasis.results.records import ScoreRecord
+from oasis.results.store import ResultStore
+from oasis.score import registry, sampled_metrics, sampling
 from oasis.score.execution import ScoreRun
 from oasis.score.request import ClipJob, Region
+
+Wanted: TypeAlias = Mapping[str, Sequence[int] | None]
+"""The frames or pairs of a clip for each metric, or None for the whole clip."""
+MAX_BLANK_FRAMES = 8
+"""A sample scores about so many of a clip's blank frames."""
 
 
 @dataclass(eq=False)
 class BenchRow:
-    """One method on one dataset. Its dictionaries and sets are by the name of the clip.
+    """One method on one dataset. Its dictionaries are by the name of the clip.
 
     Attributes:
-        clips: The clips.
         peers: The other rows of its table under --align common, whose outputs then determine what is scored.
         outputs: The outputs that are known so far.
-        sampled: The outputs that have only some frames.
         regions: The part of the reference that each output covers, under --align common.
-        misaligned: The clips that are scored as they are, although they fail the alignment check.
-        has_new_scores: Whether this run has scored anything.
     """
 
     method: Method
     prepared: PreparedDataset
     request: BenchRequest
     clips: dict[str, BenchClip]
+    store: ResultStore
     peers: Sequence["BenchRow"] = field(default=(), repr=False)
     outputs: dict[str, MethodOutput] = field(default_factory=dict)
-    sampled: dict[str, MethodOutput] = field(default_factory=dict)
     regions: dict[str, Region | None] = field(default_factory=dict)
-    misaligned: set[str] = field(default_factory=set)
-    has_new_scores: bool = False
+    _known: dict[str, dict[str, KnownScores]] = field(default_factory=dict)
+    _blank: dict[str, list[int]] = field(default_factory=dict)
 
     @cached_property
-    def scores(self) -> ScoreRun:
-        """Its scores so far, with their cache."""
-        plan = plan_scoring(self.method, self.prepared, list(self.clips.values()), self.request)
+    def scoring(self) -> ScoreRun:
+        """Its scoring plan and provenance. The folder holds only the cache of earlier versions."""
+        plan = scores.plan_scoring(self.method, self.prepared, list(self.clips.values()), self.request)
         return ScoreRun(plan, self.prepared.work / "scores" / self.prepared.dataset / plan.method, per_frame=False)
 
     @cached_property
-    def frame_scores(self) -> FrameScores:
-        """Its scores of sampled frames."""
-        return FrameScores(self.method, self.clips, self.scores)
+    def jobs(self) -> dict[str, ClipJob]:
+        """The job that scores each whole clip with all metrics, still without an output."""
+        return {job.clip: job for job in self.scoring.plan.jobs}
 
     @cached_property
     def previewed_frames(self) -> dict[str, int]:
         """The frame that the report shows of the first clips of a sample."""
-        seed = self.request.seed
-        names = sampling.clip_order(self.clips, seed)[: previews.MAX_SAMPLED_CLIPS]
-        return {name: sampling.frame_order(self.clips[name].size.frames, seed, name)[0] for name in names}
+        names = sampling.clip_order(self.clips, self.request.seed)[: previews.MAX_SAMPLED_CLIPS]
+        return {name: draw.frames[0] for name in names if (draw := self.draw(name, "psnr@y", 1))}
 
-    def readable_output(self, clip: str) -> MethodOutput | None:
-        """Return the whole output of a clip, or else its sampled frames. A failure counts, but no deleted file."""
-        outputs = (self.outputs.get(clip), self.sampled.get(clip))
-        return next((output for output in outputs if output and not output.is_deleted), None)
+    def load_outputs(self) -> None:
+        """Load the records of the stored outputs."""
+        for name, clip in self.clips.items():
+            if (output := self.method.cached_output(clip)) is not None:
+                self.set_output(name, output)
+
+    def set_output(self, clip: str, output: MethodOutput) -> None:
+        """Replace the output of a clip, and with it the scores that are known."""
+        self.outputs[clip] = output
+        for row in (self, *self.peers):
+            row._known.pop(clip, None)
+
+    def delete_output(self, clip: str) -> None:
+        """Delete the file that the benchmark made for a clip."""
+        if self.method.gets_input and self.outputs[clip].path:
+            self.method.delete_output(self.clips[clip])
+            self.outputs[clip] = self.outputs[clip]._replace(is_deleted=True)
 
     def stored_frames(self, clip: str) -> Sequence[int]:
-        """Return the frames of a clip for which the method need not run again."""
-        output = self.readable_output(clip)
-        return (output.frames or range(self.clips[clip].size.frames)) if output else ()
-
-    def made_outputs(self) -> dict[str, MethodOutput]:
-        """Return the largest output of each clip that has one, deleted or not."""
-        return self.sampled | self.outputs
+        """Return the frames of a clip for which the method need not run again. A failure counts for all."""
+        output = self.outputs.get(clip)
+        return (output.frames or range(self.clips[clip].size.frames)) if output and not output.is_deleted else ()
 
     def pixels(self, clip: str, output: MethodOutput | None = None) -> int:
         """Return the input pixels of a clip, or of the frames that an output has."""
         size = self.clips[clip].size
         return len((output and output.frames) or range(size.frames)) * size.height * size.width
 
-    def delete_outputs(self, name: str) -> None:
-        """Delete the files that the benchmark made for a clip."""
-        for outputs, clip in ((self.outputs, self.clips[name]), (self.sampled, self.clips[name].sampled)):
-            if name in outputs and outputs[name].path and not outputs[name].is_deleted:
-                self.method.delete_output(clip)
-                outputs[name] = outputs[name]._replace(is_deleted=True)
+    def blank_frames(self, name: str) -> list[int]:
+        """Return the blank frames of a clip of the dataset."""
+        if name not in self._blank:
+            dataset = self.prepared.original
+            path = (dataset.gt_paths or dataset.inputs).get(name)
+            found = self.store.cached(["blank", dataset.hashes[path]], lambda: find_blank_frames(path)) if path else []
+            self._blank[name] = [number for number in found if number < self.clips[name].size.frames]
+        return self._blank[name]
 
-    def load_outputs(self) -> None:
-        """Load the records of the cached outputs."""
-        for name, clip in self.clips.items():
-            if (output := self.method.cached_output(clip)) is not None:
-                self.outputs[name] = output
-            if self.method.protocol and (output := self.method.cached_output(clip.sampled)) is not None:
-                self.sampled[name] = output
+    def draw(self, clip: str, metric: str, size: int | None) -> FrameDraw | None:
+        """Return a clip's sample of `size` frames or pairs, or None if the whole clip is scored."""
+        unit = sampled_metrics.unit_of(metric)
+        if size is None or unit == "clip":
+            return None
+        length = self.clips[clip].size.frames
+        blank = self.blank_frames(clip) if unit == "frame" and len(self.blank_frames(clip)) < length else []
+        order = sampled_metrics.draw(metric, length, size + len(blank), self.request.seed, clip)
+        frames = [frame for frame in order if frame not in blank][:size]
+        population = sampled_metrics.population(metric, length) - len(blank)
+        return FrameDraw(frames, population, blank[:: max(1, len(blank) // MAX_BLANK_FRAMES)], len(blank))
 
-    @property
-    def made_by(self) -> str:
-        """A hash of the method, the metrics and the alignment policy behind its scores."""
-        dataset = self.prepared.original
-        method = self.method.identity_on(dataset)
-        if self.request.allowed.common:
-            method += "".join(sorted(row.method.identity_on(dataset) for row in (self, *self.peers)))
-        return runs.hash_of_values(method=method, measures=self.scores.plan.measures, align=self.request.align)
+    def score_key(self, name: str, metric: str, output_sha256: str) -> str:
+        """Return a hash of the files that a score reads, of the metric's code and weights, and of the settings."""
+        clip, job = self.clips[name], self.jobs[name]
+        others = " ".join(sorted(peer.outputs[name].record.sha256 for peer in self.peers))
+        hashes = {"output": output_sha256, "gt": clip.gt_key, "lq": clip.input_key if job.lq else "", "others": others}
+        return self.scoring.cache.key(job, metric, hashes | {"was run": str(self.method.gets_input)})
 
-    @cached_property
-    def _jobs(self) -> dict[str, ClipJob]:
-        return {job.clip: job for job in self.scores.plan.jobs}
+    def known(self, clip: str, metric: str) -> KnownScores:
+        """Return the scores of a clip's current output. A metric also gets the frames of its -everyN form."""
+        by_metric = self._known.setdefault(clip, {})
+        if metric not in by_metric:
+            by_metric[metric] = KnownScores()
+            strided = [name for name in self.jobs[clip].measures if sampled_metrics.sampled_name(name) == metric]
+            for name in dict.fromkeys([*strided, metric]):
+                for record in self._stored_scores(clip, name):
+                    self._take(clip, metric, record if name == metric else replace(record, is_whole=False, status="ok"))
+        return by_metric[metric]
 
-    def clip_job(self, clip: str) -> ClipJob:
-        """Return the job that scores a clip with all metrics. The outputs of the row and its peers must be known."""
+    def _stored_scores(self, clip: str, metric: str) -> list[ScoreRecord]:
+        if not all(clip in row.outputs for row in (self, *self.peers)):
+            return []
+        output = self.outputs[clip].record
+        keys = (self.score_key(clip, metric, sha256) for sha256 in (*output.extends, output.sha256) if sha256)
+        return [record for key in keys for record in self.store.find(ScoreRecord, key)]
+
+    def _take(self, clip: str, metric: str, record: ScoreRecord) -> None:
+        known = self.known(clip, metric)
+        known.records.append(record)
+        if not record.is_whole or record.facts.get("frames") == self.clips[clip].size.frames:
+            known.values.update(zip(record.frames, record.values, strict=True))
+
+    def missing(self, clip: str, wanted: Wanted) -> Wanted:
+        """Return the part of what is wanted that has neither a score nor a failure."""
+        missing: dict[str, Sequence[int] | None] = {}
+        for metric, numbers in wanted.items():
+            if frames := self.known(clip, metric).missing(None if numbers is None else FrameDraw(numbers, 0)):
+                missing[metric] = None if numbers is None else frames
+        return missing
+
+    def clip_job(self, clip: str, wanted: Wanted | None = None) -> ClipJob:
+        """Return the job that scores a clip: all of it, or a sample. The outputs must be known."""
         others = [(path, peer.regions.get(clip)) for peer in self.peers if (path := peer.outputs[clip].path)]
         job = replace(
-            self._jobs[clip],
+            self.jobs[clip],
             output=self.outputs[clip].path,
+            measures=tuple(wanted or self.jobs[clip].measures),
             others=tuple(path for path, _ in others),
             regions=tuple(region for _, region in others),
         )
-        return uncorrected(job) if clip in self.misaligned else job
+        sample = {metric: numbers for metric, numbers in (wanted or {}).items() if numbers is not None}
+        if not sample:
+            return job
+        is_checked = all(self.known(clip, metric).values for metric in sample)
+        return scores.sampled_job(job, sample, self.clips[clip].size.frames, self.outputs[clip].frames, is_checked)
 
-    def load_scores(self, clip: str) -> tuple[str, ...]:
-        """Load the cached scores of a clip, and return the metrics that are missing."""
-        group = (self, *self.peers)
-        if not all(clip in row.outputs for row in group):
-            return self._jobs[clip].measures
-        recorded = {row.outputs[clip].path: row.outputs[clip].sha256 for row in group}  # these outlive the files
-
-        def hash_of(path: Path) -> str:
-            return recorded.get(path) or hash_if_readable(path)
-
-        job = self.clip_job(clip)
-        missing = self.scores.load_clip(job, hash_of)
-        if missing == job.measures and self.method.gets_input:
-            missing = self.scores.load_clip(uncorrected(job), hash_of)
-            if missing != job.measures:
-                self.misaligned.add(clip)
-        return missing
+    def add_scores(self, clip: str, wanted: Wanted, outcome: scores.CheckedScores) -> None:
+        """Take over the outcome of a `clip_job`. A failure is stored only if every run would meet it."""
+        weights = self.scoring.protocol["weights"]
+        sha256 = self.outputs[clip].record.sha256
+        for metric, record in scores.records_of(outcome, wanted, self.clips[clip].size.frames):
+            record = replace(record, origin=self.scoring.origin)
+            self._take(clip, metric, record)
+            lacks_weights = record.facts["frames"] and not all(map(weights.get, registry.find(metric).weights))
+            is_lasting = record.is_whole and (outcome.scores.values[metric].lasting or lacks_weights)
+            if sha256 and (record.status == "ok" or is_lasting):
+                self.store.add(self.score_key(clip, metric, sha256), record)
 
     def is_cached(self, clip: str) -> bool:
-        """Return whether the cache has all results of a clip that was scored."""
-        job = self.clip_job(clip)
-        return all(self.scores.cache.get(job, metric, self.scores.hashes[clip]) for metric in job.measures)
+        """Return whether the store has all scores of a whole clip."""
+        stored = (self._stored_scores(clip, metric) for metric in self.jobs[clip].measures)
+        return all(any(record.is_whole for record in records) for records in stored)
 
     def scored_outputs(self) -> dict[str, Path]:
-        """Return the outputs that have a score."""
-        scored = {score.clip for score in self.scores.scores() if score.status == "ok"}
-        return {clip: output.path for clip, output in self.outputs.items() if output.path and clip in scored}
+        """Return the outputs that have a score of the whole clip."""
 
-    def scored(self) -> Scored:
-        """Write the finished scores to the work folder, and return them."""
-        run = self.scores
-        if self.misaligned:  # a row has one policy, and `as-is` changes no score of an aligned clip
-            run.plan = replace(run.plan, jobs=tuple(map(uncorrected, run.plan.jobs)))
-        if not self.has_new_scores:
-            run.keep_origin()
-        run.write()
-        return Scored(list(run.scores()), run.fingerprint())
+        def has_score(clip: str) -> bool:
+            records = (self.known(clip, metric).latest(is_whole=True) for metric in self.jobs[clip].measures)
+            return any(record and record.status == "ok" for record in records)
+
+        whole = ((clip, output.path) for clip, output in self.outputs.items() if output.frames is None)
+        return {clip: path for clip, path in whole if path and has_score(clip)}
+
+    @property
+    def made_by(self) -> str:
+        """Two hashes: of the method, and of how its outputs are aligned."""
+        dataset = self.prepared.original
+        peers = sorted(row.method.identity_on(dataset) for row in self.peers)
+        return f"{self.method.identity_on(dataset)} {runs.hash_of_values(peers=peers, align=self.request.align)[:16]}"
 
 
-def table_rows(methods: Sequence[Method], prepared: PreparedDataset, request: BenchRequest) -> list[BenchRow]:
-    """Return a row for each method that applies to a dataset."""
-    by_name = {clip.name: clip for clip in prepared.clips}
-    rows = [BenchRow(method, prepared, request, by_name) for method in methods if method.applies_to(prepared.original)]
-    if request.allowed.common:
-        for row in rows:
-            row.peers = [other for other in rows if other is not row]
+def table_rows(
+    methods: Sequence[Method], prepared: PreparedDataset, request: BenchRequest, store: ResultStore | None = None
+) -> list[BenchRow]:
+    """Return a row for each method that applies to a dataset, with its stored outputs."""
+    clips = {clip.name: clip for clip in prepared.clips}
+    applicable = (method for method in methods if method.applies_to(prepared.original))
+    rows = [BenchRow(method, prepared, request, clips, store or ResultStore(prepared.work)) for method in applicable]
+    for row in rows:
+        row.peers = [other for other in rows if other is not row] if request.allowed.common else ()
+        row.load_outputs()
     return rows
-
-
-def survey(rows: Sequence[BenchRow], inference_of: Callable[[BenchRow, BenchClip], Inference]) -> Iterator[Item]:
-    """Load the cached scores after `BenchRow.load_outputs`, and yield an item for each clip. Nothing is written."""
-    pairs = [(row, name) for row in rows for name in row.clips]
-    missing = {(row, name): row.load_scores(name) for row, name in pairs}
-    for row, name in pairs:
-        output = row.outputs.get(name)
-        if output and output.is_deleted and any(missing[other, name] for other in (row, *row.peers)):
-            row.sampled.setdefault(name, row.outputs.pop(name))  # its time still counts for an estimate
-    for row, name in pairs:
-        clip = row.clips[name]
-        output = row.outputs.get(name)
-        is_known = all(name in other.outputs for other in (row, *row.peers))
-        yield Item(
-            dataset=row.prepared.dataset,
-            method=row.method.name,
-            clip=name,
-            size=clip.size,
-            frames=range(clip.size.frames),
-            has_gt=clip.gt is not None,
-            inference=None if output else inference_of(row, clip),
-            metrics=missing[row, name] if is_known else row.load_scores(name),
-            lacks_previews=output is None or not previews.are_current(clip, row.method.name, output.path),
-        )

@@ -4,16 +4,19 @@ import heapq
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple, TypeAlias
 
 from oasis.benchmark.planning.plan import FILE_SECONDS, JOB_SECONDS, Item, frame_area
-from oasis.benchmark.planning.planner import Planner
-from oasis.benchmark.planning.rows import BenchRow
+from oasis.benchmark.planning.planner import Planner, needs_input
+from oasis.benchmark.planning.rows import BenchRow, Wanted
+from oasis.results.aggregate import FrameDraw
 from oasis.score import sampled_metrics
 from oasis.score.metrics import costs
 from oasis.score.sampled_metrics import frames_read, unit_of
 from oasis.score.sampling import clip_order
+from oasis.score.sampling_error import ClipSample, sampling_error, smallest_sample
 
 FIRST_SIZE = 2
 """The fewest frames per clip that show how much frames differ."""
@@ -21,6 +24,12 @@ MAX_SIZE = 4096
 """The scores of a clip must fit into one field of a CSV file."""
 MIN_WHOLE_CLIPS = 8
 """Without a budget, what needs whole clips gets the sample's share of the clips, but at least so many."""
+REFINEMENT = 8
+"""A cell narrows its error bound only before cells whose first bound costs this many times as much."""
+INPUT_SECONDS = 0.15
+"""Seconds to generate the LQ input of a 1280x720 frame."""
+Draws: TypeAlias = Mapping[tuple[str, str], FrameDraw | str | None]
+"""The sample of a row by clip and metric. None is the whole clip, and a text says why a clip is not in it."""
 
 
 class SampleStep(NamedTuple):
@@ -44,20 +53,48 @@ class SampleCell:
         """Whether all steps are scored."""
         return self.done == len(self.steps)
 
-    def numbers(self, step: SampleStep) -> Sequence[int]:
-        """Return the clip's whole sample after a step."""
-        frames = self.row.clips[step.clip].size.frames
-        return sampled_metrics.draw(self.metric, frames, step.size, self.row.request.seed, step.clip)
+    @cached_property
+    def goal(self) -> int:
+        """The number of steps after which the sample is large enough for an error bound."""
+        clips, frames = smallest_sample(self.metric, len(self.row.clips))
+        sizes = {}
+        for count, step in enumerate(self.steps, start=1):
+            sizes[step.clip] = step.size
+            if len(sizes) >= clips and sum(sizes.values()) >= frames:
+                return count
+        return len(self.steps)
 
-    def missing(self, step: SampleStep) -> list[int]:
+    def draw(self, step: SampleStep) -> FrameDraw | None:
+        """Return the clip's whole sample after a step."""
+        return self.row.draw(step.clip, self.metric, step.size)
+
+    def wanted(self, step: SampleStep) -> Wanted:
+        """Return all that is scored for a step."""
+        draw = self.draw(step)
+        return {self.metric: draw and [*draw.frames, *draw.blank]}
+
+    def missing(self, step: SampleStep) -> Wanted:
         """Return what is still to be scored for a step."""
-        known = self.row.frame_scores.known(step.clip, self.metric)
-        return [] if known.failure else [number for number in self.numbers(step) if number not in known.values]
+        return self.row.missing(step.clip, self.wanted(step))
 
     def advance(self) -> None:
-        """Move past the steps that are scored."""
-        while not self.is_finished and not self.missing(self.steps[self.done]):
-            self.done += 1
+        """Count the steps that are scored. They get fewer if an output was replaced."""
+        self.done = next((index for index, step in enumerate(self.steps) if self.missing(step)), len(self.steps))
+
+    @property
+    def draws(self) -> dict[str, FrameDraw | None]:
+        """The sample so far, by clip, in the order in which the clips were drawn."""
+        latest = {step.clip: step for step in self.steps[: self.done]}
+        return {clip: self.draw(step) for clip, step in latest.items()}
+
+    @property
+    def lacks_bound(self) -> bool:
+        """Whether it has a value, but none with an error bound."""
+        values = [self.row.known(clip, self.metric).clip_value(draw) for clip, draw in self.draws.items()]
+        if not values or any(value.status == "failed" for value in values):
+            return False
+        clips = [ClipSample(value.sample, value.population) for value in values]
+        return sampling_error(clips, len(self.row.clips), self.metric).error is None
 
 
 def cells_of(row: BenchRow, size: int | None, skipped_metrics: Collection[str]) -> Iterator[SampleCell]:
@@ -69,8 +106,9 @@ def cells_of(row: BenchRow, size: int | None, skipped_metrics: Collection[str]) 
     between = [] if is_fixed else [start * 2**times for start in (4, 6) for times in range(largest.bit_length())]
     sizes = sorted({min(step_size, largest) for step_size in (FIRST_SIZE, *between, largest)})
     whole_clips = max(MIN_WHOLE_CLIPS, math.ceil(len(order) ** 2 * largest / row.prepared.frames))
-    for metric in dict.fromkeys(map(sampled_metrics.sampled_name, row.scores.plan.measures)):
-        clips = [clip for clip in order if metric in row.frame_scores.metrics(clip) and metric not in skipped]
+    for metric in dict.fromkeys(map(sampled_metrics.sampled_name, row.scoring.plan.measures)):
+        applicable = (clip for clip in order if metric in map(sampled_metrics.sampled_name, row.jobs[clip].measures))
+        clips = [] if metric in skipped else list(applicable)
         if is_fixed and (row.method.needs_whole_clips or unit_of(metric) == "clip"):
             clips = clips[:whole_clips]
         yield SampleCell(row, metric, [SampleStep(clip, step_size) for step_size in sizes for clip in clips])
@@ -105,8 +143,9 @@ class SampleRound:
 
     planner: Planner
     scoring_pace: float
-    samples: dict[tuple[BenchRow, str], dict[str, list[int]]] = field(default_factory=dict)
+    samples: dict[tuple[BenchRow, str], Wanted] = field(default_factory=dict)
     seconds: float = 0.0
+    _goals: dict[SampleCell, tuple[float, int]] = field(default_factory=dict)
 
     def fill(
         self, cells: Sequence[SampleCell], seconds: float, admits: Callable[[SampleCell, SampleStep, float], bool]
@@ -135,61 +174,52 @@ class SampleRound:
         """Add a step."""
         self.seconds += self.cost(cell, step)
         if missing := cell.missing(step):
-            self.samples.setdefault((cell.row, step.clip), {})[cell.metric] = missing
+            self.samples[cell.row, step.clip] = {**self.samples.get((cell.row, step.clip), {}), **missing}
 
     def cost(self, cell: SampleCell, step: SampleStep) -> float:
         """Return the seconds that a step would add. The metrics of a row share its inference."""
         before = self.samples.get((cell.row, step.clip), {})
-        after = {**before, cell.metric: missing} if (missing := cell.missing(step)) else before
+        after = {**before, **cell.missing(step)}
         stored = cell.row.stored_frames(step.clip)
         return self._seconds(cell.row, step.clip, after, stored) - self._seconds(cell.row, step.clip, before, stored)
 
     def _price(self, cell: SampleCell, index: int) -> float:
-        """Return a step's time per unit of variance that it removes, which for n scores of cost c is c * n**2."""
-        step = cell.steps[index]
-        numbers = cell.numbers(step)
-        scores = step.size * min(index + 1, len(cell.row.clips))
-        return self._seconds(cell.row, step.clip, {cell.metric: numbers}, ()) / step.size * scores**2
+        """Return the rank of a step, so that cheap cells get an error bound before a costly cell starts.
 
-    def _seconds(self, row: BenchRow, name: str, sample: Mapping[str, Sequence[int]], stored: Collection[int]) -> float:
+        Up to a cell's `goal`, that is the time of the goal. Beyond it, it is the time per unit of variance that the
+        step removes, which grows with the square of the sample.
+        """
+        if cell not in self._goals:
+            last = {step.clip: step for step in cell.steps[: cell.goal]}.values()
+            seconds = sum(self._seconds(cell.row, step.clip, cell.wanted(step), ()) for step in last)
+            self._goals[cell] = seconds, sum(step.size for step in last)
+        seconds, frames = self._goals[cell]
+        growth = cell.steps[index].size * min(index + 1, len(cell.row.clips)) / frames
+        return seconds if index < cell.goal else seconds * REFINEMENT * growth**2
+
+    def _seconds(self, row: BenchRow, name: str, sample: Wanted, stored: Collection[int]) -> float:
         if not sample:
             return 0.0
         size = row.clips[name].size
         frames = frames_read(sample, size.frames)
         scoring = JOB_SECONDS + len(frames) * frame_area(size) * FILE_SECONDS
         for metric, numbers in sample.items():
-            count = size.frames if unit_of(metric) == "clip" else len(numbers)
+            count = size.frames if numbers is None else len(numbers)
             scoring += costs.seconds(metric, count, size.height * size.scale, size.width * size.scale)
         computed = row.method.frames_computed(set(frames).difference(stored), size.frames)
         inference = self.planner.overheads.get(row.method, 0.0) + computed * self.planner.frame_seconds(
             row.method, size
         )
+        if row.prepared.original.recipe and name not in row.prepared.generated:
+            generated = size.frames if needs_input(row, row.clips[name], sample) else computed
+            inference += generated * frame_area(size) * INPUT_SECONDS
         return self.scoring_pace * scoring + (inference if computed else 0.0)
 
     def items(self) -> list[Item]:
         """Return the items of its plan: row by row, so that each network is loaded once, and the safest first."""
         by_row = defaultdict[BenchRow, list[Item]](list)
         for (row, clip), sample in self.samples.items():
-            by_row[row].append(self._item(row, clip, sample))
+            by_row[row].append(self.planner.item(row, clip, sample, is_sample=True))
         speeds = {row: self.planner.seconds_per_frame(row.method) for row in by_row}
         rows = sorted(by_row, key=lambda row: (speeds[row] is None, speeds[row] or 0.0))
         return [item for row in rows for item in by_row[row]]
-
-    def _item(self, row: BenchRow, name: str, sample: Mapping[str, Sequence[int]]) -> Item:
-        clip = row.clips[name]
-        frames = frames_read(sample, clip.size.frames)
-        computed = row.method.frames_computed(set(frames).difference(row.stored_frames(name)), clip.size.frames)
-        if len(frames) == clip.size.frames and (output := row.readable_output(name)) and output.stored:
-            computed = max(computed, 1)  # even if all frames are there, they are not yet the whole clip's output
-        return Item(
-            dataset=row.prepared.dataset,
-            method=row.method.name,
-            clip=name,
-            size=clip.size,
-            frames=frames,
-            has_gt=clip.gt is not None,
-            inference=replace(self.planner.inference(row, clip), frames=computed) if computed else None,
-            metrics=tuple(metric for metric in sample if unit_of(metric) == "clip"),
-            sample={metric: numbers for metric, numbers in sample.items() if unit_of(metric) != "clip"},
-            lacks_previews=row.previewed_frames.get(name) in frames,
-        )

@@ -1,7 +1,7 @@
 """Score the outputs of the methods of a benchmark, with the code behind `oasis score`."""
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -12,11 +12,15 @@ from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest
 from oasis.files import tables
 from oasis.report.board.columns import dataset_metrics
-from oasis.score import registry, workload
+from oasis.results.records import ScoreRecord
+from oasis.score import registry, undefined_frames, workload
 from oasis.score.align.policy import parse_policy
 from oasis.score.clip import ClipScores, find_region
 from oasis.score.metrics import feature_cache
-from oasis.score.request import ClipJob, KnownClip, Plan, Region, plan_known_clips
+from oasis.score.metrics.meter import NO_USABLE_PAIR
+from oasis.score.pairing import PairedFrames
+from oasis.score.request import ClipJob, FrameSample, KnownClip, Plan, Region, plan_known_clips
+from oasis.score.sampled_metrics import frames_read, unit_of
 
 
 class CheckedScores(NamedTuple):
@@ -57,6 +61,52 @@ def uncorrected(job: ClipJob) -> ClipJob:
     """Return a job that accepts a shift or a colour change, and scores it as it is."""
     allowed = parse_policy(job.policy)
     return job if allowed.unregistered else replace(job, policy=str(replace(allowed, as_is=True)))
+
+
+def sampled_job(
+    job: ClipJob, sample: Mapping[str, Sequence[int]], length: int, stored: Sequence[int] | None, is_checked: bool
+) -> ClipJob:
+    """Restrict a job to a sample of a clip of `length` frames, of which the output has those in `stored`, or all."""
+    positions = {number: index for index, number in enumerate(frames_read(sample, length))}
+    masks = (tuple(number in positions for number in frames) for frames in (stored or range(length), range(length)))
+    scored = {name: [positions[number] + _lag(name) for number in numbers] for name, numbers in sample.items()}
+    lq = job.lq if job.reference is None or reads_input(sample) else None
+    return replace(job, lq=lq, sample=FrameSample(PairedFrames(*masks), scored, checks_alignment=not is_checked))
+
+
+def reads_input(metrics: Iterable[str]) -> bool:
+    """Return whether any metric compares with the LQ input."""
+    return any(registry.find(name).needs == "input" for name in metrics)
+
+
+def records_of(
+    outcome: CheckedScores, wanted: Mapping[str, Sequence[int] | None], length: int
+) -> Iterator[tuple[str, ScoreRecord]]:
+    """Yield each metric of a job with its record, in which frames have their numbers in the clip."""
+    frames = frames_read({name: numbers or () for name, numbers in wanted.items()}, length)
+    for name, result in outcome.scores.values.items():
+        drawn = wanted[name]
+        numbers = (frames[position] if drawn else position for position in result.numbers)
+        values = {number - _lag(name): value for number, value in zip(numbers, result.series, strict=True)}
+        is_undefined = undefined_frames.count(result.reason) or NO_USABLE_PAIR in result.reason
+        status = "ok" if drawn and is_undefined and name in result.reason else result.status
+        scored = list(drawn or values) if status == "ok" else []
+        record = ScoreRecord(
+            is_whole=drawn is None,
+            status=status,
+            value=result.value if status == "ok" and drawn is None else None,
+            frames=scored,
+            values=list(map(values.get, scored)),
+            reason=result.reason,
+            misalignment=outcome.mismatch,
+            facts=vars(outcome.scores.facts),
+        )
+        yield name, record
+
+
+def _lag(metric: str) -> int:
+    """Return 1 for pairs, which records number by their first frame and a meter by their second."""
+    return int(unit_of(metric) == "pair")
 
 
 def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScores:

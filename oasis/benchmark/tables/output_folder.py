@@ -1,20 +1,21 @@
 """The output folder of a benchmark: scores, method cards and frames as `oasis report` reads them, and the tables.
 
-Methods from several runs accumulate as long as they were scored on the same clips. Scores that a run would replace, or
-that belong to other clips, are moved to replaced-N, and the user is told.
+These files are an export of the store, and they join by name. So a name stands for one identity at a time: when it
+gets another, all that was exported under it moves to replaced-N, and the user is told. So do scores of other clips.
 """
 
 import itertools
 import shutil
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import yaml
 
-from oasis import files
+from oasis import files, runs
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.request import Log
 from oasis.benchmark.result import BenchResult
@@ -23,23 +24,38 @@ from oasis.files import tables
 from oasis.report.board import rows
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.datasets import ESTIMATES, PROVISIONAL
+from oasis.report.board.site import SLICE
 from oasis.report.leaderboard import write_leaderboard
 from oasis.report.reported_rows import ReportedRow
+from oasis.results import legacy
+from oasis.score.sampled_metrics import sampled_name
 
 TABLES = ("table.tex", "table.md", "table.csv")
 """The files with the paper-style table of the latest run."""
+LABELS = ".identities"
+
+
+class _ScoreFile(NamedTuple):
+    kind: type[tables.Score]
+    scores: Sequence[tables.Score]
+    fingerprint: dict[str, Any]
+    stated: Conditions
+
+    @property
+    def material(self) -> str:
+        return self.stated.material.partition(" ")[0]  # earlier versions added the seed
 
 
 @dataclass
 class ResultsFolder:
     """The output folder `out`.
 
-    `written` holds the score files of this run; `order` and `reported` are as in `BenchResult`.
+    `written` holds the score files of this run with its metrics; `order` and `reported` are as in `BenchResult`.
     """
 
     out: Path
     log: Log
-    written: set[Path] = field(default_factory=set)
+    written: dict[Path, set[str]] = field(default_factory=dict)
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
 
@@ -51,92 +67,160 @@ class ResultsFolder:
         """Return the folder of the preview images of a dataset's scores or estimates."""
         return self.out / "frames" / (dataset + ESTIMATES if kind is tables.Estimate else dataset)
 
-    def has(self, method: str, dataset: str, content: str, made_by: str) -> bool:
-        """Return whether the folder has scores of this version of the method on exactly these clips."""
-        stated = self._conditions(dataset).get(self.scores_path(method, dataset))
-        return stated is not None and (stated.material, stated.made_by) == (content, made_by)
+    @cached_property
+    def _labels(self) -> dict[str, Any]:
+        """The identity of each name, and the card that was generated for it."""
+        return runs.Store(self.out / "results").get(LABELS) or {}
 
-    def _conditions(self, dataset: str, kind: type[tables.Score] = tables.Score) -> dict[Path, Conditions]:
-        conditions = {}
-        pattern = self.scores_path("*", dataset, kind)
-        for path in sorted(pattern.parent.glob(pattern.name)):
-            fingerprint = tables.read_texts(path, kind)[0]
-            if fingerprint.get("dataset") == dataset:
-                conditions[path] = Conditions.of_fingerprint(fingerprint, path)
-        return conditions
+    def label(self, name: str, **fields: Any) -> None:
+        """Record what a name stands for."""
+        if (label := self._labels.get(name, {}) | fields) != self._labels.get(name):
+            self._labels[name] = label
+            runs.Store(self.out / "results").put(LABELS, self._labels)
+
+    def claim(self, method: Method, aligns: Collection[str]) -> None:
+        """Give a name to a method, and set aside what another version exported. `aligns` may prove legacy scores."""
+        name = method.name
+        if (identity := self._labels.get(name, {}).get("identity")) == method.identity:
+            return
+        exported = {
+            path: file
+            for path, file in self._files.items()
+            if file.fingerprint["method"] == name and file.stated.made_by
+        }
+        stale = [path for path, file in exported.items() if identity or not _is_proved(file, method, aligns)]
+        if stale:
+            images = [path for end in ("", SLICE) for path in self.out.glob(f"frames/*/*/{name}{end}.png")]
+            whose = "another version" if identity else "a version that cannot be identified"
+            self._set_aside([*stale, *images], f"scores of {name} from {whose}")
+        for row_type, device in itertools.product((tables.Cost, tables.Timing), ("cpu", "cuda")):
+            if stale or not exported:
+                self.put_rows([], {}, row_type, device, [name])
+        self.label(name, identity=method.identity)
+
+    @cached_property
+    def _files(self) -> dict[Path, _ScoreFile]:
+        found = {}
+        for kind in (tables.Score, tables.Estimate):
+            for path in sorted(self.scores_path("", "", kind).parent.glob("[!.]*.csv")):
+                scores, fingerprint = tables.read_rows(path, kind)
+                found[path] = _ScoreFile(kind, scores, fingerprint, Conditions.of_fingerprint(fingerprint, path))
+        return found
+
+    def _files_of(self, dataset: str, kind: type[tables.Score]) -> dict[Path, _ScoreFile]:
+        return {
+            path: file
+            for path, file in self._files.items()
+            if (file.fingerprint.get("dataset"), file.kind) == (dataset, kind)
+        }
 
     def put_scores(self, scored: Scored, conditions: Conditions, kind: type[tables.Score] = tables.Score) -> bool:
         """Write the scores or estimates of a method on a dataset, and return whether the file changed."""
         method, dataset = scored.fingerprint["method"], scored.fingerprint["dataset"]
         path = self.scores_path(method, dataset, kind)
-        stated = self._conditions(dataset, kind)
-        other_clips = [file for file, stored in stated.items() if stored.material not in ("", conditions.material)]
-        if other_clips:
+        self._set_aside_outdated(method, dataset, conditions, kind)
+        metrics = self.written[path] = {score.measure for score in scored.rows}
+        new = _ScoreFile(kind, scored.rows, conditions.added_to(scored.fingerprint), conditions)
+        if old := self._files.get(path):
+            others = [score for score in old.scores if score.measure not in metrics]
+            is_sample = kind is tables.Estimate and old.stated.made_by == conditions.made_by
+            if is_sample and old.stated.part == conditions.part:
+                new = new._replace(scores=[*new.scores, *others])
+            elif _values(others if is_sample else old.scores) - _values(new.scores):
+                self._set_aside([path], f"other scores of {method} on {dataset}")
+        return self._write(path, new)
+
+    def _set_aside_outdated(self, method: str, dataset: str, now: Conditions, kind: type[tables.Score]) -> None:
+        """Set aside the rows of a table that have other clips, and the method's scores of other output files."""
+        table = self._files_of(dataset, kind)
+        if other_clips := [path for path, file in table.items() if file.material not in ("", now.material)]:
             frames = self.frames_folder(dataset, kind)
             self._set_aside([*other_clips, frames], f"scores of different clips or frames of {dataset}")
-        elif path in stated and stated[path].made_by != conditions.made_by:
-            what = f"scores of {method} on {dataset} from a different version or with different metrics"
-            self._set_aside([path], what)
-        elif path in stated and _has_other_protocol(path, stated[path], scored, conditions):
-            self._set_aside([path], f"scores of {method} on {dataset} by another protocol than {conditions.protocol}")
+        for path in (self.scores_path(method, dataset, either) for either in (tables.Score, tables.Estimate)):
+            identity, *is_recorded = self._files[path].stated.made_by.split(" ") if path in self._files else [""]
+            if is_recorded and not now.made_by.startswith(identity):
+                self._set_aside([path], f"scores of {method} on {dataset} from other outputs")
+
+    def _write(self, path: Path, file: _ScoreFile) -> bool:
         before = path.read_bytes() if path.exists() else None
         path.parent.mkdir(parents=True, exist_ok=True)
-        tables.write_rows(path, kind, scored.rows, conditions.added_to(scored.fingerprint))
-        self.written.add(path)
+        tables.write_rows(path, file.kind, file.scores, file.fingerprint)
+        self._files[path] = file
         return path.read_bytes() != before
 
     @cached_property
     def _replaced(self) -> Path:
-        return files.first_unused_path(self.out)
+        """The folder for replaced scores. It gets the cards, FLOPs and times that belong to them."""
+        folder = files.first_unused_path(self.out)
+        for name in ("methods", "results/costs", "results/timings"):
+            if (self.out / name).is_dir():
+                shutil.copytree(self.out / name, folder / name)
+        return folder
 
     def _set_aside(self, paths: Collection[Path], what: str) -> None:
         files.set_aside(self.out, paths, self._replaced)
+        for path in paths:
+            self._files.pop(path, None)
         self.log(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_estimates(self, dataset: str, methods: Collection[str], content: str) -> None:
-        """Remove the estimates of what now has exact scores. They stay cached in the work folder."""
-        stated = self._conditions(dataset, tables.Estimate)
+        """Remove the estimates of what now has exact scores. They stay in the store."""
         for method in methods:
             path = self.scores_path(method, dataset, tables.Estimate)
-            if path in stated and stated[path].material.startswith(content):
-                del stated[path]
-                path.unlink()
-                self.written.discard(path)
-        if not stated:
+            self.written.pop(path, None)
+            if (file := self._files.get(path)) and file.material == content:
+                exact = set(map(sampled_name, self.written.get(self.scores_path(method, dataset), ())))
+                if others := [score for score in file.scores if score.measure not in exact]:
+                    self._write(path, file._replace(scores=others))
+                else:
+                    del self._files[path]
+                    path.unlink()
+        if not self._files_of(dataset, tables.Estimate):
             shutil.rmtree(self.frames_folder(dataset, tables.Estimate), ignore_errors=True)
         self.drop_provisional(dataset)
 
     def drop_provisional(self, dataset: str) -> None:
         """Remove the table of the first frames that an interrupted run of an earlier version has left."""
-        for path in self._conditions(dataset + PROVISIONAL):
+        for path in self._files_of(dataset + PROVISIONAL, tables.Score):
+            del self._files[path]
             path.unlink()
-            self.written.discard(path)
         shutil.rmtree(self.frames_folder(dataset + PROVISIONAL), ignore_errors=True)
 
+    @cached_property
+    def _cards(self) -> dict[str, MethodCard]:
+        (self.out / "methods").mkdir(parents=True, exist_ok=True)
+        return load_method_cards(self.out / "methods")
+
     def put_card(self, card: MethodCard) -> None:
-        """Write a method card. In an existing card, which the user may have edited, only `parameters` is updated."""
+        """Write a method card. In an existing card, only the fields that the user has not edited are updated."""
         path = self.out / "methods" / f"{card.name}.yaml"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        present = load_method_cards(path.parent).get(card.name)
-        if present is not None:
-            if card.parameters in (None, present.parameters) or not path.exists():
-                return
-            card = replace(present, parameters=card.parameters)
-        files.write_text(path, yaml.safe_dump(asdict(card), sort_keys=False, allow_unicode=True, width=128))
+        present = self._cards.get(card.name)
+        label = self._labels.get(card.name, {})
+        fields = asdict(present or card)
+        fields |= {key: getattr(card, key) for key, value in label.get("card", {}).items() if fields[key] == value}
+        if card.parameters is not None:
+            fields["parameters"] = card.parameters
+        if present is None or (fields != asdict(present) and path.exists()):
+            files.write_text(path, yaml.safe_dump(fields, sort_keys=False, allow_unicode=True, width=128))
+            self._cards[card.name] = MethodCard(**fields)
+        if label:
+            self.label(card.name, card=asdict(card))
 
     def put_rows(
         self, new: Sequence[Any], metadata: dict[str, Any], row_type: type[Any], device: str, subjects: Collection[str]
     ) -> None:
         """Merge timings or FLOPs with those of earlier runs.
 
-        Earlier rows are dropped if they belong to `subjects`, or were measured on another machine or clip.
+        Earlier rows are dropped if they belong to `subjects`, and set aside if they are from another machine or clip.
         """
         path = self._path_of_kind(row_type, device)
         old_rows, before = tables.read_rows(path, row_type) if path.exists() else ([], {})
         fingerprint = dict(metadata if new else before)
         measured = {*subjects, *(row.subject for row in new)}
-        if any(before.get(name) != fingerprint.get(name) for name in ("processor", "threads", "size")):
-            measured |= {row.subject for row in old_rows}
+        others = {row.subject for row in old_rows} - measured
+        if others and any(before.get(name) != fingerprint.get(name) for name in ("processor", "threads", "size")):
+            self._set_aside([path], f"{row_type.KIND} from another machine or clip")
+            measured |= others
         remaining = [row for row in old_rows if row.subject not in measured]
         if "busy" in fingerprint:
             fingerprint["busy"] = sorted({*metadata.get("busy", ()), *set(before.get("busy", ())) - measured})
@@ -160,26 +244,34 @@ class ResultsFolder:
         folder.mkdir(parents=True, exist_ok=True)
         return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
-    def publish(self, problems: Collection[str], *, all_metrics: bool) -> BenchResult:
-        """Write the leaderboard of all rows and the tables of this run, and return the latter."""
+    def publish(self, problems: Collection[str], *, all_metrics: bool, timed: Collection[str] = ()) -> BenchResult:
+        """Write the leaderboard of all rows and the tables of this run, which `timed` some names; return those."""
         results = self.out / "results"
         every_row = rows.load(results, self.out / "methods")
         write_leaderboard(every_row, self.out, self.out / "frames")
         # The tables keep a dataset's estimates until all its methods have exact scores.
         shown = {path.name: path for path in sorted(self.written, key=lambda path: path.parent.name != "measured")}
-        run_rows = every_row.of_files([rows.path_in_report(path, results) for path in shown.values()])
+        run_rows = every_row.of_run(
+            {rows.path_in_report(path, results): self.written[path] for path in shown.values()}, timed
+        )
         result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported)
         for name in TABLES:
             result.save(self.out / name)
         return result
 
 
-def _has_other_protocol(path: Path, stored: Conditions, scored: Scored, conditions: Conditions) -> bool:
-    """Compare protocols or, for a file of a version that recorded none, the pixels that were scored."""
-    if stored.protocol or not conditions.protocol:
-        return stored.protocol != conditions.protocol
-    before = {row.output_sha256 for row in tables.read_rows(path, tables.Score)[0] if row.status == "ok"}
-    return not before <= {row.output_sha256 for row in scored.rows}
+def _values(scores: Sequence[tables.Score]) -> set[tuple[str, str, float]]:
+    return {(score.clip, score.measure, score.value) for score in scores if score.value is not None}
+
+
+def _is_proved(file: _ScoreFile, method: Method, aligns: Collection[str]) -> bool:
+    """Return whether the scores of an unlabelled name are those of a method. Finished outputs have no costs to mix."""
+    if not method.gets_input:
+        return file.stated.seconds is None
+    if file.stated.made_by.startswith(method.identity):
+        return True
+    hashes = {legacy.made_by(method.legacy_identity, file.scores, align) for align in aligns}
+    return file.stated.made_by in hashes and file.stated.protocol == str(method.protocol)
 
 
 def _weights_of_fidelity(path: Path) -> str | None:

@@ -18,6 +18,7 @@ from oasis.report.board.datasets import dataset_name
 from oasis.report.board.rows import Rows
 from oasis.report.html import file_name
 from oasis.report.reported_rows import read_reported
+from oasis.results.file_hashes import hash_if_readable
 
 FOLDER = "figures"
 PLOT_SIZE = (3.3, 2.7)
@@ -79,7 +80,7 @@ class Paper:
         paths = []
         for prepared in self.datasets:
             name = file_name(prepared.dataset)
-            regions: Sequence[FigureRegion | None] = self.regions[prepared.dataset] or [None]
+            regions: Sequence[FigureRegion | None] = self.regions[prepared.dataset] or (None,)
             for number, region in enumerate(regions, start=1):
                 path = result.out / FOLDER / f"qualitative-{name}{f'-{number}' if number > 1 else ''}.pdf"
                 with charts.errors_as_warnings(path.name):
@@ -107,7 +108,7 @@ class Paper:
                 comparisons[clip.name] = FigureClip(
                     name=clip.name, size=clip.size, lq=clip.lq, gt=clip.gt, outputs=titled
                 )
-                identities.append([[method.title, method.identity_on(prepared.original)] for method in methods])
+                identities.append([[title, hash_if_readable(output)] for title, output in titled.items()])
         if not comparisons:
             self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
             return []

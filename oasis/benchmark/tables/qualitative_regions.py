@@ -13,7 +13,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.errors import UserError
-from oasis.report.qualitative import Box, Panel, as_pdf, draw_comparison
+from oasis.report.qualitative import CropBox, Panel, as_pdf, draw_comparison
 
 SEARCHED_FRAMES = 64
 """Frames of a dataset that are searched for the largest difference, shared among its clips; at least 2 of each."""
@@ -27,7 +27,7 @@ class FigureRegion(NamedTuple):
 
     clip: str
     frame: int | None = None
-    box: Box | None = None
+    box: CropBox | None = None
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -35,7 +35,7 @@ class FigureRegion(NamedTuple):
         match = re.fullmatch(r"(.+?):(\d+)(?::(\d+),(\d+),(\d+)x(\d+))?", text)
         if match is None:
             return cls(text)
-        return cls(match[1], int(match[2]), Box(*map(int, match.groups()[2:])) if match[3] else None)
+        return cls(match[1], int(match[2]), CropBox(*map(int, match.groups()[2:])) if match[3] else None)
 
     def __str__(self) -> str:
         box = self.box and "{},{},{}x{}".format(*self.box)
@@ -104,7 +104,7 @@ def complete_region(comparisons: Sequence[FigureClip], region: FigureRegion | No
     return max(candidates, key=lambda pair: pair[0])[1]
 
 
-def _largest_box(values: np.ndarray) -> tuple[float, Box]:
+def _largest_box(values: np.ndarray) -> tuple[float, CropBox]:
     """Return the largest mean of a square about an eighth as high as the frame, and that square."""
     height, width = values.shape
     step = min(_STEP, height, width)
@@ -115,4 +115,4 @@ def _largest_box(values: np.ndarray) -> tuple[float, Box]:
     inner = cells[margin : cells.shape[0] - margin, margin : cells.shape[1] - margin]
     means = sliding_window_view(inner, (side, side)).mean(axis=(2, 3))
     top, left = (int(index) + margin for index in np.unravel_index(means.argmax(), means.shape))
-    return float(means.max()), Box(left * step, top * step, side * step, side * step)
+    return float(means.max()), CropBox(left * step, top * step, side * step, side * step)

@@ -1,22 +1,29 @@
-"""Turn finished rows into score files, method cards and preview images, with every caveat of their numbers."""
+"""Export the stored results of a row as a score file and previews, with every warning about its numbers."""
 
-import shutil
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from statistics import fmean
+from typing import Any
 
 from oasis.benchmark.costs.method_profiling import MethodCosts
+from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.benchmark.planning import previews
 from oasis.benchmark.planning.rows import BenchRow
-from oasis.benchmark.planning.scores import Scored, with_reasons
+from oasis.benchmark.planning.sample_plan import Draws
+from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
 from oasis.benchmark.tables.output_folder import ResultsFolder
-from oasis.files.tables import Estimate
+from oasis.files.tables import Estimate, Score
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.estimates import NOT_SAMPLED
-from oasis.score import bit_depth
-from oasis.score.sampled_metrics import sampled_name
+from oasis.results.aggregate import ClipValue, FrameDraw
+from oasis.results.identity import list_names
+from oasis.results.records import ScoreRecord
+from oasis.score import bit_depth, registry, undefined_frames
+from oasis.score.clip import ClipFacts, ClipScores
+from oasis.score.sampled_metrics import sampled_name, unit_of
 
 
 @dataclass
@@ -25,7 +32,7 @@ class Tabulation:
 
     Attributes:
         results: The output folder.
-        costs: What counting and timing found, by method.
+        costs: What counting and timing found, by the identity of the method.
         skipped_metrics: Why each metric without weights is skipped.
         problems: The messages about failed scores, by dataset and method.
     """
@@ -36,75 +43,31 @@ class Tabulation:
     problems: dict[str, list[str]] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
 
-    def add(self, row: BenchRow) -> bool:
-        """Write a finished row, and return whether its score file changed."""
-        scored, conditions = self._explained(row, row.scored())
-        self._report_gaps(row, scored)
-        has_changed = self.results.put_scores(scored, conditions)
-        for name in row.scored_outputs():
-            folder = self.results.frames_folder(row.prepared.dataset) / name
-            previews.copy_previews(row.clips[name], row.method.name, folder)
-        return has_changed
-
-    def add_estimates(self, row: BenchRow, scored: Scored) -> None:
-        """Write the estimates of a row."""
-        scored, conditions = self._explained(row, scored)
-        if row.request.asks_for_estimates:  # otherwise the exact scores will tell
-            self._report_gaps(row, scored)
-        part = ", ".join(filter(None, (conditions.part, f"estimated from a sample (seed {row.request.seed})")))
-        material = f"{conditions.material} seed {row.request.seed}"
-        self.results.put_scores(scored, replace(conditions, part=part, material=material), Estimate)
-        for name, frame in row.previewed_frames.items():
-            folder = self.results.frames_folder(row.prepared.dataset, Estimate) / name
-            if (source := previews.frame_folder(row.clips[name], row.method, frame)).is_dir():
-                shutil.copytree(source, folder, dirs_exist_ok=True)
-
-    def _explained(self, row: BenchRow, scored: Scored) -> tuple[Scored, Conditions]:
-        """Write the method's card, and return the scores with all reasons, and their conditions."""
+    def add(self, row: BenchRow, draws: Draws | None = None) -> bool:
+        """Write the estimates of a row from `draws`, or else its exact scores. Return whether its file changed."""
+        whole = {(clip, metric): None for clip, job in row.jobs.items() for metric in job.measures}
+        export = _RowExport(row, draws or whole, Estimate if draws else Score)
         errors = {clip: output.error for clip, output in row.outputs.items()}
         skipped = {sampled_name(name): reason for name, reason in self.skipped_metrics.items()}
-        scored = with_reasons(scored, errors, {**skipped, **self.skipped_metrics})
-        costs = self.costs.get(row.method.name, MethodCosts())
+        scored = with_reasons(export.scored(), errors, {**skipped, **self.skipped_metrics})
+        costs = self.costs.get(row.method.identity, MethodCosts())
+        if draws is None or row.request.asks_for_estimates:  # otherwise the exact scores will tell
+            self._report(export, scored)
         card = row.method.card()
         self.results.put_card(card if costs.parameters is None else replace(card, parameters=costs.parameters))
-        return scored, self._conditions(row, scored, costs)
+        has_changed = self.results.put_scores(scored, export.conditions(scored, costs), export.kind)
+        folder = self.results.frames_folder(row.prepared.dataset, export.kind)
+        shown = row.previewed_frames if draws else dict.fromkeys(row.scored_outputs())
+        for name, output in row.outputs.items():
+            row.method.link_output(row.clips[name], output)
+            if name in shown:
+                previews.ClipPreviews(row.clips[name], output, shown[name]).copy(row.method.name, folder / name)
+        return has_changed
 
-    def _conditions(self, row: BenchRow, scored: Scored, costs: MethodCosts) -> Conditions:
-        prepared = row.prepared
-        dataset = prepared.original
-        elapsed = _total_time(row)
-        return Conditions(
-            part=prepared.part,
-            caveats=(
-                *filter(None, [describe_protocol(dataset.card, row.scores.plan.measures)]),
-                *prepared.caveats(),
-                *row.method.caveats(dataset),
-                *costs.caveats(row.method.title, dataset.name),
-                *self._warn_of_drift(row),
-                *bit_depth.describe(scored.rows, scored.fingerprint),
-            ),
-            protocol=str(row.method.protocol or ""),
-            seconds=float(f"{elapsed.seconds / prepared.frames:.4g}") if elapsed else None,
-            busy=elapsed is not None and elapsed.busy,
-            hardware=" and ".join(sorted({output.hardware for output in row.made_outputs().values()} - {""})),
-            computed=_computed_share(row),
-            flops=costs.flops_by_dataset.get(dataset.name),
-            material=prepared.content,
-            made_by=row.made_by,
-        )
-
-    def _warn_of_drift(self, row: BenchRow) -> Iterator[str]:
-        """Warn of the clips on which a method's output drifts, and yield a caveat for the table."""
-        starts = [(clip, row.outputs[clip].drift) for clip in row.clips if clip in row.outputs]
-        if clips := ", ".join(f"{clip} (from frame {frame})" for clip, frame in starts if frame is not None):
-            caveat = f"The output of {row.method.title} drifts from its input on {clips}"
-            self._log_once(f"warning: {caveat}. It is scored as it is; `oasis upscale` would restart its state.")
-            yield caveat
-
-    def _report_gaps(self, row: BenchRow, scored: Scored) -> None:
-        """Print why scores are missing. The failures of full clips replace those of the sample."""
+    def _report(self, export: "_RowExport", scored: Scored) -> None:
+        """Print warnings, and why scores are missing. The failures of full clips replace those of the sample."""
         failed = dict.fromkeys((score.clip, score.reason) for score in scored.rows if score.status == "failed")
-        where = f"{row.prepared.original.name}, {row.method.name}"
+        where = f"{export.row.prepared.original.name}, {export.row.method.name}"
         self.problems[where] = [f"FAILED {where}, {clip}: {reason}" for clip, reason in failed]
         unavailable = [
             f"{score.measure} is not scored: {score.reason}"
@@ -112,29 +75,154 @@ class Tabulation:
             if score.status == "unavailable" and score.reason not in self.skipped_metrics.values()
             if not score.reason.startswith(NOT_SAMPLED)
         ]
-        for line in (*self.problems[where], *unavailable):
-            self._log_once(line)
-
-    def _log_once(self, line: str) -> None:
-        if line not in self._logged:
-            self._logged.add(line)
-            self.results.log(line)
-
-
-def _computed_share(row: BenchRow) -> float | None:
-    """Return the share of all input pixels that key frames left to the network, or None without key frames."""
-    outputs = row.made_outputs()
-    shares = [output.computed for output in outputs.values() if output.computed is not None]
-    pixels = [row.pixels(clip, output) for clip, output in outputs.items()]
-    return round(fmean(shares, pixels), 4) if shares and len(shares) == len(pixels) else None
+        misaligned = [
+            f"{export.row.method.title} on {clip}: {finding}; it is scored without correction"
+            for clip, finding in export.misalignments.items()
+        ]
+        for line in (*self.problems[where], *unavailable, *misaligned, *map("warning: {}".format, export.warnings())):
+            if line not in self._logged:
+                self._logged.add(line)
+                self.results.log(line)
 
 
-def _total_time(row: BenchRow) -> Elapsed | None:
-    """Return the time for all clips, scaled up from the outputs that were made; None if that of any is unknown."""
-    outputs = row.made_outputs()
-    durations = [output.elapsed for output in outputs.values() if output.elapsed]
-    if not durations or len(durations) < len(outputs):
-        return None
-    factor = sum(map(row.pixels, row.clips)) / sum(map(row.pixels, outputs, outputs.values()))
-    seconds = sum(duration.seconds for duration in durations)
-    return Elapsed(factor * seconds, factor * sum(duration.other_cpu_seconds for duration in durations))
+class _RowExport:
+    """The scores or the estimates of a row."""
+
+    def __init__(self, row: BenchRow, draws: Draws, kind: type[Score]) -> None:
+        self.row = row
+        self.draws = draws
+        self.kind = kind
+        self.records = defaultdict[str, list[ScoreRecord]](list)
+        for (clip, metric), draw in draws.items():
+            records = [] if isinstance(draw, str) else row.known(clip, metric).records
+            self.records[clip] += [record for record in records if record.facts["frames"] and (draw or record.is_whole)]
+        self.outputs = {clip: row.outputs[clip] for clip in row.clips if self.records[clip]}
+        self.facts = {clip: ClipFacts(**self.records[clip][-1].facts) for clip in self.outputs}
+        findings = ((clip, record.misalignment) for clip in self.outputs for record in self.records[clip])
+        self.misalignments = {clip: finding for clip, finding in findings if finding}
+        self.copies = list(filter(self._is_copy_of_gt, self.outputs))
+
+    def _is_copy_of_gt(self, clip: str) -> bool:
+        facts = (record.facts for record in self.records[clip])
+        is_equal = all(fact["output_sha256"] == fact["reference_sha256"] for fact in facts)
+        return is_equal and len(self.row.blank_frames(clip)) < self.row.clips[clip].size.frames
+
+    def _is_supplied_as_output(self, clip: str) -> bool:
+        """Return whether the user supplied the file, other than by naming the ground truth itself as a method."""
+        method, dataset = self.row.method, self.row.prepared.original
+        return isinstance(method, OutputsMethod) and method.paths[dataset.name][clip] != dataset.gt_paths.get(clip)
+
+    def scored(self) -> Scored:
+        """Return the rows of the score file, with its fingerprint."""
+        rows = [self._score(clip, metric, draw) for (clip, metric), draw in self.draws.items()]
+        self.row.scoring.results = {clip: ClipScores(facts=facts) for clip, facts in self.facts.items()}
+        fingerprint = self.row.scoring.fingerprint()
+        for clip in self.outputs:
+            fingerprint["environment"] |= self.records[clip][-1].origin
+        if self.kind is Estimate:
+            versions = {score.measure: score.version for score in rows}
+            fingerprint |= {"lq_sha256": {}, "compared": {}, "seed": self.row.request.seed, "measures": versions}
+        return Scored(rows, fingerprint)
+
+    def _score(self, clip: str, metric: str, draw: FrameDraw | str | None) -> Score:
+        value = (
+            ClipValue(status="unavailable", reason=draw) if isinstance(draw, str) else self._value(clip, metric, draw)
+        )
+        is_sample = self.kind is Estimate
+        facts = ClipFacts() if is_sample else self.facts.get(clip, ClipFacts())
+        sample: dict[str, Any] = {"population": value.population, "sample": Estimate.format_sample(value.sample)}
+        job = self.row.jobs[clip]
+        return self.kind(
+            method=self.row.method.name,
+            dataset=self.row.prepared.dataset,
+            clip=clip,
+            measure=metric,
+            version=registry.find(metric).version,
+            status=value.status,
+            value=value.value,
+            frames=0 if is_sample and draw is None else value.count,
+            align=(uncorrected(job) if self.misalignments else job).policy,  # `as-is` changes no aligned clip
+            output_sha256=facts.output_sha256,
+            reference_sha256=facts.reference_sha256,
+            reason=" ".join(value.reason.split()),
+            **(sample if is_sample else {}),
+        )
+
+    def _value(self, clip: str, metric: str, draw: FrameDraw | None) -> ClipValue:
+        if clip in self.copies and self._is_supplied_as_output(clip) and registry.find(metric).needs_gt:
+            return ClipValue(status="failed", reason="this file is a copy of the ground truth, and not an output")
+        known = self.row.known(clip, metric)
+        value = known.clip_value(draw)
+        if draw is None or known.failure:
+            return value
+        undefined = undefined_frames.describe(metric, dict.fromkeys(value.undefined, "in the sample"), len(draw.frames))
+        rounding = [note for note in bit_depth.NOTES if any(note in record.reason for record in known.records)]
+        reason = "; ".join(filter(None, (undefined, value.reason, *rounding)))
+        is_skipped = unit_of(metric) == "pair" and not value.sample  # the protocol skips pairs, as at cuts
+        return replace(value, reason=reason, status="unavailable" if is_skipped else value.status)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what casts doubt on the outputs that were scored."""
+        records = {clip: output.record for clip, output in self.outputs.items()}
+        lengths = {clip: facts.frames for clip, facts in self.facts.items() if self.kind is Score}
+        drifts = {clip: record.drift for clip, record in records.items() if record.drift is not None}
+        findings = {
+            "drifts from its input on": [f"{clip} (from frame {frame})" for clip, frame in drifts.items()],
+            "equals the ground truth on": self.copies,
+            "lacks frames of": [clip for clip, length in lengths.items() if length < self.row.clips[clip].size.frames],
+            "may mix two versions, because these files changed during the run:": sorted(
+                {name for record in records.values() for name in record.edited}
+            ),
+        }
+        for finding, names in findings.items():
+            if names:
+                yield f"The output of {self.row.method.title} {finding} {list_names(names)}"
+
+    def conditions(self, scored: Scored, costs: MethodCosts) -> Conditions:
+        """Return what must accompany the scores."""
+        row, method, prepared = self.row, self.row.method, self.row.prepared
+        dataset = prepared.original
+        sample = f"estimated from a sample (seed {row.request.seed})" if self.kind is Estimate else ""
+        times = [output.elapsed for output in self.outputs.values() if output.elapsed]
+        computed = self._mean([output.record.computed for output in self.outputs.values()])
+        return Conditions(
+            part=", ".join(filter(None, (prepared.part, sample))),
+            warnings=(
+                *self.warnings(),
+                *method.warnings(dataset),
+                *prepared.warnings(),
+                *bit_depth.describe(scored.rows, scored.fingerprint),
+            ),
+            caveats=(
+                *method.caveats(dataset),
+                *prepared.caveats(),
+                *costs.caveats(method.title, dataset.name),
+                *filter(None, [describe_protocol(dataset.card, row.scoring.plan.measures)]),
+            ),
+            protocol=str(method.protocol or ""),
+            seconds=self._seconds_per_frame(),
+            busy=bool(times) and Elapsed(*map(sum, zip(*times, strict=True))).busy,
+            hardware=" and ".join(sorted({output.record.hardware for output in self.outputs.values()} - {""})),
+            computed=computed and round(computed, 4),
+            flops=costs.flops_by_dataset.get(dataset.name),
+            material=prepared.content,
+            made_by=row.made_by,
+        )
+
+    def _seconds_per_frame(self) -> float | None:
+        """Return the time for a frame of the dataset's mean size. A sample leaves out a model's start-up."""
+        rates: list[float | None] = []
+        for clip, output in self.outputs.items():
+            size = self.row.clips[clip].size
+            seconds = output.elapsed.seconds / size.frames if output.elapsed else None
+            if output.record.frame_seconds is not None and (self.kind is Estimate or output.frames):
+                seconds = output.record.frame_seconds
+            rates.append(seconds and seconds / (size.height * size.width))
+        rate = self._mean(rates)
+        return rate and float(f"{rate * sum(map(self.row.pixels, self.row.clips)) / self.row.prepared.frames:.4g}")
+
+    def _mean(self, values: Sequence[float | None]) -> float | None:
+        """Return the mean of a value of each output, weighted by their pixels; None if any is unknown."""
+        known = [value for value in values if value is not None]
+        pixels = [self.row.pixels(clip, output) for clip, output in self.outputs.items()]
+        return fmean(known, pixels) if known and len(known) == len(pixels) else None

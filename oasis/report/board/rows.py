@@ -6,7 +6,7 @@ ranked or compared: those whose metric version, ground truth, input, frame count
 marked. Infinite values (identical frames) are ranked without a confidence interval.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from functools import cached_property
 from pathlib import Path
@@ -63,7 +63,16 @@ class Rows:
 
     def of_files(self, names: Collection[str]) -> "Rows":
         """Return the rows with only the scores of these files."""
-        chosen = self.scores["file"].isin(names)
+        return self._of_scores(self.scores["file"].isin(names))
+
+    def of_run(self, metrics: Mapping[str, Collection[str]], timed: Collection[str]) -> "Rows":
+        """Return the rows with only some `metrics` of each score file, and the timings of some subjects."""
+        pairs = zip(self.scores["file"], self.scores["measure"], strict=True)
+        rows = self._of_scores(pd.Series([metric in metrics.get(file, ()) for file, metric in pairs], dtype=bool))
+        is_timed = rows.timings["subject"].isin(timed)
+        return rows if is_timed.all() else replace(rows, timings=rows.timings[is_timed])
+
+    def _of_scores(self, chosen: "pd.Series[bool]") -> "Rows":
         if chosen.all():
             return self  # with all that is cached
         scores = self.scores[chosen].reset_index(drop=True)

@@ -1,21 +1,25 @@
-"""Find the output of each clip in a folder, under the names and in the layouts that published scripts use."""
+"""Find the output of each clip in a folder, under the names and in the layouts that published scripts use.
+
+This is the one matcher of `oasis score` and `oasis bench`. Where a file may be something else, it raises an error.
+"""
 
 import contextlib
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from unicodedata import normalize
 
 from oasis import video
-from oasis.benchmark.datasets.discovery import is_lossy
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.video import folders
 
-_BY_RULE, _WHOLE_NAME, _PATH_COMPONENT, _WITHIN_NAME, _UNNAMED = range(5)
+_BY_RULE, _BY_NAME, _UNNAMED = range(3)
 _FORMAT_WORD = re.compile(r"(frame|image|img|png|video|mp4|preview|out|output|result)s?")
 _MACROBLOCK = 16
+LOSSLESS = ("ffv1", "ffvhuff", "huffyuv", "png", "bmp", "tiff", "rawvideo", "utvideo")
+_GT_WORDS = {"gt", "groundtruth", "truth"}
 
 
 def find_outputs(folder: Path, above: tuple[Path, ...] = ()) -> Iterator[Path]:
@@ -43,14 +47,16 @@ def match_outputs(
         others: More clips, whose outputs may be there but are not wanted.
 
     Raises:
-        UserError: If a clip has several outputs, or an output fits several clips.
+        UserError: If a clip has several outputs, an output fits several clips, or the outputs seem to be from
+            several runs.
     """
-    known = {normalize("NFC", name): name for name in (*others, *names)}
+    known = {normalize("NFC", name).replace("/", "-"): name for name in (*others, *names)}
     ranks = defaultdict[str, dict[Path, int]](dict)
     for path in paths:
         rank, matches = _clips_of(folder, path, known.keys(), rules)
         for name in matches:
-            ranks[known[name]][path] = rank
+            if rank == _BY_RULE or _GT_WORDS.isdisjoint(_version(folder, path, known[name])):
+                ranks[known[name]][path] = rank
     chosen: dict[Path, str] = {}
     for name in filter(ranks.__contains__, names):
         path = _choose(folder, name, ranks[name])
@@ -59,13 +65,40 @@ def match_outputs(
                 f"{path} is ambiguous: it may be the output of {chosen[path]} or of {name}; say how outputs are named, "
                 "as in --names '{clip}_x4'"
             )
+    _check_one_run(folder, {path: name for path, name in chosen.items() if ranks[name][path] != _BY_RULE})
     return {name: path for path, name in chosen.items()}
+
+
+def _check_one_run(folder: Path, chosen: Mapping[Path, str]) -> None:
+    """Reject outputs that are named differently, apart from counters, times and sizes in their own names."""
+    examples = {}
+    for path, name in chosen.items():
+        numbers = {word for word in _words(path.name) if re.fullmatch(r"\d+([xt]\d+)?", word)}
+        examples[_version(folder, path, name) - numbers] = path.relative_to(folder).as_posix()
+    if len(examples) > 1:
+        raise UserError(
+            f"{folder} is ambiguous: {' and '.join(list(examples.values())[:6])} may come from different methods; pass "
+            "the folder of one, or give --names for each way in which its outputs are named, as in '{clip}_x4'"
+        )
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"[^\W_]+", normalize("NFC", text).lower())
+
+
+def _version(folder: Path, path: Path, name: str) -> frozenset[str]:
+    """Return the words of a path that name neither the clip nor a file format."""
+    words = Counter(_words(_name_in(folder, path))) - Counter(2 * _words(name))  # as in CLIP/CLIP.mp4
+    return frozenset(word for word in words if not _FORMAT_WORD.fullmatch(word))
 
 
 def match_only_output(folder: Path, paths: Collection[Path], name: str, rules: Sequence[str]) -> dict[str, Path]:
     """Like `match_outputs`, where all candidates belong to one clip, whatever they are called."""
     by_rule = {path: _BY_RULE for path in paths if _clips_of(folder, path, [name], rules)[0] == _BY_RULE}
-    return {name: _choose(folder, name, by_rule or dict.fromkeys(paths, _UNNAMED))} if paths else {}
+    ranks = by_rule or {
+        path: _UNNAMED for path in paths if path == folder or _GT_WORDS.isdisjoint(_version(folder, path, name))
+    }
+    return {name: _choose(folder, name, ranks)} if ranks else {}
 
 
 def _name_in(folder: Path, path: Path) -> str:
@@ -73,21 +106,19 @@ def _name_in(folder: Path, path: Path) -> str:
 
 
 def _clips_of(folder: Path, path: Path, names: Collection[str], rules: Sequence[str]) -> tuple[int, list[str]]:
-    """Return how closely a path names clips, and which ones."""
+    """Return how a path names clips, and which ones."""
     name = _name_in(folder, path)
     parts = name.split("/")
     spans = ["/".join(parts[start:end]) for end in range(len(parts), 0, -1) for start in range(end)]
     relative = path.relative_to(folder).as_posix()
     for span in (relative, path.name, *spans):
         (renamed,) = clips.rename_clips({span: path}, rules)
-        if renamed in names and (renamed != span or (span == relative and "{clip}" in rules)):
-            return _BY_RULE, [renamed]
-    if name.replace("/", "-") in names:
-        return _WHOLE_NAME, [name.replace("/", "-")]
+        if renamed.replace("/", "-") in names and (renamed != span or (span == name and "{clip}" in rules)):
+            return _BY_RULE, [renamed.replace("/", "-")]
     if exact := [span.replace("/", "-") for span in spans if span.replace("/", "-") in names]:
-        return _PATH_COMPONENT, exact[:1]
+        return _BY_NAME, exact[:1]
     inside = [clip for clip in names if _contains(name, clip)]
-    return _WITHIN_NAME, [clip for clip in inside if sum(_contains(other, clip) for other in inside) == 1]
+    return _BY_NAME, [clip for clip in inside if sum(_contains(other, clip) for other in inside) == 1]
 
 
 def _replace_name(text: str, name: str, replacement: str) -> str:
@@ -100,18 +131,10 @@ def _contains(text: str, name: str) -> bool:
 
 
 def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
-    """Return the output that names a clip most closely, in the best of the formats in which it was written."""
-
-    def version(path: Path) -> frozenset[str]:
-        text = _name_in(folder, path.parent if path.parent in ranks else path)
-        words = re.findall(r"[^\W_]+", _replace_name(text, name, " ").lower())
-        return frozenset(word for word in words if not _FORMAT_WORD.fullmatch(word))
-
+    """Return the only output of a clip, in the best of the formats in which it was written."""
     best = min(ranks.values())
     paths = [path for path, rank in ranks.items() if rank == best]
-    versions = set(map(version, paths))
-    if best != _BY_RULE:
-        paths = [path for path in ranks if version(path) in versions]
+    versions = {_version(folder, path.parent if path.parent in ranks else path, name) for path in paths}
     if len(paths) > 1 and (len(versions) == 1 or best == _UNNAMED):
         with contextlib.suppress(OSError, ValueError):  # an unreadable file leaves the choice to the user
             paths = _without_previews(paths)
@@ -136,3 +159,8 @@ def _without_previews(paths: Sequence[Path]) -> list[Path]:
     first = infos[best[0]]
     is_whole = all(info.frames <= first.frames and info.width < first.width + _MACROBLOCK for info in infos.values())
     return best if is_whole else paths
+
+
+def is_lossy(decoder: str) -> bool:
+    """Return whether a decoder, as named by `video.Info`, belongs to a lossy format."""
+    return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))

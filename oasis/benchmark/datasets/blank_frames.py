@@ -1,0 +1,30 @@
+"""Find the blank frames of a clip. Their scores are extreme, so a sample must not leave them to chance."""
+
+import contextlib
+import itertools
+from pathlib import Path
+
+from oasis import video
+from oasis.video import folders
+
+MAX_DEVIATION = 2.0
+"""The largest standard deviation of a blank frame, in 8-bit levels."""
+
+
+def find_blank_frames(path: Path) -> list[int]:
+    """Return the numbers of the frames that have one colour, apart from noise.
+
+    Blank images make the smallest files, so a folder is searched by size, until a larger file is not blank.
+    """
+    with contextlib.suppress(OSError, ValueError):  # scoring reports an unreadable clip
+        images = folders.images_of_clip(path)
+        sizes = [image.stat().st_size for image in images]
+        if len(set(sizes)) < 2:
+            return [number for number, is_blank in enumerate(_are_blank(path)) if is_blank]
+        by_size = sorted(range(len(sizes)), key=sizes.__getitem__)
+        return sorted(itertools.takewhile(lambda number: all(_are_blank(images[number])), by_size))
+    return []
+
+
+def _are_blank(path: Path) -> list[bool]:
+    return [frame[::7, ::7].std(axis=(0, 1)).max() <= MAX_DEVIATION for frame in video.frame_arrays(path)]

@@ -1,0 +1,178 @@
+"""Methods that are models, which the benchmark runs by their protocol."""
+
+import os
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import asdict, replace
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from oasis import runs
+from oasis.benchmark.datasets.discovery import Dataset, InputSize
+from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.methods import inference, isolation
+from oasis.benchmark.methods.base import Log, Method, MethodOutput
+from oasis.benchmark.methods.inference import StoredFrames, Written
+from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
+from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
+from oasis.model.loading import select_routing
+from oasis.networks.loader import LoadedModel
+from oasis.results.identity import Identity
+from oasis.results.store import ResultStore
+from oasis.routing import RoutingTable
+from oasis.runs.code_hashes import hash_folders
+from oasis.runs.timing.machine import processor_name
+from oasis.stack.chunking import chunks
+from oasis.stack.selection import frames_up_to_last_group
+from oasis.upscale.memory import requirements
+
+T = TypeVar("T")
+
+
+class ModelMethod(Method):
+    """A model that the benchmark runs by its protocol. Subclasses differ in where and how they load it."""
+
+    summary: ModelSummary
+
+    def __init__(
+        self, name: str, title: str, device: str, overrides: Overrides, results: ResultStore | None = None
+    ) -> None:
+        super().__init__(name, title)
+        self.device = device
+        self.overrides = overrides
+        self.results = results
+
+    @cached_property
+    def routing(self) -> RoutingTable | None:
+        """The routing with which it runs."""
+        return select_routing("", self.overrides.routing) if self.overrides.routing else None
+
+    @cached_property
+    def version(self) -> Identity:
+        """Its weights, configuration, code, routing and protocol."""
+        parts = {
+            "the weights": self.summary.weights_sha256,
+            **self.summary.parts,
+            "the routing": self._routing_key,
+            "the protocol": str(asdict(self.protocol)),
+            "the device": self.device.partition(":")[0],
+        }
+        return Identity(parts)
+
+    @property
+    def _routing_key(self) -> str:
+        if (table := self.routing) is None:
+            return ""
+        patterns = [pattern.to_json() for pattern in table.pattern_by_head.values()]
+        return runs.hash_of_values(patterns=patterns, of=table.weights_sha256, code=hash_folders("model/attention"))
+
+    def _summarise(self, source: str, inspect: Callable[[], ModelSummary]) -> ModelSummary:
+        settings = [self.title, self.device, self.overrides.dtype, self.overrides.tile, self._routing_key]
+        return cached_summary(self.results, ["model", source, *settings], inspect)
+
+    @property
+    def legacy_identity(self) -> str | None:
+        """The hash of earlier versions, which took no routing."""
+        return None if self.overrides.routing else self.summary.legacy_identity
+
+    def edited_files(self) -> list[str]:
+        """Return the files that have changed since it was first loaded."""
+        return [os.path.basename(path) for path in self.summary.changed_paths() if not os.path.isdir(path)]
+
+    @property
+    def protocol(self) -> InferenceProtocol:
+        """How the model runs."""
+        return self.summary.protocol
+
+    @abstractmethod
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Return `function(model, *arguments)`. `context` starts the error message if the model's process dies."""
+
+    def write_output(self, clip: BenchClip) -> Written:
+        """Upscale a clip, apart from the frames that a sample has computed. The time excludes loading."""
+        return self._write(clip, None, self.cached_output(clip))
+
+    def output(self, clip: BenchClip, log: Log) -> MethodOutput:
+        """Return the output of a whole clip."""
+        return self.sampled_output(clip, range(clip.size.frames), log)
+
+    def sampled_output(self, clip: BenchClip, frames: Sequence[int], log: Log) -> MethodOutput:
+        """Add the frames to those that are cached, or upscale the whole clip if they need all of it."""
+        earlier = self.cached_output(clip)
+        if earlier and not earlier.is_deleted and (earlier.frames is None or set(frames) <= set(earlier.frames)):
+            return earlier
+        is_whole = self.frames_computed(frames, clip.size.frames) == clip.size.frames
+        return self.store_output(clip, self._write(clip, None if is_whole else frames, earlier))
+
+    def _write(self, clip: BenchClip, frames: Sequence[int] | None, earlier: MethodOutput | None) -> Written:
+        stored = None
+        if earlier and earlier.path and earlier.frames and not earlier.is_deleted:
+            shares = dict(zip(earlier.frames, earlier.record.shares, strict=True))
+            stored = StoredFrames(earlier.path, shares, len(shares) * (earlier.record.frame_seconds or 0.0))
+        arguments = (self.protocol, clip, clip.scratch_path(self.name, ".mkv"), self.title, frames, stored)
+        written = self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
+        extends = [*earlier.record.extends, earlier.record.sha256] if earlier and (stored or frames) else []
+        return written._replace(record=replace(written.record, extends=extends))
+
+    @cached_property
+    def needs_whole_clips(self) -> bool:
+        """Whether it has a state, sees whole clips, or draws noise."""
+        if not (self.summary.gives_single_frames or self.protocol.tiling):
+            return True
+        probe = partial(self.call, f"{self.title} cannot be loaded", inference.can_skip_frames, self.protocol)
+        return not (self.results.cached(["can skip frames", self.identity], probe) if self.results else probe())
+
+    def frames_computed(self, frames: Collection[int], length: int) -> int:
+        """Count the frames themselves, or what they need of their chunks in a clip without cuts."""
+        if len(frames) == length or self.needs_whole_clips:
+            return super().frames_computed(frames, length)
+        tiling = self.protocol.tiling
+        if tiling is None or (self.summary.gives_single_frames and not self.summary.has_key_frames):
+            return len(frames)
+        planned = chunks(((number in frames, False) for number in range(length)), tiling)
+        if self.summary.gives_single_frames:
+            return sum(frames_up_to_last_group(chunk.final_frames) for chunk in planned)
+        return sum(chunk.final_count for chunk in planned if any(chunk.frames))
+
+    def requirements(self, sizes: set[InputSize]) -> dict[InputSize, tuple[int, int]]:
+        """Return the estimated bytes of memory and of temporary files for clips of each size."""
+        estimates = self.call(f"{self.title} cannot be loaded", _requirements, self.protocol, sizes)
+        isolation.release()  # the trace may have left meta tensors in the model's global caches
+        return estimates
+
+    def warnings(self, dataset: Dataset) -> list[str]:
+        """Return the loader's warnings, without their advice."""
+        lines = (line for line in self.summary.assumed if line.startswith("warning: "))
+        return [line.removeprefix("warning: ").partition("; ")[0] for line in lines]
+
+    def describe_routing(self) -> list[str]:
+        """Return a sentence on its routing, if it has one."""
+        if self.routing is None:
+            return []
+        given = self.overrides.routing
+        origin = f"the routing {Path(*Path(given).parts[-2:])}" if isinstance(given, str | Path) else "a routing"
+        patterns = self.routing.pattern_by_head.values()
+        heads = f"{sum(pattern.kind != 'global' for pattern in patterns)} of {len(patterns)} heads are local"
+        return [f"{self.title} runs with {origin if given else 'the routing that it was trained with'} ({heads})"]
+
+    def caveats(self, dataset: Dataset) -> list[str]:
+        """Return its routing, what the protocol omits of a reduced model, and any downscaling."""
+        notes = self.describe_routing()
+        if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
+            notes.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
+        if self.summary.has_graphs:
+            precision = f", in a mix of int8 and {self.protocol.dtype}" if self.summary.has_int8_layers else ""
+            notes.append(f"{self.title} runs in OpenVINO{precision}")
+        return notes
+
+    @property
+    def hardware(self) -> str:
+        """The CPU or GPU behind its device."""
+        return processor_name(self.device)
+
+
+def _requirements(
+    loaded: LoadedModel, protocol: InferenceProtocol, sizes: set[InputSize]
+) -> dict[InputSize, tuple[int, int]]:
+    return {size: requirements(loaded.model, protocol.tiling, *size[:3]) for size in sizes}

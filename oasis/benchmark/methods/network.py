@@ -1,0 +1,118 @@
+"""Networks that OASIS loads without user code, as benchmark methods."""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any, TypeVar
+
+import torch
+
+from oasis import files, runs
+from oasis.benchmark.datasets.discovery import Dataset
+from oasis.benchmark.methods import dependencies, isolation
+from oasis.benchmark.methods.model import ModelMethod
+from oasis.benchmark.methods.model_summary import ModelSummary
+from oasis.benchmark.methods.network_choices import NetworkChoice
+from oasis.benchmark.methods.protocol import DEFAULTS, Overrides
+from oasis.data.cards.methods import MethodCard
+from oasis.model.loading import NO_ROUTING, select_routing
+from oasis.networks.loader import LoadedModel, kind_of
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX
+from oasis.networks.published import dove
+from oasis.results.store import ResultStore
+from oasis.routing import RoutingTable
+from oasis.runs import limits
+
+T = TypeVar("T")
+_resident: dict[str, LoadedModel] = {}
+"""The network that this process used last. Only one is kept, so that memory does not grow with the methods."""
+
+
+def release_models() -> None:
+    """Free the models that this process holds between clips."""
+    isolation.release()
+    if _resident:
+        _resident.clear()
+        limits.release_memory()
+    if torch.cuda.is_initialized():
+        torch.cuda.empty_cache()
+
+
+class NetworkMethod(ModelMethod):
+    """A network that OASIS loads without user code."""
+
+    def __init__(
+        self, choice: NetworkChoice, device: str, overrides: Overrides = DEFAULTS, results: ResultStore | None = None
+    ) -> None:
+        overrides = replace(overrides, routing=choice.routing or overrides.routing)
+        super().__init__(choice.name, choice.title, device, overrides, results)
+        self.choice = choice
+
+    @cached_property
+    def routing(self) -> RoutingTable | None:
+        """The routing that was chosen, or the one that it was trained with. A head profile may still owe it."""
+        is_pending = isinstance(self.choice.routing, Path) and not self.choice.routing.exists()
+        return None if is_pending else select_routing(self.choice.model, self.overrides.routing)
+
+    @property
+    def loaded(self) -> LoadedModel:
+        """The network."""
+        if self.run not in _resident:
+            release_models()
+            choice = replace(self.choice, routing=self.routing or NO_ROUTING)
+            _resident[self.run] = choice.load(self.device, self.overrides.dtype)
+        return _resident[self.run]
+
+    @cached_property
+    def summary(self) -> ModelSummary:  # type: ignore[override]
+        """What is known about the network. Its weights may have to be downloaded before this is read."""
+        return self._summarise(self.choice.model, self._inspect)
+
+    def _inspect(self) -> ModelSummary:
+        loaded = self.loaded
+        summary = ModelSummary.of(loaded, self.overrides)
+        path = Path(self.choice.model.removeprefix(DIFFUSERS_PREFIX))
+        is_folder = self.choice.is_path and path.is_dir()
+        recipe = files.sha256(path / "reduced.json") if kind_of(self.choice.model) == "reduced" else ""
+        legacy = runs.hash_of_values(name=summary.name, weights=summary.weights_sha256, routing=recipe)
+        return replace(
+            summary,
+            card=self.choice.card(loaded),
+            parts={**summary.parts, "the configuration": str(getattr(loaded.model, "config", summary.name))},
+            legacy_identity=None if is_folder and not recipe else legacy,
+        ).with_files(self._files(path), path if is_folder else path.parent)
+
+    def _files(self, path: Path) -> list[Path]:
+        """Return the files that loading reads, and a folder to which more could be added."""
+        if not self.choice.is_path:
+            return []
+        if self.choice.ours:
+            return [path / "config.json", *path.glob("model*.safetensors*")]
+        if not path.is_dir():  # ONNX and ncnn keep weights beside the graph
+            return [path, *filter(Path.exists, (path.with_suffix(".bin"), Path(f"{path}.data"), Path(f"{path}_data")))]
+        prompt = [path.absolute().parent / dove.PROMPT] if kind_of(self.choice.model) == "diffusers" else []
+        return [path, *prompt, *dependencies.files_below(path, dependencies.SOURCES)]
+
+    def release(self) -> None:
+        """Free the network."""
+        release_models()
+
+    def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function with the network, in this process."""
+        return function(self.loaded, *arguments)
+
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
+        """Load a file or folder now, so that one that does not fit is rejected before any work."""
+        if self.choice.is_path and self.choice.routing is None:
+            yield from self.skip_other_scales(self.summary.scale, sets, may_downscale=True)
+            yield from self.summary.assumed
+
+    def card(self) -> MethodCard:
+        """Return the method card."""
+        assert self.summary.card is not None
+        return replace(self.summary.card, name=self.name, title=self.title)
+
+    def input_files(self) -> list[Path]:
+        """Return its file or folder."""
+        return [Path(self.choice.model.removeprefix(DIFFUSERS_PREFIX))] if self.choice.is_path else []

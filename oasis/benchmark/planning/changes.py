@@ -1,0 +1,40 @@
+"""Say what has changed since a name was last run, and so why something is computed again."""
+
+from collections.abc import Iterator
+
+from oasis.benchmark.methods.outputs import OutputsMethod
+from oasis.benchmark.planning.rows import BenchRow
+from oasis.files.records import flatten_record
+from oasis.results.file_hashes import hash_if_readable
+from oasis.results.identity import list_names
+from oasis.score import provenance
+
+
+def describe_changes(row: BenchRow) -> Iterator[str]:
+    """Yield a line on the changes to a row's method, and one on those to its data and metrics. Both are noted."""
+    method, dataset = row.method, row.prepared.dataset
+    earlier = row.store.recall(["method", method.name])
+    row.store.note(["method", method.name], method.version.parts)
+    if earlier and (changes := method.version.changes_since(earlier)):
+        effect = "the stored results of this version are reused" if row.outputs else "it runs again"
+        yield f"{method.title}: {list_names(changes)} changed, so {effect}"
+    supplied = method.paths[dataset] if isinstance(method, OutputsMethod) else {}
+    outputs: dict[str, object] = {str(path): hash_if_readable(path) for path in supplied.values()}
+    for label, parts in ((dataset, _scoring_parts(row)), (f"{method.title} on {dataset}", outputs)):
+        earlier = row.store.recall(["inputs", label]) or {}
+        row.store.note(["inputs", label], earlier | parts)
+        if changes := [name for name, value in parts.items() if earlier.get(name, value) != value]:
+            yield f"{label}: {list_names(changes)} changed, so the results that depend on that are replaced"
+
+
+def _scoring_parts(row: BenchRow) -> dict[str, object]:
+    dataset, scoring = row.prepared.original, row.scoring
+    return {
+        "--limit": row.request.frames,
+        "--align": row.request.align,
+        **{f"the ground truth of {name}": dataset.hashes[path] for name, path in dataset.gt_paths.items()},
+        **{f"the input of {name}": dataset.hashes[path] for name, path in dataset.inputs.items()},
+        **{f"the code of {name}": provenance.hash_of_code(name) for name in scoring.plan.measures},
+        **{f"the weights {name}": digest for name, digest in scoring.protocol["weights"].items()},
+        **{name.removeprefix("packages."): value for name, value in flatten_record(scoring.machine).items()},
+    }

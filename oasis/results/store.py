@@ -1,0 +1,100 @@
+"""The store of results. It only appends, and each record is a file, so several machines can share it."""
+
+import contextlib
+import secrets
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, TypeVar
+
+from oasis import runs
+from oasis.results import file_hashes
+from oasis.results.records import NoteRecord, ResultRecord
+
+Record = TypeVar("Record", bound=ResultRecord)
+FOLDER = ".oasis-results"
+VERSIONS = ".versions"
+"""The subfolder that has the files behind the links in a folder of outputs."""
+
+
+@dataclass
+class ResultStore:
+    """The results in a work folder. Notes wait in memory until it is `opened`, so that planning writes nothing."""
+
+    work: Path
+    _is_open: bool = False
+    _waiting: dict[str, Any] = field(default_factory=dict)
+
+    def find(self, kind: type[Record], key: str) -> list[Record]:
+        """Return the records under a key, the oldest first. Damaged ones are left out."""
+        folder = self._folder(kind, key)
+        stored = (runs.Store(folder).get(path.stem) for path in sorted(folder.glob("[0-9]*.json")))
+        return [kind(**fields) for fields in stored if fields]
+
+    def add(self, key: str, record: ResultRecord) -> None:
+        """Append a record. Records are numbered, because the clocks of machines differ."""
+        folder = self._folder(type(record), key)
+        number = len(list(folder.glob("[0-9]*.json")))
+        runs.Store(folder).put(f"{number:06d}-{secrets.token_hex(4)}", vars(record))
+
+    def _folder(self, kind: type[ResultRecord], key: str) -> Path:
+        return self.work / FOLDER / kind.KIND / key[:2] / key[2:32]
+
+    def recall(self, topic: object) -> Any:
+        """Return the latest note on a topic, which is any JSON value, or None."""
+        key = runs.hash_of_values(topic=topic)
+        notes = self.find(NoteRecord, key)
+        return self._waiting.get(key, notes[-1].value if notes else None)
+
+    def note(self, topic: object, value: Any) -> None:
+        """Add a note, unless it is the latest."""
+        if value != self.recall(topic):
+            self._waiting[runs.hash_of_values(topic=topic)] = value
+            self._write_notes()
+
+    def cached(self, topic: object, compute: Callable[[], Any]) -> Any:
+        """Return the note on a topic, and compute it first if there is none."""
+        if (value := self.recall(topic)) is None:
+            self.note(topic, value := compute())
+        return value
+
+    def _write_notes(self) -> None:
+        while self._is_open and self._waiting:
+            key, value = self._waiting.popitem()
+            self.add(key, NoteRecord(value=value))
+
+    def load_hashes(self) -> None:
+        """Take over the hashes of the files that earlier runs have read."""
+        file_hashes.remembered = runs.Store(self.work / FOLDER).get("hashes") or {}
+
+    @contextlib.contextmanager
+    def opened(self) -> Iterator[None]:
+        """Write notes within a block, and the hashes of files after it."""
+        self._is_open = True
+        self._write_notes()
+        try:
+            yield
+        finally:
+            self._is_open = False
+            with contextlib.suppress(OSError):  # they only save time
+                runs.Store(self.work / FOLDER).put("hashes", file_hashes.remembered)
+
+
+def keep_output(path: Path, label: Path) -> tuple[Path, str]:
+    """Move a finished output to where no other version replaces it, and return that path and its hash."""
+    sha256 = file_hashes.hash_if_readable(path)
+    target = label.parent / VERSIONS / f"{label.name}-{sha256[:16]}{'' if path.is_dir() else path.suffix}"
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if file_hashes.hash_if_readable(target) != sha256:
+        delete_output(target)
+        shutil.move(path, target)
+    delete_output(path)
+    return target, sha256
+
+
+def delete_output(path: Path) -> None:
+    """Delete a video or a folder of frames, if it exists."""
+    if path.is_dir():
+        shutil.rmtree(path)
+    path.unlink(missing_ok=True)

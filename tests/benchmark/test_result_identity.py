@@ -1,0 +1,222 @@
+"""Every number belongs to the method that made it, in exact and in sampled runs."""
+
+import os
+import shutil
+import sys
+import time
+from functools import partial
+from pathlib import Path
+from unittest import mock
+
+import mini_models
+import pytest
+import torch.nn.functional as F
+from messages import assert_mentions, raises_about
+
+import oasis
+from oasis import files, video
+from oasis.benchmark.costs import timing
+from oasis.benchmark.methods import dependencies, inference, model_summary
+from oasis.benchmark.planning import scores
+from oasis.report.board import rows
+from oasis.results import file_hashes
+
+pytestmark = pytest.mark.slow
+FRAMES = 12
+NET = """
+import torch
+print("loaded", file=open("loads.log", "a"), flush=True)
+class Net(torch.nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.weight = torch.nn.Parameter(torch.ones({width}, 3, 1, 1))
+    def forward(self, x):
+        x = x + torch.nn.functional.conv2d(x, self.weight).sum(1, keepdim=True) / 1000
+        return torch.nn.functional.interpolate(x, scale_factor=4)
+"""
+SCRIPT = """
+import os, pathlib, sys
+from PIL import Image
+for path in sorted(pathlib.Path(sys.argv[1]).iterdir())[: int(os.environ.get("FRAMES", 99))]:
+    Image.open(path).resize((64, 64)).save(pathlib.Path(sys.argv[2], path.name))
+print("called", file=open("calls.txt", "a"))
+"""
+run = partial(oasis.bench, data="clips", metrics="psnr@rgb", timing=False, version="1")
+
+
+@pytest.fixture(autouse=True)
+def gt(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
+    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    clips = {name: mini_models.moving(FRAMES, 64, 64, seed=seed) for seed, name in enumerate("ab")}
+    Path("clips").mkdir()
+    for name, frames in clips.items():
+        video.write_clip(f"clips/{name}", frames, 25)
+    return clips
+
+
+def frame_wise(change=lambda frames: frames):
+    options = {"layout": "bchw", "value_range": "0..1", "size_multiple": 1, "min_size": 1, "stateful": False}
+    return oasis.load_model(lambda frames: F.interpolate(change(frames), scale_factor=4), scale=4, **options)
+
+
+def code(width):
+    Path("net.py").write_text(NET.format(width=width))
+    return oasis.ModelSpec("net.py:Net", layout="bchw")
+
+
+def value(result):
+    return result.values["value"].item()
+
+
+def exported():
+    return rows.load(Path("runs/bench/results"), Path("runs/bench/methods"))
+
+
+def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(capsys):
+    first = value(run({"mine": code(8)}))
+    run({"mine": code(1)}, sample=2)
+    assert_mentions(capsys.readouterr().err, "net.py changed replaced-1")
+    assert set(exported().scores["dataset"]) == {"clips+estimates"}
+    assert list(exported().costs["parameters"]) == [exported().cards["mine"].parameters] == [3]
+    replaced = rows.load(Path("runs/bench/replaced-1/results"), Path("runs/bench/replaced-1/methods"))
+    assert (replaced.summary["mean"].item(), replaced.costs["parameters"].item()) == pytest.approx((first, 24))
+    Path("loads.log").unlink()
+    with mock.patch.object(scores, "score", side_effect=AssertionError):
+        assert value(run({"other": code(8)})) == first
+    assert Path("loads.log").read_text().split() == ["loaded"]  # to identify it
+    assert len(video.read_clip("runs/bench/work/outputs/clips/other/a.mkv").frames) == FRAMES
+
+
+def test_a_rerun_reads_neither_large_weights_nor_clips_until_they_change(monkeypatch):
+    monkeypatch.setattr(model_summary, "MAX_HASHED_BYTES", 1)
+    mini_models.checkpoint(Path("model"))
+    methods = {"code": code(1), "folder": "model"}
+    before = run(methods).values
+    Path("loads.log").unlink()
+    run(methods)
+    with mock.patch.object(files, "sha256", side_effect=AssertionError):
+        assert run(methods).values.equals(before)
+    assert not Path("loads.log").exists()
+    mini_models.checkpoint(Path("model"), seed=1)
+    assert (run(methods | {"code": code(8)}).values["value"] != before["value"]).all()
+
+
+def test_an_edit_with_the_same_size_and_modification_time_changes_the_hash():
+    (path := Path("file")).write_text("one")
+    time.sleep(0.05)
+    status, before = path.stat(), file_hashes.hash_if_readable(path)
+    path.write_text("two")
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert before != file_hashes.hash_if_readable(path) == files.sha256(path)
+
+
+def test_sampled_scores_follow_the_pixels_of_a_run_without_cache():
+    run({"mine": frame_wise()}, sample=2)
+    darker = {"mine": frame_wise(lambda frames: 0.98 * frames)}
+    run(darker, sample=2, metrics="ssim", cache=False)
+    assert value(run(darker, sample=2)) == value(run(darker, sample=2, out="fresh"))
+
+
+def test_other_metrics_seeds_and_budgets_lose_no_result(monkeypatch):
+    monkeypatch.setattr(timing, "TURNS", 1)
+    run("bicubic", sample=2, seed=1, metrics="ssim@y", timing=True)
+    run("bicubic", sample=2, metrics="ssim@y")
+    result = run("bicubic", budget="1h")
+    assert list(result.values["measure"]) == ["psnr"] and result.rows.timings.empty
+    kept = exported()
+    assert dict(kept.summary[["measure", "dataset"]].to_numpy()) == {"psnr@rgb": "clips", "ssim@y": "clips+estimates"}
+    assert list(kept.timings["subject"]) == ["bicubic"]
+    assert not list(Path("runs/bench").glob("replaced-*"))
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_sampled_time_leaves_out_the_start_of_each_clip(size, monkeypatch):
+    clock = mock.Mock(now=0.0, calls=0)
+    monkeypatch.setattr(inference, "time", mock.Mock(perf_counter=lambda: clock.now))
+    build_stack = inference.build_stack
+
+    def start(*arguments, **options):
+        clock.now += 100
+        return build_stack(*arguments, **options)
+
+    def work(frames):
+        clock.now += 2
+        return frames
+
+    monkeypatch.setattr(inference, "build_stack", start)
+    (conditions,) = run({"mine": frame_wise(work)}, sample=size).rows.conditions.values()
+    assert conditions.seconds == 2
+
+
+def test_a_sample_generates_no_input_files_and_sees_the_pixels_of_the_full_run():
+    sampled = value(run("bicubic", sample=2))
+    assert not Path("runs/bench/work/sets").exists()
+    run("bicubic", out="full")
+    assert value(run("bicubic", sample=2, out="full")) == sampled
+
+
+@pytest.mark.parametrize("suffix", ["", ".mkv"])
+def test_blank_frames_count_by_their_share_whatever_the_seed(gt, suffix):
+    frames = gt["a"][:1].repeat(FRAMES, 1, 1, 1)
+    frames[:3] = 0
+    Path("blank").mkdir()
+    video.write_clip(f"blank/a{suffix}", frames, 25)
+    exact = value(run("bicubic", data="blank", out="full"))
+    for seed in range(3):
+        assert value(run("bicubic", data="blank", sample=2, seed=seed)) == pytest.approx(exact)
+    assert "blank" in Path("runs/bench/table.md").read_text()
+
+
+@pytest.mark.parametrize("sample", [None, 2])
+def test_checks_and_warnings_reach_exact_and_sampled_tables(sample):
+    shutil.copytree("clips", "copies")
+    result = run({"copies": "copies", "dark": frame_wise(lambda frames: frames / 2)}, sample=sample)
+    assert result.values.set_index("method")["value"].isna().to_dict() == {"copies": True, "dark": False}
+    assert not result.complete
+    assert_mentions(Path("runs/bench/table.md").read_text(), "ground truth as-is")
+
+
+def test_values_without_a_bound_come_from_the_same_clips(monkeypatch):
+    monkeypatch.setattr("oasis.benchmark.planning.sample_plan.MIN_WHOLE_CLIPS", 1)
+    whole = oasis.load_model(
+        lambda frames: F.interpolate(frames + 0.01 * frames.mean(0), scale_factor=4), layout="tchw"
+    )
+    assert list(run({"whole": whole, "single": frame_wise()}, sample=2).values["clips"]) == [1, 1]
+
+
+def test_a_short_output_is_never_finished_and_a_log_is_no_dependency(monkeypatch):
+    Path("infer.py").write_text(SCRIPT)
+    Path("calls.txt").write_text("by hand\n")
+    script = {"mine": oasis.ScriptSpec("infer.py {input} {output}", python=sys.executable)}
+    monkeypatch.setenv("FRAMES", "5")
+    with raises_about("5 12 frames"):
+        run(script)
+    assert_mentions(str(run(script, align="common")), "lacks frames")
+    monkeypatch.delenv("FRAMES")
+    assert run(script).values["frames"].item() == 2 * FRAMES
+    calls = Path("calls.txt").read_text()
+    run(script)
+    assert Path("calls.txt").read_text() == calls
+
+
+def test_an_output_is_not_reused_if_its_code_changed_during_the_run():
+    source = SCRIPT + "print('#', file=open(__file__, 'a'))\n"
+    for _ in range(2):
+        Path("infer.py").write_text(source)
+        assert_mentions(str(run({"mine": "infer.py {input} {output}"})), "versions infer.py")
+    assert len(Path("calls.txt").read_text().split()) == 4
+
+
+def test_the_files_of_a_command_are_its_code_and_what_it_names():
+    counted = {"run.sh": "python main.py", "main.py": "import pkg; open(f'ckpt/{x}.pth')", "pkg/deep/a.py": "import b"}
+    counted |= dict.fromkeys(["b.py", "ckpt/best.pth", "given/any.thing"], "")
+    others = dict.fromkeys(["unrelated.py", "notes.md", "env/pyvenv.cfg", "env/site.py", "runs/routing.json"], "")
+    for name, text in (counted | others).items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+    with mock.patch.dict(os.environ, PYTHONPATH=""):
+        found = dependencies.files_of_command(["bash", "run.sh", "--models=given"], is_clone=False)
+    assert set(map(os.path.relpath, found)) == set(counted)
