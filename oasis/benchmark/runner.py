@@ -51,7 +51,7 @@ from oasis.runs.placement import Resources
 FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
 PUBLISHING_SECONDS = 30
-"""The tables are updated before a round that would leave them older than this."""
+"""The tables are updated before a round that would leave them older than this, unless that takes over 5 %."""
 
 
 @dataclass
@@ -207,7 +207,9 @@ class Bench:
         published = time.monotonic()
         until = published + max(PUBLISHING_SECONDS, FIRST_LOOK * planned.estimate().seconds)
         while chosen := sampling.next_round(deadline := until if is_first_look else self.deadline):
-            is_due = time.monotonic() + chosen.seconds > published + PUBLISHING_SECONDS
+            is_due = time.monotonic() + chosen.seconds > published + max(
+                PUBLISHING_SECONDS, 20 * self._publishing_seconds
+            )
             if sampling.has_scores and (is_due or not chosen.is_predictable):
                 self._publish_estimates(sampling)
                 published = time.monotonic()

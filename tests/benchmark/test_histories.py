@@ -224,6 +224,7 @@ def test_any_history_gives_the_table_of_a_fresh_folder(kind, tmp_path, monkeypat
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8))
     monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.runs.limits.release_memory", lambda: None)
     steps = []
     machine = machine_of(kind, tmp_path, steps)
     share = STEPS * (0.07 if kind == "file" else 0.155)  # each run of a file starts several processes

@@ -173,7 +173,7 @@ def test_tile_and_dtype_reach_pixels_flops_timing_cache_and_caption(nets, monkey
     assert dict(result.rows.timings[["subject", "dtype"]].to_numpy()) == {"a": "float32", "b": "bfloat16"}
     for name in ("table.md", "table.tex", "leaderboard.md"):
         assert_mentions(Path("runs/bench", name).read_text(), "whole float32 320x100 bfloat16")
-    assert [path.name for path in Path("runs/bench/replaced-1").rglob("*.csv")] == ["b-data.csv"]
+    assert [path.name for path in Path("runs/bench/replaced-1").rglob("measured/*.csv")] == ["b-data.csv"]
     assert_mentions(capsys.readouterr().err, "protocol replaced-1")
 
 

@@ -161,12 +161,13 @@ class Sampling:
     def seconds_until_bounds(self) -> dict[BenchRow, float]:
         """Estimate when each row that has no sample for an error bound gets its first one."""
         cells = [cell for cell in self.cells if not cell.is_finished]
-        waiting = {cell.row for cell in cells} - {cell.row for cell in self.cells if cell.done >= cell.goal > 0}
+        bounded = [cell for cell in self.cells if cell.can_be_bounded and cell.steps]
+        waiting = {cell.row for cell in bounded} - {cell.row for cell in bounded if cell.done >= cell.goal}
         rehearsal = self._new_round()
         seconds: dict[BenchRow, float] = {}
 
         def admits(cell: SampleCell, step: SampleStep, cost: float) -> bool:
-            if cell.row in waiting and step == cell.steps[cell.goal - 1]:
+            if cell.row in waiting and cell.can_be_bounded and step == cell.steps[cell.goal - 1]:
                 seconds.setdefault(cell.row, rehearsal.seconds + cost)
             return len(seconds) < len(waiting)
 

@@ -127,6 +127,7 @@ class Settings:
         common: Whether all methods are scored on their common region.
         deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
         skipped: Metrics without weights, which cost nothing.
+        is_round: Whether it is a round of a sample. That is one batch, because only its end gives a table.
     """
 
     device: str = "cpu"
@@ -136,6 +137,7 @@ class Settings:
     common: bool = False
     deletes_outputs: bool = False
     skipped: frozenset[str] = frozenset()
+    is_round: bool = False
 
 
 def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
@@ -153,12 +155,17 @@ def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
                 earlier = finishes[number * len(group) : (number + 1) * len(group)] or finishes
             batch_jobs += _jobs_of_group(group, tuple(earlier), settings)
         finishes = [job for job in batch_jobs if job.kind == "finish"]
+        if settings.is_round:  # with the longest first, all cores finish together
+            batch_jobs.sort(key=lambda job: -job.seconds if job.kind == "score" else 0)
         jobs += sorted(batch_jobs, key=lambda job: ("upscale", "align", "score", "preview", "finish").index(job.kind))
     return jobs
 
 
 def _batches(items: Sequence[Item], settings: Settings) -> Iterator[list[list[Item]]]:
     """Yield batches of groups. A group is one item or, under --align common, all methods on a clip."""
+    if settings.is_round and settings.workers > 1:
+        yield [[item] for item in items]
+        return
     for _, table in itertools.groupby(items, key=lambda item: item.dataset):
         by_key = defaultdict[object, list[Item]](list)
         for item in table:

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 
 import torch
 
@@ -34,12 +35,21 @@ class Planner:
     costs: Mapping[str, MethodCosts]
     skipped_metrics: Collection[str]
     _requirements: dict[Method, dict[InputSize, tuple[int, int]]] = field(default_factory=dict, init=False)
+    _has_workers: bool = field(default=False, init=False)
+    _sizes: dict[Method, set[InputSize]] = field(default_factory=dict, init=False)
     overheads: dict[Method, float] = field(default_factory=dict, init=False)
     _observed: dict[Method, float] = field(default_factory=dict, init=False)
+
+    @cached_property
+    def _threads(self) -> int:
+        """The threads of a network on a CPU. They can change the last bit, so they do not depend on --workers."""
+        return min(torch.get_num_threads(), limits.available_cpus())
 
     def forecast(self, rows: Sequence[BenchRow], resources: Resources) -> PlanForecast:
         """Return the plan for all that the exact scores of some rows lack, with its forecast."""
         self.observe(rows)
+        for row in rows:
+            self._sizes.setdefault(row.method, set()).update(row.prepared.sizes.values())
         items = [self.item(row, name, dict.fromkeys(job.measures)) for row in rows for name, job in row.jobs.items()]
         return self.forecast_items(items, rows, resources)
 
@@ -77,15 +87,17 @@ class Planner:
         request = self.request
         unfinished = (item for item in items if item.inference or item.metrics or item.sample)
         frames = sum(max(len(item.frames), item.computed_frames) * item.frame_area for item in unfinished)
-        if frames < FRAMES_FOR_WORKERS and request.engine == "local":
+        self._has_workers |= frames >= FRAMES_FOR_WORKERS and request.budget is not None  # they stay between rounds
+        if frames < FRAMES_FOR_WORKERS and request.engine == "local" and not self._has_workers:
             resources = replace(resources, workers=1)
         settings = plan.Settings(
             device=request.device,
             workers=round(resources.workers * resources.machines),
-            threads=_threads(),
+            threads=self._threads,
             timed=frozenset(row.prepared.dataset for row in rows if self._is_timed_on_dataset(row)),
             common=request.allowed.common,
             deletes_outputs=request.delete_outputs,
+            is_round=any(item.sample for item in items),
             skipped=frozenset(self.skipped_metrics),
         )
         return PlanForecast(plan.make_plan(items, settings), settings, resources)
@@ -129,7 +141,7 @@ class Planner:
         """Return what it takes to make the whole output of a clip."""
         method = row.method
         if isinstance(method, ModelMethod) and clip.size not in self._requirements.get(method, ()):
-            sizes = {other.size for other in row.clips.values()}
+            sizes = self._sizes.get(method, {clip.size})  # of all datasets, so that it is loaded once
             self._requirements.setdefault(method, {}).update(method.requirements(sizes))
         memory, disk = self._requirements.get(method, {}).get(clip.size, (0, 0))
         return plan.Inference(
@@ -155,7 +167,7 @@ class Planner:
         if method.identity in self.costs and (seconds := self.costs[method.identity].seconds):
             return seconds
         if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":
-            return typical_seconds(method.choice.model, _threads())
+            return typical_seconds(method.choice.model, self._threads)
         return None
 
 
@@ -165,8 +177,3 @@ def needs_input(row: BenchRow, clip: BenchClip, wanted: Wanted) -> bool:
         return True
     method = row.method
     return method.needs_whole_clips or (isinstance(method, ModelMethod) and not method.summary.reads_single_frames)
-
-
-def _threads() -> int:
-    """Return the threads of a network on a CPU. They can change the last bit, so they do not depend on --workers."""
-    return min(torch.get_num_threads(), limits.available_cpus())

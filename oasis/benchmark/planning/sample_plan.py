@@ -16,7 +16,7 @@ from oasis.score import sampled_metrics
 from oasis.score.metrics import costs
 from oasis.score.sampled_metrics import frames_read, unit_of
 from oasis.score.sampling import clip_order
-from oasis.score.sampling_error import ClipSample, sampling_error, smallest_sample
+from oasis.score.sampling_error import UNBOUNDED, ClipSample, sampling_error, smallest_sample
 
 FIRST_SIZE = 2
 """The fewest frames per clip that show how much frames differ."""
@@ -24,8 +24,10 @@ MAX_SIZE = 4096
 """The scores of a clip must fit into one field of a CSV file."""
 MIN_WHOLE_CLIPS = 8
 """Without a budget, what needs whole clips gets the sample's share of the clips, but at least so many."""
-REFINEMENT = 8
+REFINEMENT = 16
 """A cell narrows its error bound only before cells whose first bound costs this many times as much."""
+WITHOUT_BOUND = 4
+"""A metric that never gets a bound counts as so many times as costly."""
 INPUT_SECONDS = 0.15
 """Seconds to generate the LQ input of a 1280x720 frame."""
 Draws: TypeAlias = Mapping[tuple[str, str], FrameDraw | str | None]
@@ -52,6 +54,11 @@ class SampleCell:
     def is_finished(self) -> bool:
         """Whether all steps are scored."""
         return self.done == len(self.steps)
+
+    @property
+    def can_be_bounded(self) -> bool:
+        """Whether a sample of its metric can have an error bound."""
+        return self.metric.partition("@")[0] not in UNBOUNDED
 
     @cached_property
     def goal(self) -> int:
@@ -192,7 +199,7 @@ class SampleRound:
         if cell not in self._goals:
             last = {step.clip: step for step in cell.steps[: cell.goal]}.values()
             seconds = sum(self._seconds(cell.row, step.clip, cell.wanted(step), ()) for step in last)
-            self._goals[cell] = seconds, sum(step.size for step in last)
+            self._goals[cell] = seconds * (1 if cell.can_be_bounded else WITHOUT_BOUND), sum(step.size for step in last)
         seconds, frames = self._goals[cell]
         growth = cell.steps[index].size * min(index + 1, len(cell.row.clips)) / frames
         return seconds if index < cell.goal else seconds * REFINEMENT * growth**2
