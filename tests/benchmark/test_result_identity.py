@@ -220,3 +220,17 @@ def test_the_files_of_a_command_are_its_code_and_what_it_names():
     with mock.patch.dict(os.environ, PYTHONPATH=""):
         found = dependencies.files_of_command(["bash", "run.sh", "--models=given"], is_clone=False)
     assert set(map(os.path.relpath, found)) == set(counted)
+
+
+@pytest.mark.parametrize("folder", ["bench", "sampled"])
+def test_the_results_of_an_earlier_version_are_kept_but_never_given_to_another_method(folder, shared):
+    shutil.copytree(shared(f"compat/stored/5276f21/{folder}"), "runs/bench", copy_function=shutil.copyfile)
+    for path in (Path("runs/bench"), *Path("runs/bench").rglob("*")):
+        path.chmod(0o755)
+    (stored,) = Path("runs/bench/results").glob("*/mine-gt.csv")
+    content = stored.read_bytes()
+    run("bicubic")
+    assert stored.read_bytes() == content and list(exported().timings["subject"]) == ["mine"]
+    run({"mine": frame_wise()})
+    assert set(exported().scores["dataset"]) == {"clips"} and exported().timings.empty
+    assert Path("runs/bench/replaced-1", *stored.parts[2:]).read_bytes() == content

@@ -10,12 +10,17 @@ import pytest
 import torch
 import torch.nn.functional as F
 from diffusers.models.embeddings import get_3d_rotary_pos_embed
+from safetensors.torch import load_file, save_file
 from torch import Tensor
 
 from oasis import cli, video
+from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
+from oasis.benchmark.request import BenchRequest
 from oasis.networks import loader
 from oasis.networks.published import dove
+from oasis.profiling.api import profile_loaded
+from oasis.routing import RoutingTable, parse_pattern
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
 from oasis.upscale.memory import requirements
@@ -177,3 +182,27 @@ def test_its_folder_is_a_model_of_the_command(folder: Path, tmp_path: Path) -> N
     assert torch.equal(video.read_clip(tmp_path / "out.mkv").frames, video.from_network(expected))
     record = json.loads((tmp_path / "out.mkv.json").read_text())
     assert record["model"] == "dove" and len(record["weights_sha256"]) == 64
+
+
+def test_its_benchmark_results_follow_its_routing_vae_and_prompt(tmp_path: Path) -> None:
+    folder = mini_dove.folder(tmp_path)
+
+    def method(**options: object):
+        return choose_methods(BenchRequest(named=(("dove", folder),), **options), tmp_path)[0]
+
+    dense = method()
+    config, output = dense.loaded.model.network.config, dense.loaded.model(lq(2, 16, 16))
+    table = RoutingTable(
+        model="dove",
+        weights_sha256=dense.loaded.weights_sha256,
+        patterns={"W": parse_pattern("window-2x2+text5")},
+        layers=("W" * config.num_attention_heads,) * config.num_layers,
+    )
+    routed = method(routings=(("dove", table),))
+    assert not torch.allclose(routed.loaded.model(lq(2, 16, 16)), output)
+    assert profile_loaded(routed.loaded, (9, 32, 32)).flops < profile_loaded(dense.loaded, (9, 32, 32)).flops
+    identities = {dense.identity, routed.identity, method().identity}
+    for path in (next(folder.glob("vae/*.safetensors")), folder.parent / dove.PROMPT):
+        save_file({name: 2 * tensor for name, tensor in load_file(path).items()}, path)
+        identities.add(method().identity)
+    assert len(identities) == 4

@@ -90,7 +90,8 @@ class ResultsFolder:
         }
         stale = [path for path, file in exported.items() if identity or not _is_proved(file, method, aligns)]
         if stale:
-            images = [path for end in ("", SLICE) for path in self.out.glob(f"frames/*/*/{name}{end}.png")]
+            folders = [self.frames_folder(exported[path].fingerprint["dataset"], exported[path].kind) for path in stale]
+            images = [path for folder in folders for end in ("", SLICE) for path in folder.glob(f"*/{name}{end}.png")]
             whose = "another version" if identity else "a version that cannot be identified"
             self._set_aside([*stale, *images], f"scores of {name} from {whose}")
         for row_type, device in itertools.product((tables.Cost, tables.Timing), ("cpu", "cuda")):
@@ -134,8 +135,8 @@ class ResultsFolder:
         """Set aside the rows of a table that have other clips, and the method's scores of other output files."""
         table = self._files_of(dataset, kind)
         if other_clips := [path for path, file in table.items() if file.material not in ("", now.material)]:
-            frames = self.frames_folder(dataset, kind)
-            self._set_aside([*other_clips, frames], f"scores of different clips or frames of {dataset}")
+            frames = self.frames_folder(dataset, kind).glob("*/*.png")
+            self._set_aside([*other_clips, *frames], f"scores of different clips or frames of {dataset}")
         for path in (self.scores_path(method, dataset, either) for either in (tables.Score, tables.Estimate)):
             identity, *is_recorded = self._files[path].stated.made_by.split(" ") if path in self._files else [""]
             if is_recorded and not now.made_by.startswith(identity):
