@@ -120,7 +120,7 @@ def compare_forwards(
         before_call()
         forward = _Forward(function)
         flops.append(count_flops(forward).total)
-        outputs.append(_first_tensor(forward.output).float())
+        outputs.append(first_tensor(forward.output).float())
     functions = {"dense": dense, "routed": routed}
     clock = timing.wall_clock(device)
     times = timing.measure(functions, rounds, before_call=before_call, warm_up=0, clock=clock)
@@ -147,7 +147,8 @@ class _Forward(nn.Module):
         self.output = self.function()
 
 
-def _first_tensor(output: Any) -> Tensor:
+def first_tensor(output: Any) -> Tensor:
+    """Return the first tensor of a model's output, which may be nested; UserError if it begins with none."""
     while isinstance(output, Mapping | tuple | list) and output:
         output = next(iter(output.values() if isinstance(output, Mapping) else output))
     if not isinstance(output, Tensor):

@@ -10,13 +10,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from mini_models import WAN, checkpoint, moving
 
 from oasis import video
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, GLOBAL, RoutingTable, parse_pattern, window
 from oasis.train import shards, stages
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.stages import Stage
@@ -181,6 +182,23 @@ def test_heads_are_measured_and_changed(device: Callable[..., str], workspace: P
             f"harm @harm {common} --frames 5 --crop 16x24 --pairs 2 --clips 1 --workers 1",
         ],
     )
+
+
+def test_summary_keys_are_chosen_run_and_timed(device: Callable[..., str], workspace: Path) -> None:
+    table = RoutingTable.load(workspace / "routing.json")
+    patterns = {"G": GLOBAL, "F": parse_pattern("frame+summary4"), "W": parse_pattern("window-4x5+summary7")}
+    replace(table, patterns=patterns).save(workspace / "summaries.json")
+    check(
+        device,
+        workspace,
+        [
+            "profile --model @model --data @clip.mkv --summaries --device cuda --out @profile-summaries",
+            "upscale @clip.mkv @summaries.mkv --model @model --routing @summaries.json --device cuda --graph",
+            "profiler profile_attention --device cuda --rounds 1 --grid 2x4x4 --frames= --sizes= --heads 2 --d 8 "
+            "--no-probe --routing window-2x2+summary4",
+        ],
+    )
+    assert RoutingTable.load(workspace / "profile-summaries/routing-summaries.json").probe["statistic"] == "importance"
 
 
 def test_clips_are_upscaled_in_every_way(device: Callable[..., str], workspace: Path) -> None:

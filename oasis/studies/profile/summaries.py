@@ -18,6 +18,7 @@ import torch
 from torch import Tensor, nn
 from tqdm import tqdm
 
+from oasis.adapters import first_tensor
 from oasis.errors import UserError, one_line
 from oasis.heads import AttentionCall, ModelAdapter, Observer, parse_local_patterns, watch
 from oasis.heads.adapters import PATTERNS
@@ -48,7 +49,7 @@ ObservedRun = Callable[[Observer], Any]
 
 def profile_summaries(
     model: nn.Module,
-    run: Callable[[], Tensor] | Sequence[Callable[[], Tensor]],
+    run: Callable[[], Any] | Sequence[Callable[[], Any]],
     patterns: Sequence[str] | str = PATTERNS,
     *,
     gradients: bool = True,
@@ -61,8 +62,8 @@ def profile_summaries(
 
     Args:
         model: Any module whose self-attention `oasis.heads.watch` can record. It is left unchanged.
-        run: Calls the model and returns the output tensor that matters, or a list of such functions, one per input.
-            Use inputs of the size that you will run.
+        run: Calls the model and returns its output, whose first tensor is judged; or a list of such functions, one per
+            input. Use inputs of the size that you will run.
         patterns: Local patterns to try. Windows that suit the token grid are added, and summaries of three sizes.
         gradients: Estimate each error's effect on the model's output from backward passes. Otherwise, or with a
             warning if they fail or do not fit into memory, the change of each head's projected output is used.
@@ -78,7 +79,7 @@ def profile_summaries(
         UserError: If the attention cannot have summaries, as causal attention, or if layers or inputs differ in size.
 
     Example:
-        >>> routing = profile_summaries(vit, lambda: vit(image)[0]).route(budget=0.3)  # doctest: +SKIP
+        >>> routing = profile_summaries(vit, lambda: vit(image)).route(budget=0.3)  # doctest: +SKIP
     """
     functions = run if isinstance(run, Sequence) else [run]
     if not functions or not all(map(callable, functions)):
@@ -86,9 +87,10 @@ def profile_summaries(
     given = parse_local_patterns(patterns.split(",") if isinstance(patterns, str) else patterns, summaries=True)
     name, digest = type(unwrap(model)).__name__, weights_sha256(model, weights)
 
-    def observed(function: Callable[[], Tensor], observe: Observer) -> Tensor:
+    def observed(function: Callable[[], Any], observe: Observer) -> Any:
         with watch(model, observe, tokens=tokens, layers=layers, order=order):
-            return function()
+            output = function()
+        return first_tensor(output) if gradients else output
 
     runs = {f"input {number}": partial(observed, function) for number, function in enumerate(functions)}
     with frozen(model):
@@ -206,13 +208,15 @@ def _importance(layers: _Layers, patterns: Sequence[Pattern], clips: int, run: O
 @torch.no_grad()
 def _relative_times(call: AttentionCall, patterns: Sequence[Pattern]) -> dict[str, float]:
     """Return the time of each pattern as a share of dense attention's: the median of interleaved rounds."""
+    # Under the model's autocast, which has ended, queries and keys were converted to the dtype of the values.
+    call = replace(call, query=call.query.to(call.value), key=call.key.to(call.value), mask=None)
     functions = {pattern.name: partial(call.attend, pattern, slice(TIMED_HEADS)) for pattern in (GLOBAL, *patterns)}
-    clock = _thread_clock if call.query.is_cpu else None
+    clock = thread_clock if call.query.is_cpu else None
     times = timing.measure(functions, TIMED_ROUNDS, device=call.query.device, clock=clock)
     return {name: round(phases[timing.TOTAL].ratio or 1.0, 3) for name, phases in times.items()}
 
 
-def _thread_clock(function: Callable[[], Any]) -> dict[str, float]:
+def thread_clock(function: Callable[[], Any]) -> dict[str, float]:
     """Return this thread's CPU time. It takes part in all of torch's work, and other processes do not count."""
     start = time.thread_time()
     function()
