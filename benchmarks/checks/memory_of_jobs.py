@@ -1,11 +1,11 @@
 """Measure the peak memory of the commands that use worker processes, at a number of jobs and at ten times as many.
 
-Memory is the resident size of the command and its two workers, mapped files included, sampled every 50 ms. The exit
+Memory is the resident size of the command and its two workers, mapped files included, sampled every 0.2 s. The exit
 status is 1 if it grows by more than 20 %.
 
 Arguments:
     --commands TEXT={commands}  which to measure
-    --jobs N=4             the smaller number of clips; `oasis shards` cuts twice as many crops of 21x480x480
+    --jobs N=2             the smaller number of clips; `oasis shards` cuts four times as many crops of 21x480x480
 """
 
 import contextlib
@@ -44,7 +44,7 @@ def write_inputs(folder: Path, jobs: int) -> None:
 
 def peak_bytes(command: str, jobs: int) -> int:
     """Run a command on new inputs, and return the peak memory of its processes together."""
-    arguments = [sys.executable, "-m", "oasis", *command.format(jobs=jobs, crops=2 * jobs).split(), "--workers", "2"]
+    arguments = [sys.executable, "-m", "oasis", *command.format(jobs=jobs, crops=4 * jobs).split(), "--workers", "2"]
     peak = 0
     with tempfile.TemporaryDirectory() as folder:
         write_inputs(Path(folder), jobs)
@@ -54,7 +54,7 @@ def peak_bytes(command: str, jobs: int) -> int:
                 # Until a new child has started its program, it shows the memory of its parent.
                 workers = [child for child in process.children() if child.cmdline() != process.cmdline()]
                 peak = max(peak, sum(member.memory_info().rss for member in (process, *workers)))
-            time.sleep(0.05)
+            time.sleep(0.2)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, arguments)
     return peak

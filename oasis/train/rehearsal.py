@@ -7,6 +7,7 @@ from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode
 
 from oasis.model.configs import OasisConfig
+from oasis.model.dit import DiT
 from oasis.model.layers import rotary_table
 from oasis.model.memory import _TensorMemory
 from oasis.model.oasis import Oasis, network_without_values
@@ -31,6 +32,8 @@ def peak_step_bytes(
     objective = _objective_without_values(preset, stage, table, stored_latents=stored_latents)
     trained = [parameter.nbytes // processes.shards for parameter in objective.parameters() if parameter.requires_grad]
     helpers = _parameter_bytes(objective) - _parameter_bytes(objective.model)
+    if processes.shards > 1:
+        helpers += _unsharded_bytes(objective.model.dit)
     # On a GPU, Adam updates all tensors at once.
     peaks = [2 * max(trained) if processes.device == "cpu" else sum(trained)]
     with FakeTensorMode(allow_non_fake_inputs=True) as fake_mode:
@@ -52,7 +55,7 @@ def _objective_without_values(
     model = network_without_values(preset.config)
     model.dit.checkpointing = preset.checkpointing
     if table is not None:
-        model.dit.route(table)
+        _route(model.dit, table)
     features = features_without_values(preset.features) if "perceptual" in stage.losses else None
     if stored_latents or preset.config.vae.kind == "small":
         return Objective(model, stage, features)
@@ -60,8 +63,28 @@ def _objective_without_values(
         return Objective(model, stage, features, WanEncoder(encoder_config(preset.config)))
 
 
+def _route(dit: DiT, table: RoutingTable) -> None:
+    """Route the layers that matter, because windows take long to trace.
+
+    Checkpointing keeps the activations of one layer at a time, so the peak is in the first or the last. Both get the
+    patterns of the layer with the most windows, whose keys are copied.
+    """
+    table.check("the model", dit.config.layers, dit.config.heads)
+    routed = tuple(tuple(table.patterns[letter] for letter in sorted(layer)) for layer in table.layers)
+    if dit.checkpointing and len(routed) > 2:
+        largest = max(routed, key=lambda layer: sum(pattern.kind not in ("global", "frame") for pattern in layer))
+        routed = (largest, *dit.patterns[1:-1], largest)
+    dit.patterns = routed
+
+
 def _parameter_bytes(module: nn.Module) -> int:
     return sum(parameter.nbytes for parameter in module.parameters())
+
+
+def _unsharded_bytes(dit: DiT) -> int:
+    """Return what FSDP holds in full: weights and gradients outside the blocks, and of one MLP with their buffers."""
+    outside = _parameter_bytes(dit) - sum(map(_parameter_bytes, dit.blocks))
+    return 2 * outside + 4 * _parameter_bytes(dit.blocks[0].mlp)
 
 
 def _give_fake_tensors(module: nn.Module, device: str) -> None:

@@ -175,6 +175,17 @@ def test_accumulated_parts_give_the_gradient_of_the_whole_batch(
     assert any(float(whole.abs().max()) > 1e-4 for whole in gradients[0])
 
 
+def test_a_stage_clips_its_gradients(tmp_path: Path, clips: ClipCrops, monkeypatch: pytest.MonkeyPatch) -> None:
+    gradients = []
+    monkeypatch.setattr(
+        torch.optim.AdamW,
+        "step",
+        lambda self: gradients.extend(p.grad.flatten() for group in self.param_groups for p in group["params"]),
+    )
+    run(tmp_path, clips, (stage("pixel", "all", PIXELS, steps=1, clip_norm=1e-3),))
+    assert float(torch.cat(gradients).norm()) == pytest.approx(1e-3, rel=0.01)
+
+
 def test_recomputed_activations_change_nothing(tmp_path: Path, clips: ClipCrops) -> None:
     plain, again = (
         run(tmp_path / str(enabled), clips, STAGES[1:2], checkpointing=enabled) for enabled in (False, True)

@@ -10,10 +10,12 @@ import pytest
 import torch
 from torch.utils.flop_counter import FlopCounterMode
 
+from oasis import video
 from oasis.cli import main
 from oasis.model.configs import WAN_1_3B, WAN_SMALL
 from oasis.model.loading import build
-from oasis.train import memory_estimate, state
+from oasis.model.memory import _TensorMemory
+from oasis.train import loop, memory_estimate, state
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.forecast import Forecast, repeats_per_crop
 from oasis.train.losses import Objective
@@ -73,7 +75,10 @@ def test_counts_that_do_not_fit_are_refused(crops: str, tmp_path: Path, capsys: 
 
 
 @pytest.mark.parametrize("stage", STAGES, ids=lambda stage: stage.name)
-def test_forecast_flops_are_near_what_torch_counts(stage: object, shards: Path) -> None:
+def test_forecast_flops_are_near_what_torch_counts(
+    stage: object, shards: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oasis.train.forecast.peak_step_bytes", lambda *_, **__: 0)
     batch = Corpus(Shards(shards), stage.sizes, 0).batch(0)
     objective = Objective(build(WAN_SMALL), stage)
     with FlopCounterMode(display=False) as counter:
@@ -100,6 +105,37 @@ def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkey
     torch.testing.assert_close(alone.state_dict(), usual.state_dict(), rtol=0, atol=0)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("stage", [replace(LATENT, accumulate=2), PIXEL], ids=lambda stage: stage.name)
+def test_fake_tensors_predict_the_peak_of_real_steps(stage: object, shards: Path, tmp_path: Path) -> None:
+    estimate = Forecast(preset=SMALL, stages=[stage], table=None, crops=COUNTS).peak_bytes[stage.name]
+    run = loop.TrainingRun(source=Shards(shards), schedule=SMALL.schedule, stages=(stage,), folder=tmp_path, seed=0)
+    with _TensorMemory() as memory:
+        trainer = loop.Trainer(build(WAN_SMALL), run, 0, stage, None)
+        for step in range(2):
+            assert trainer.train_step(step, loop.make_corpus(run, 0).batch(step))["loss"] > 0
+    assert estimate == pytest.approx(memory.peak, rel=0.05)
+
+
+@pytest.mark.parametrize(("parallel", "hosts", "fits"), [("ddp", 1, False), ("ddp", 4, True), ("fsdp", 1, True)])
+def test_the_ranks_of_a_host_share_its_memory(
+    parallel: str, hosts: int, fits: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(memory_estimate, "free_disk", lambda folder: 10**12)
+    monkeypatch.setattr(memory_estimate, "free_memory", lambda device: 100 * 10**9)
+    processes = Processes(world=8, hosts=hosts, parallel=parallel)
+    assert bool(memory_estimate.shortages(WAN_1_3B, FULL.stages[:1], tmp_path, processes)) != fits
+
+
+def test_a_damaged_held_out_video_is_named_before_training(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "check").mkdir()
+    video.write_clip(path := tmp_path / "check/cut.mkv", torch.randint(256, (9, 3, 48, 64), dtype=torch.uint8), 25)
+    path.write_bytes(path.read_bytes()[:40000])
+    assert main(["train", "--out", str(tmp_path / "run"), "--check", str(path.parent)]) == 2
+    assert "cut.mkv" in capsys.readouterr().err
+    assert not (tmp_path / "run").exists()
+
+
 def test_batches_that_wait_fit_into_shared_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory_estimate.limits, "available_cpus", lambda: 96)
     monkeypatch.setattr(memory_estimate, "free_disk", lambda folder: 64 * 10**6)
@@ -123,6 +159,7 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     assert main([*command, "--dry-run"]) == 1
     output = capsys.readouterr().out
     assert re.search(shortage, output) and "10,000  8 of 21x480x480" in output and "estimated" in output
+    assert re.search(r"latent .* 3\d GB", output)  # 29 GB of weights and their state, and the traced step
     assert not list(tmp_path.iterdir())
 
 
