@@ -293,6 +293,7 @@ NAMES = {
     },
     "benchmark.methods.command": {
         "ScriptEntrant": "CommandMethod",
+        "LAST_LINES": "benchmark.methods.script_process:LAST_LINES",
         "SHELL_OPERATORS": "benchmark.methods.script_process:SHELL_OPERATORS",
     },
     "benchmark.methods.dependencies": {"MAX_HASHED_BYTES": "results.file_hashes:MAX_HASHED_BYTES"},

@@ -63,11 +63,16 @@ def score_group(job: ClipJob) -> ClipScores:
 def _make_room_for(weights: set[str]) -> None:
     """Free the networks of earlier jobs before others are loaded, as when a dataset without ground truth follows."""
     if weights - _loaded_weights and _loaded_weights - weights:
-        from oasis.score.metrics import perceptual  # slow to import, and not needed for PSNR and SSIM
-
-        perceptual.release_networks()
-        _loaded_weights.clear()
+        release_networks()
     _loaded_weights.update(weights)
+
+
+def release_networks() -> None:
+    """Free the networks that metrics keep loaded in this process."""
+    from oasis.score.metrics import perceptual  # slow to import, and not needed for PSNR and SSIM
+
+    perceptual.release_networks()
+    _loaded_weights.clear()
 
 
 def failed_scores(metrics: Sequence[str], reason: object) -> ClipScores:

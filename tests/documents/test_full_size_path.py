@@ -95,6 +95,9 @@ def test_a_killed_training_resumes_and_its_model_gets_a_table(parallel: str, run
     assert 1e-4 < min(changes) < max(changes) < 5e-3
 
     run(BENCH.replace("runs/full", str(folder)))
-    assert "OASIS" in Path("runs/table/table.tex").read_text()
+    caption = Path("runs/table/table.tex").read_text()
+    assert "routing that it was trained with" in caption
+    assert "2.2 times the pixels" in caption  # nine tiles of 8x8 for 16x16
+    assert "demonstration" not in caption
     table = pd.read_csv("runs/table/table.csv").query("measure == 'psnr'")
     assert len(table) == 2 and table["value"].min() > 12

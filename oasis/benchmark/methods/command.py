@@ -9,6 +9,7 @@ import shutil
 import sys
 import warnings
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
@@ -22,7 +23,8 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import dependencies
 from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
-from oasis.benchmark.methods.script_process import INPUTS, Script
+from oasis.benchmark.methods.network import release_models
+from oasis.benchmark.methods.script_process import INPUTS, Script, describe_log, lines_in_log
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
@@ -33,12 +35,13 @@ from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.results.store import ResultStore
 from oasis.runs.timing.machine import processor_name
+from oasis.score import workload
 from oasis.score.align.policy import MATRICES
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.video import ffmpeg
 
 INPUT, OUTPUT = "{input}", "{output}"
-LAST_LINES = 3
+WARM_UP_FRAMES = 2
 _WRITTEN = "files that commands wrote"
 
 
@@ -62,6 +65,7 @@ class CommandMethod(Method):
         self._results = results or ResultStore(Path())
         self._files = self._current_files()
         self._has_matched = False
+        self._is_warm = not self.script.recipe.downloads
 
     @cached_property
     def version(self) -> Identity:
@@ -110,7 +114,9 @@ class CommandMethod(Method):
         return processor_name("cuda" if torch.cuda.is_available() else "cpu")
 
     def _settings_for(self, clip: BenchClip) -> object:
-        return clip.matrix if self._padded(clip.size) != clip.size else None  # a padded output is decoded
+        padded = self._padded(clip.size)
+        matrix = clip.matrix if padded != clip.size else None  # a padded output is decoded
+        return [matrix, padded, self._values(clip)] if self.script.has_recipe else matrix
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Say how far a recipe was tried, and skip the datasets whose scale it does not support."""
@@ -119,14 +125,18 @@ class CommandMethod(Method):
             yield f"{self.title}: the recipe was tried with commit {recipe.commit}, but only with the network replaced"
         if recipe.scale:
             yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
+        sizes = [self._padded(size) for dataset in sets for size in dataset.sizes.values()]
+        yield from (f"warning: {self.title}: {warning}" for warning in self.script.warnings(sizes))
         if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
             yield f"warning: SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2"
 
     def caveats(self, dataset: Dataset) -> list[str]:
-        """Return the recipe's caveat, and one if clips are padded."""
-        is_padded = any(self._padded(size) != size for size in dataset.sizes.values())
-        remarks = (self.script.recipe.caveat, "its input was padded, and its output cropped" if is_padded else "")
-        return [f"{self.title}: {remark}" for remark in remarks if remark]
+        """Return the recipe's caveats, and one if clips are padded."""
+        padded = [self._padded(size) for size in dataset.sizes.values()]
+        remarks = self.script.caveats(padded)
+        if padded != list(dataset.sizes.values()):
+            remarks.append("its input was padded, and its output cropped")
+        return [f"{self.title}: {remark}" for remark in remarks]
 
     def expect(self, clips: Sequence[BenchClip]) -> None:
         """Remember the clips that will be asked for, if one call can take them all."""
@@ -153,30 +163,35 @@ class CommandMethod(Method):
         return written
 
     def _padded(self, size: InputSize) -> InputSize:
-        multiple = math.lcm(self.script.recipe.output_multiple, size.scale * self.padding.padded_side(1)) // size.scale
-        height, width = (side + -side % multiple for side in (size.height, size.width))
-        return InputSize(self.padding.padded_length(size.frames), height, width, size.scale)
+        return self.script.padded(size, self.padding)
 
-    def _values(self, clip: BenchClip) -> dict[str, int]:
-        """Return the values of those of the command's placeholders that depend on the clip."""
-        _, height, width, scale = self._padded(clip.size)
-        values = {"{scale}": scale, "{output_height}": scale * height, "{output_width}": scale * width}
-        return {key: value for key, value in values.items() if key in self.script.placeholders}
+    def _values(self, clip: BenchClip) -> dict[str, object]:
+        return self.script.values(self._padded(clip.size))
+
+    def _call(self, named: dict[str, BenchClip], scratch: Path, log: Path) -> tuple[int, Elapsed]:
+        """Run the command on clips that have the same `_values`, and return its exit status and time."""
+        shutil.rmtree(scratch, ignore_errors=True)
+        (scratch / "output").mkdir(parents=True)
+        for name, clip in named.items():
+            _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
+            clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
+        if torch.cuda.is_initialized():  # the script needs the GPU's memory
+            workload.release_networks()
+            release_models()
+        with self._watching_files():
+            stopwatch = Stopwatch()
+            return self.script.run(scratch, self._values(clip), log), stopwatch.elapsed()
 
     def _run(self, batch: Sequence[BenchClip]) -> Iterator[tuple[BenchClip, Written]]:
         """Call the command once, and yield its outputs. The clips share its time in proportion to their pixels."""
         scratch = (batch[0].work / ".oasis-script").absolute()
-        shutil.rmtree(scratch, ignore_errors=True)
-        (scratch / "output").mkdir(parents=True)
         named = {f"clip{number:04d}" if self.takes_many_clips else "input": clip for number, clip in enumerate(batch)}
-        for name, clip in named.items():
-            _write_input(clip, self._padded(clip.size), scratch / INPUTS[self.script.input].format(name))
-            clip.output_path(self.name).parent.mkdir(parents=True, exist_ok=True)
         log = batch[0].output_path(self.name, ".log" if len(batch) == 1 else ".batch.log")
-        with self._watching_files():
-            stopwatch = Stopwatch()
-            status = self.script.run(scratch, self._values(batch[0]), log)
-            elapsed = stopwatch.elapsed()
+        if not self._is_warm:  # so that its downloads are not timed; the next call reports any failure
+            self._is_warm = True
+            size = batch[0].size._replace(frames=min(WARM_UP_FRAMES, batch[0].size.frames))
+            self._call({"input": replace(batch[0], size=size)}, scratch, log)
+        status, elapsed = self._call(named, scratch, log)
         outputs = self._outputs(scratch / "output", named, status, log)
         for name, path in outputs.items():
             clip = named[name]
@@ -191,9 +206,11 @@ class CommandMethod(Method):
 
     def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
         """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""
+        if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
+            raise UserError(f"{self.title} went on after an error, so its output is wrong: {error} (full log: {log})")
         harmless = self.script.recipe.harmless_error
         outputs = {}
-        if not status or len(named) > 1 or (harmless and re.search(harmless, _log_tail(log))):
+        if not status or len(named) > 1 or (harmless and re.search(harmless, describe_log(log))):
             outputs = self._match(folder, named)
         counts = {name: _readable_frames(path) for name, path in outputs.items()}
         accepts_short = self.may_lack_frames and not status
@@ -204,7 +221,7 @@ class CommandMethod(Method):
             if short and not status:
                 written = f"{counts[short[0]]} of {named[short[0]].size.frames} frames"
                 problem = f", but wrote only {written} (if it always drops some, pass --align common)"
-            message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {_log_tail(log)}"
+            message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {describe_log(log)}"
             if len(named) == 1:
                 raise UserError(message)
             warnings.warn(f"{message}. These clips now run one at a time", stacklevel=2)
@@ -243,7 +260,7 @@ def _write_input(clip: BenchClip, size: InputSize, path: Path) -> None:
     """Write PNG files, or lossless RGB H.264: some scripts accept only MP4, in which older readers lack FFV1."""
 
     def frames() -> Iterator[np.ndarray]:
-        for frame in video.frame_arrays(clip.lq):
+        for frame in itertools.islice(video.frame_arrays(clip.lq), clip.size.frames):
             margins = ((0, size.height - clip.size.height), (0, size.width - clip.size.width), (0, 0))
             padded = np.pad(frame, margins, mode="reflect")
             yield padded
@@ -262,8 +279,3 @@ def _readable_frames(path: Path) -> int:
     with contextlib.suppress(OSError, ValueError):
         return sum(1 for _ in video.frame_arrays(path))
     return 0
-
-
-def _log_tail(log: Path) -> str:
-    lines = [line.strip() for line in log.read_bytes()[-2000:].decode(errors="replace").splitlines() if line.strip()]
-    return f"{' | '.join(lines[-LAST_LINES:])} (full log: {log})" if lines else "nothing"

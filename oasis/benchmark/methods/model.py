@@ -1,5 +1,6 @@
 """Methods that are models, which the benchmark runs by their protocol."""
 
+import math
 import os
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
@@ -161,6 +162,10 @@ class ModelMethod(Method):
         notes = self.describe_routing()
         if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
             notes.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
+        sizes = [size[:3] for size in dataset.sizes.values()]
+        computed = sum(math.prod(call) * count for size in sizes for call, count in self.protocol.calls(size).items())
+        if (factor := computed / max(1, sum(map(math.prod, sizes)))) >= 1.1:
+            notes.append(f"{self.title} computes {factor:.1f} times the pixels, because its tiles or chunks overlap")
         if self.summary.has_graphs:
             precision = f", in a mix of int8 and {self.protocol.dtype}" if self.summary.has_int8_layers else ""
             notes.append(f"{self.title} runs in OpenVINO{precision}")

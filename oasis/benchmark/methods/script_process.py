@@ -1,20 +1,24 @@
 """Check and start the process of a command or recipe, without a shell and without changing the user's clone."""
 
 import contextlib
+import math
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Any
+
+import torch
 
 from oasis import files
-from oasis.benchmark.methods.dependencies import hashes_of_files, hashes_of_named_files
+from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptRecipe, ScriptSpec, load_recipe
 from oasis.errors import UserError
+from oasis.networks.spec import Convention
 from oasis.video import ffmpeg
 
 INPUTS = {
@@ -26,6 +30,11 @@ INPUTS = {
 """The placeholders for the input, and where each puts a clip."""
 SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 _PLACEHOLDER = re.compile(r"(?<!\$)\{\w+\}")
+_ADDED = "added arguments"
+_EXCEPTION = r"^(\[rank\d+\]: )?[\w.]*(Error|Exception)\b"
+_LAUNCHER_ERRORS = ("ChildFailedError", "CalledProcessError", "SignalException", "Exception ignored")
+LAST_LINES = 3
+_LINE_LENGTH = 500
 
 
 class Script:
@@ -48,6 +57,7 @@ class Script:
         self.placeholders = set(_PLACEHOLDER.findall(" ".join(arguments)))
         self.input = self._input_placeholder()
         self.arguments = [*self._program(program), *arguments]
+        self._user_arguments = len(rest)
         if recipe:
             self._check_clone()
         self.weights = self._find_weights(spec.weights)
@@ -100,14 +110,53 @@ class Script:
                 raise UserError(f"{self.title} needs the file {path}; pass {expected} as --weights")
         return weights
 
-    def dependencies(self) -> dict[str, Any]:
-        """Return what determines the output: the arguments, and hashes of the code, settings and weights."""
-        with contextlib.chdir(self.folder):
-            hashes = hashes_of_named_files([*self.arguments, *self.recipe.copies.values()])
-        if self.weights:
-            hashes += hashes_of_files([self.weights, *self.weights.glob("[!.]*"), *self.weights.glob("[!.]*/**/*")])
-        setup = {"python": self.python, "clone": self.clone, "replacements": self.recipe.replacements}
-        return {"words": self.arguments, "files": hashes} | {key: str(value) for key, value in setup.items() if value}
+    def padded(self, size: InputSize, padding: Convention) -> InputSize:
+        """Return the size to which an input is padded, for the recipe and for the user's `padding`."""
+        output_multiple = self.recipe.case_for(*size).output_multiple or self.recipe.output_multiple
+        multiple = math.lcm(output_multiple, size.scale * padding.padded_side(1)) // size.scale
+        sides = (max(side, math.ceil(self.recipe.min_output_side / size.scale)) for side in (size.height, size.width))
+        height, width = (side + -side % multiple for side in sides)
+        return InputSize(padding.padded_length(size.frames), height, width, size.scale)
+
+    def values(self, size: InputSize) -> dict[str, object]:
+        """Return what depends on a padded input: the values of placeholders, and the arguments of its special case."""
+        case = self.recipe.case_for(*size)
+        values = {
+            "{scale}": size.scale,
+            "{output_height}": size.scale * size.height,
+            "{output_width}": size.scale * size.width,
+            "{gpus}": _usable_gpus(case.gpus),
+        }
+        used = {key: value for key, value in values.items() if key in self.placeholders}
+        return {**used, _ADDED: case.arguments} if case.arguments else {**used}
+
+    def command_line(self, values: Mapping[str, object]) -> list[str]:
+        """Return the arguments with their `values`. The user's come last, and so override the recipe's."""
+        end = len(self.arguments) - self._user_arguments
+        arguments = [*self.arguments[:end], *shlex.split(str(values.get(_ADDED, ""))), *self.arguments[end:]]
+        return [_PLACEHOLDER.sub(lambda key: str(values.get(key[0], key[0])), text) for text in arguments]
+
+    def caveats(self, sizes: Collection[InputSize]) -> list[str]:
+        """Return how a run on padded inputs of these sizes differs from the authors'."""
+        recipe = self.recipe
+        remarks = [recipe.caveat, *(recipe.case_for(*size).caveat for size in sizes)]
+        remarks += [remark for name, remark in recipe.optional_files.items() if not (self.folder / name).is_file()]
+        if (gpus := _usable_gpus(self._wanted_gpus(sizes))) > 1:
+            remarks.append(f"its time is that of up to {gpus} GPUs")
+        if self.has_recipe and self._user_arguments:
+            remarks.append(f"its recipe was changed by {shlex.join(self.arguments[-self._user_arguments :])}")
+        return list(dict.fromkeys(filter(None, remarks)))
+
+    def warnings(self, sizes: Collection[InputSize]) -> Iterator[str]:
+        """Yield what the user may want to change before a run on padded inputs of these sizes."""
+        if _usable_gpus(gpus := self._wanted_gpus(sizes)) < gpus:
+            yield f"its authors use {gpus} GPUs for frames of this size; on {_usable_gpus(gpus)}, memory may run out"
+        for name, remark in self.recipe.optional_files.items():
+            if not (self.folder / name).is_file():
+                yield f"{remark}; add {self.folder / name} as {self.recipe.repository} describes"
+
+    def _wanted_gpus(self, sizes: Collection[InputSize]) -> int:
+        return max((self.recipe.case_for(*size).gpus for size in sizes), default=1)
 
     def run(self, scratch: Path, values: Mapping[str, object], log: Path) -> int:
         """Run on the input in the folder `scratch`, with `values` for more placeholders. Return the exit status."""
@@ -119,7 +168,7 @@ class Script:
             "{weights}": self.recipe.weights or self.weights,
             **values,
         }
-        arguments = [_PLACEHOLDER.sub(lambda key: str(values.get(key[0], key[0])), text) for text in self.arguments]
+        arguments = self.command_line(values)
         (scratch / "ffmpeg").symlink_to(ffmpeg.program())  # for machines that have none
         environment = os.environ | {"PATH": f"{self._search_path()}{os.pathsep}{scratch}"}
         if self.clone:
@@ -141,6 +190,33 @@ class Script:
                 text = re.sub(pattern, replacement, text)
             files.write_text(_vacate(root, name), text)
         return root
+
+
+def _usable_gpus(wanted: int) -> int:
+    while wanted > max(1, torch.cuda.device_count()):
+        wanted //= 2
+    return wanted
+
+
+def lines_in_log(log: Path, pattern: str) -> Iterator[str]:
+    """Yield the lines of a log in which a regular expression is found. An empty one finds none."""
+    with log.open(encoding="utf-8", errors="replace") as lines:
+        yield from (line.strip()[:_LINE_LENGTH] for line in lines if pattern and re.search(pattern, line))
+
+
+def describe_log(log: Path) -> str:
+    """Return a script's error, its last lines, and the path of its log.
+
+    Under torchrun, the error is the first: later ones are of ranks that lost their peer, and the launcher's summary.
+    """
+    errors = [line for line in lines_in_log(log, _EXCEPTION) if not any(name in line for name in _LAUNCHER_ERRORS)]
+    if any(lines_in_log(log, "ChildFailedError")):
+        of_ranks = [line for line in errors if line.startswith("[rank")]
+        shown = of_ranks[:1] or errors[-1:] or list(lines_in_log(log, r"error: |failed \(exitcode"))[:1]
+    else:
+        last = deque(lines_in_log(log, r"\S"), maxlen=LAST_LINES)
+        shown = [*(line for line in errors[-1:] if line not in last), *last]
+    return f"{' | '.join(shown) or 'nothing'} (full log: {log})"
 
 
 def _expand_link(folder: Path) -> None:

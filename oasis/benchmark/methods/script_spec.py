@@ -1,7 +1,10 @@
 """Descriptions of a method's script: where the user has installed it, and the recipe for calling it."""
 
+import math
 import os
 import re
+import shlex
+import sys
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Self
@@ -57,6 +60,55 @@ def _pattern(value: Field) -> str:
         value.refuse("a regular expression")
 
 
+def _arguments(value: Field) -> str:
+    try:
+        return shlex.join(shlex.split(value.text()))
+    except ValueError:
+        value.refuse("arguments with matching quotes")
+
+
+@dataclass(frozen=True, kw_only=True)
+class SpecialCase:
+    """Other settings for the clips that meet all given conditions, because the script would fail on them.
+
+    Attributes:
+        frames: Condition: the shortest and the longest clip.
+        scales: Condition: the upscaling factors.
+        max_output_side: Condition: neither side of the output is longer.
+        output_divisible_by: Condition: both are multiples of this.
+        output_pixels_above: Condition: a frame of the output has more pixels.
+        arguments: Added to the command, before the user's.
+        output_multiple: Replaces the recipe's.
+        gpus: The value of ``{gpus}``, which is otherwise 1. It is halved until the machine has as many.
+        caveat: Added to the recipe's.
+    """
+
+    frames: tuple[int, int] = (1, sys.maxsize)
+    scales: tuple[int, ...] = ()
+    max_output_side: int = sys.maxsize
+    output_divisible_by: int = 1
+    output_pixels_above: int = 0
+    arguments: Annotated[str, _arguments] = ""
+    output_multiple: int | None = None
+    gpus: int = 1
+    caveat: str = ""
+
+    def applies_to(self, frames: int, height: int, width: int, scale: int) -> bool:
+        """Return whether an input of this size meets the conditions."""
+        return (
+            self.frames[0] <= frames <= self.frames[1]
+            and (not self.scales or scale in self.scales)
+            and scale * max(height, width) <= self.max_output_side
+            and scale * math.gcd(height, width) % self.output_divisible_by == 0
+            and scale**2 * height * width > self.output_pixels_above
+        )
+
+
+def _special_cases(value: Field) -> tuple[SpecialCase, ...]:
+    optional = tuple(entry.name for entry in fields(SpecialCase))
+    return tuple(item.as_dataclass(SpecialCase, optional) for item in value.items())
+
+
 @dataclass(frozen=True, kw_only=True)
 class ScriptRecipe:
     """How a published script is called. Paths are relative to its clone.
@@ -72,6 +124,11 @@ class ScriptRecipe:
         replacements: Regular expressions, and what replaces them in the `copies`.
         harmless_error: A regular expression for an error that is ignored if the output is complete.
         caveat: A remark for the table's caption.
+        swallowed_error: A regular expression for a line after which the script goes on, but its output is wrong.
+        optional_files: The remark for the caption if the clone lacks a file, by its path.
+        min_output_side: The input is padded so that the output is at least as high and wide.
+        downloads: Whether the script downloads models on first use. It then gets an untimed call on a few frames.
+        special_cases: See `SpecialCase`. The first that applies to a clip is used.
     """
 
     command: str
@@ -87,6 +144,16 @@ class ScriptRecipe:
     replacements: dict[str, str] = field(default_factory=dict)
     harmless_error: Annotated[str, _pattern] = ""
     caveat: str = ""
+    swallowed_error: Annotated[str, _pattern] = ""
+    optional_files: dict[str, str] = field(default_factory=dict)
+    min_output_side: int = 1
+    downloads: bool = False
+    special_cases: Annotated[tuple[SpecialCase, ...], _special_cases] = ()
+
+    def case_for(self, frames: int, height: int, width: int, scale: int) -> SpecialCase:
+        """Return the special case of an input, or else one that changes nothing."""
+        cases = (case for case in self.special_cases if case.applies_to(frames, height, width, scale))
+        return next(cases, SpecialCase())
 
 
 def is_script(text: str) -> bool:

@@ -228,9 +228,10 @@ def clips_for_ms_ssim(publish: Any) -> None:
     from unittest import mock
 
     held_out_pairs = publish.held_out_pairs
+    side = 32 if "LOCAL_RANK" in os.environ else 168  # the miniature Wan runs in tiles of its small crops
 
     def large_enough(*arguments: Any) -> Any:
-        with mock.patch.dict(publish.builtin.render_clip.__kwdefaults__, frames=2, height=168, width=168):
+        with mock.patch.dict(publish.builtin.render_clip.__kwdefaults__, frames=2, height=side, width=side):
             return iter(list(held_out_pairs(*arguments)))
 
     change(publish, held_out_pairs=large_enough)

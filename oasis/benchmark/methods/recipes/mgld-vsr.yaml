@@ -14,3 +14,13 @@ copies:
   configs/video_autoencoder/video_autoencoder_kl_64x64x4_resi.yaml: configs/video_vae/video_autoencoder_kl_64x64x4_resi.yaml
 replacements:
   '\S+/x{8}/MGLD-VSR/checkpoints/(flownets/)?': checkpoints/
+downloads: true  # OpenCLIP
+min_output_side: 512  # the script enlarges smaller frames further, and then leaves its padding in the output
+# The script fails unless it cuts a frame into tiles. It pads both sides first, unless both are multiples of 32.
+special_cases:
+  - {max_output_side: 512, output_multiple: 544}  # larger than a tile of the next case
+  - &small
+    max_output_side: 959
+    arguments: --vqgantile_size 512 --vqgantile_stride 384
+    caveat: its recipe uses tiles of 512 pixels instead of 960, because its script fails on a single tile
+  - {<<: *small, max_output_side: 960, output_divisible_by: 32}
