@@ -168,7 +168,8 @@ def test_peers_are_profiled(device: Callable[..., str], workspace: Path) -> None
 
 
 def test_training_stops_and_resumes(device: Callable[..., str], workspace: Path) -> None:
-    check(device, workspace, ["stopped @trained --start tiny --shards @shards --stages @plan.json --device cuda"])
+    arguments = "@trained --start tiny --shards @shards --stages @plan.json --device cuda"
+    check(device, workspace, [f"train {arguments} --dry-run", f"stopped {arguments}"])
 
 
 def test_heads_are_measured_and_changed(device: Callable[..., str], workspace: Path) -> None:

@@ -5,6 +5,7 @@ import warnings
 import torch
 from torch import Tensor, nn
 from torch._subclasses.fake_tensor import FakeTensorMode
+from torch.utils._python_dispatch import _disable_current_modes
 
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import DiT
@@ -36,13 +37,14 @@ def peak_step_bytes(
         helpers += _unsharded_bytes(objective.model.dit)
     # On a GPU, Adam updates all tensors at once.
     peaks = [2 * max(trained) if processes.device == "cpu" else sum(trained)]
-    with FakeTensorMode(allow_non_fake_inputs=True) as fake_mode:
+    # The caller's dispatch modes, such as profilers, expect real tensors.
+    with _disable_current_modes(), FakeTensorMode(allow_non_fake_inputs=True) as fake_mode:
         _give_fake_tensors(objective, processes.device)
     for size in set(stage.sizes):
         _fill_caches(objective.model, size, processes.device)
         share = size.batch // processes.world
         parts = micro_batch_count(share, stage.accumulate)
-        with fake_mode, warnings.catch_warnings(action="ignore"):
+        with _disable_current_modes(), fake_mode, warnings.catch_warnings(action="ignore"):
             batch = _fake_batch(preset.config, size, share // parts, processes.device, stored_latents=stored_latents)
             peak = _peak_beyond_gradients(objective, batch, processes.shards, bf16=preset.bf16, is_first=parts == 1)
         peaks.append(peak)
