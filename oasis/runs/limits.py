@@ -72,9 +72,11 @@ def release_memory() -> None:
 def _page_cache(group: Path) -> int:
     """Return the bytes of cached files, which count as used but can be reclaimed. Shared memory is not among them."""
     stat = group / "memory.stat"  # some sandboxes omit it
-    counters = dict(re.findall(r"^(\w+) (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE))
+    counters: dict[str, str] = dict(
+        re.findall(r"^(\w+) (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
+    )
     # In cgroup v1, only the totals include the groups below this one.
-    return sum(int(counters.get(f"total_{name}", counters.get(name, 0))) for name in ("active_file", "inactive_file"))
+    return sum(int(counters.get(f"total_{name}", counters.get(name, "0"))) for name in ("active_file", "inactive_file"))
 
 
 def _slurm_memory() -> Iterator[int]:

@@ -7,6 +7,10 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 Key = TypeVar("Key", bound=Hashable)
+WORKER_BYTES = 500_000_000
+"""The memory of an idle worker that has imported torch."""
+GPU_WORKER_BYTES = 3_000_000_000
+"""The RAM that is set aside for a worker with CUDA's libraries. It is an allowance, not a measurement."""
 
 
 @dataclass(frozen=True, kw_only=True)

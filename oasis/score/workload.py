@@ -6,6 +6,8 @@ from dataclasses import replace
 
 from oasis import video
 from oasis.runs import dist
+from oasis.runs.placement import GPU_WORKER_BYTES as GPU_WORKER_BYTES
+from oasis.runs.placement import WORKER_BYTES as WORKER_BYTES
 from oasis.runs.placement import Needs
 from oasis.score import clip, decoded, registry
 from oasis.score.clip import ClipScores
@@ -13,10 +15,6 @@ from oasis.score.metrics import costs
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
 
-WORKER_BYTES = 500_000_000
-"""The memory of an idle worker that has imported torch."""
-GPU_WORKER_BYTES = 3_000_000_000
-"""The RAM that is set aside for a worker with CUDA's libraries. It is an allowance, not a measurement."""
 _CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
 """Traced on tensors without values, up to 4K. On a GPU these networks take whole frames, not strips as on a CPU."""

@@ -288,7 +288,7 @@ class Motions(dict[str, Motion]):
     """The motion of clips by name; that of videos is estimated when it is asked for."""
 
     estimate: Estimate | None = None
-    videos: Mapping[str, Frames | LazyVideo]
+    videos: Mapping[str, LazyVideo]
 
     def __missing__(self, name: str) -> Motion:
         return _motion_of_video(self.videos[name], self.estimate)
@@ -334,5 +334,5 @@ def training_clips(
     motions = Motions({name: motion_of(clip, estimate) for name, clip in in_memory.items()})
     if len(motions) < len(sources):
         motions.estimate = estimate
-        motions.videos = user_videos
+        motions.videos = {name: clip for name, clip in user_videos.items() if isinstance(clip, LazyVideo)}
     return ClipCrops(frames, family, motions)
