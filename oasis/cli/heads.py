@@ -47,7 +47,7 @@ def add(commands: Commands) -> None:
     profile = add_command(commands, _profile)
     profile.add_usage(f"""
         --data CLIPS=builtin  {DATA_HELP}
-        --model NETWORK=tiny  tiny, tiny-routed, random-tiny, random-wan-1.3b[-fast] or the folder of an OASIS model; a
+        --model NETWORK=tiny  tiny, random-tiny, random-wan-1.3b[-fast] or the folder of an OASIS model; a
                              super-resolution transformer by name (dat-light), by file, or as file.py:Name; or
                              diffusers:PATH, the folder of a Wan or CogVideoX pipeline
         --out OUT            output folder (default: runs/profile-MODEL, with a number appended if that folder holds a

@@ -1,22 +1,19 @@
 """Apply the routing that `oasis profile` wrote to a loaded upscaler of any kind."""
 
 import copy
-from collections import Counter, defaultdict
 from dataclasses import replace
 from typing import Any
 
 import torch
-from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.heads import routed, upscalers
-from oasis.heads.calls import AttentionCall, attend_by_head
 from oasis.heads.tokens import profiled_grid
 from oasis.heads.watching import Watcher
 from oasis.model import loading
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.pipelines.families import FAMILIES
-from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing import RoutingTable
 
 _TRIAL = torch.zeros(1, 3, 64, 64, dtype=torch.uint8)
 
@@ -50,7 +47,7 @@ def route_loaded(loaded: LoadedModel, table: RoutingTable) -> LoadedModel:
         has_scores: list[bool] = []
         with torch.no_grad():
             adapter.run(_TRIAL, lambda call: has_scores.append(call.logits is not None))
-        Watcher(adapter.network.network, _RoutedGroups(adapter, table)).start()
+        Watcher(adapter.network.network, upscalers.RoutedGroups(adapter, table)).start()
         if any(has_scores):
             warning = f"warning: {loaded.name} computes all attention scores itself, so its routing saves nothing"
             return replace(loaded, assumed=(*loaded.assumed, f"{warning}; let it call scaled_dot_product_attention"))
@@ -71,25 +68,3 @@ def _profiled_layers(loaded: LoadedModel, table: RoutingTable) -> upscalers.Upsc
             f"{loaded.name}; run `oasis profile --crop 64x64` on this model"
         )
     return fitting[0]
-
-
-class _RoutedGroups:
-    """An observer that joins the layers into which the profile split an attention call, so each head runs once."""
-
-    def __init__(self, adapter: upscalers.UpscalerAdapter, table: RoutingTable) -> None:
-        self.patterns = defaultdict[tuple[str, int], list[Pattern]](list)
-        for layer, group in enumerate(adapter.layers):
-            self.patterns[group.module, group.call] += table.layer_patterns(layer)
-        self._forward = -1
-        self._calls = Counter[str]()
-
-    def __call__(self, call: AttentionCall) -> Tensor | None:
-        if call.layer is None:
-            return None
-        if call.forward != self._forward:
-            self._forward = call.forward
-            self._calls.clear()
-        patterns = self.patterns[call.module, self._calls[call.module]]
-        self._calls[call.module] += 1
-        is_dense = all(pattern.kind == GLOBAL.kind for pattern in patterns)
-        return None if is_dense else attend_by_head(call, patterns, "folded")

@@ -21,10 +21,10 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 from oasis.errors import UserError
-from oasis.heads.calls import AttentionCall, Observer, change
+from oasis.heads.calls import AttentionCall, Observer, attend_by_head, change
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.omissions import Omissions
-from oasis.heads.routed import attend_by
+from oasis.heads.tokens import check_text_tokens
 from oasis.heads.watching import watch
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks import loader
@@ -32,7 +32,7 @@ from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.spec import ModelSpec
 from oasis.networks.state import patched
-from oasis.routing import RoutingTable
+from oasis.routing import GLOBAL, Pattern, RoutingTable
 from oasis.routing.grid import Grid
 
 PATTERNS = ("window-4x4", "window-1x1")
@@ -196,7 +196,12 @@ class UpscalerAdapter(VideoAdapter):
 
     def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
         """Return a function that upscales the frames with a routing, or densely."""
-        return lambda: self.run(frames, None if table is None else attend_by(table))
+
+        def forward() -> Tensor:
+            with watch(self.network.network, change({}) if table is None else RoutedGroups(self, table)):
+                return self._upscale(frames)
+
+        return forward
 
     def _by_layer(self, observe: Observer) -> Observer:
         calls = Counter[str]()
@@ -217,6 +222,36 @@ class UpscalerAdapter(VideoAdapter):
             return whole
 
         return observe_groups
+
+
+class RoutedGroups:
+    """An observer that joins the layers into which the profile split an attention call, so each head runs once."""
+
+    def __init__(self, adapter: UpscalerAdapter, table: RoutingTable) -> None:
+        layers, heads = adapter.description.shape
+        if (len(table.layers), table.heads) != (layers, heads):
+            raise UserError(
+                f"the routing table has {len(table.layers)} layers of {table.heads} heads, but {adapter.name} has "
+                f"{layers} layers of {heads} heads; use a table that was profiled for this model"
+            )
+        check_text_tokens(table.text, adapter.text)
+        self.patterns = defaultdict[tuple[str, int], list[Pattern]](list)
+        for layer, group in enumerate(adapter.layers):
+            self.patterns[group.module, group.call] += table.layer_patterns(layer)
+        self._forward = -1
+        self._calls = Counter[str]()
+
+    def __call__(self, call: AttentionCall) -> Tensor | None:
+        """Return the routed output of a call, or None if all its heads are global."""
+        if call.layer is None:
+            return None
+        if call.forward != self._forward:
+            self._forward = call.forward
+            self._calls.clear()
+        patterns = self.patterns[call.module, self._calls[call.module]]
+        self._calls[call.module] += 1
+        is_dense = all(pattern.kind == GLOBAL.kind for pattern in patterns)
+        return None if is_dense else attend_by_head(call, patterns, "folded")
 
 
 class DenseUpscaler:

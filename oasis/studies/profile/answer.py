@@ -20,7 +20,7 @@ LABELS = {
 }
 FILES = {ROUTED: "routing.json", SUMMARIES: candidates.ROUTING_FILE}
 COLUMNS = ("model", "attention FLOPs", "time", "speed-up", "PSNR to dense")
-BENCH_HINT = "Score it against ground truth (add --data FOLDER for your test sets):"
+BENCH_HINT = "Score it against ground truth (add --data FOLDER for test sets that were not profiled):"
 
 
 @dataclass(frozen=True)

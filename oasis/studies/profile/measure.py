@@ -314,7 +314,8 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
     elif recorders:
         files.check_overwrite([out / storage.FOLDER])
     with replacing_results(out, "profile", *optional_files) as folder:
-        observers = [(clip, typical_maps), *((plan.explored.name, recorder) for recorder in recorders)]
+        observers: list[tuple[str, Observer]] = [(clip, typical_maps)]
+        observers += [(plan.explored.name, recorder) for recorder in recorders]
         _write_tables(plan, folder, _measure_clips(plan, pool, observers))
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
         heads = decide.read_heads(folder / "heads.csv")
@@ -399,7 +400,9 @@ def _write_densities(
         with plan.adapter.at_timestep(timestep) as adapter:
             recorders = [_map_recorder(plan, adapter)] if timestep in explored else []
             observers = [(plan.explored.name, recorder) for recorder in recorders]
-            heads = _measure_clips(replace(plan, adapter=adapter, patterns=plan.patterns[:1]), pool, observers).heads
+            tqdm.write(f"measuring densities at timestep {timestep:g}", file=sys.stderr)
+            at_timestep = replace(plan, adapter=adapter, patterns=plan.patterns[:1])
+            heads = _measure_clips(at_timestep, pool, observers, log_lines=0).heads
             recordings += [recorder.finish() for recorder in recorders]
         measured.append(densities.max_density(heads))
     densities.write(folder / "density.csv", densities.for_run(np.stack(measured), steps, plan.run_timesteps))
@@ -417,14 +420,14 @@ def _check_rule_is_feasible(
 
 
 def _measure_clips(
-    plan: _Plan, pool: ThreadPoolExecutor | None, observers: Sequence[tuple[str, Observer]]
+    plan: _Plan, pool: ThreadPoolExecutor | None, observers: Sequence[tuple[str, Observer]], *, log_lines: int = 4
 ) -> probe.HeadTables:
     """Return the statistics of all clips. Each of `observers` also sees the clip of its name."""
     adapter, layers = plan.adapter, len(plan.adapter.description.head_order)
     is_small = isinstance(adapter, OasisAdapter) and adapter.loaded.model.dit.config.dim <= MAX_PARALLEL_WIDTH
     shared_pool = pool if is_small and plan.request.device == "cpu" else None
     beside = {clip: CombinedObserver([other for name, other in observers if name == clip]) for clip, _ in observers}
-    with _progress(len(plan.clips) * layers) as tick:
+    with _progress(len(plan.clips) * layers, log_lines) as tick:
 
         def measure_clip(clip: tuple[str, Tensor]) -> probe.HeadTables:
             if shared_pool:
@@ -438,15 +441,15 @@ def _measure_clips(
 
 
 @contextlib.contextmanager
-def _progress(layers: int) -> Iterator[Callable[[], None]]:
-    """Yield a function to call after each layer. A terminal shows a bar; a log gets a line for each quarter."""
+def _progress(layers: int, lines: int) -> Iterator[Callable[[], None]]:
+    """Yield a function to call after each layer. A terminal shows a bar; a log gets at most `lines` lines."""
     counter, started = itertools.count(1), time.monotonic()
     with tqdm(total=layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True, disable=None) as bar:
 
         def tick() -> None:
             bar.update()
             done, seconds = next(counter), time.monotonic() - started
-            if bar.disable and seconds > 1 and 4 * done // layers > 4 * (done - 1) // layers:
+            if bar.disable and seconds > 1 and lines * done // layers > lines * (done - 1) // layers:
                 tqdm.write(f"probing heads: {done / layers:.0%} after {seconds:.0f} s", file=sys.stderr)
 
         yield tick
