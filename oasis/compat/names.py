@@ -483,7 +483,11 @@ NAMES = {
     "score.fetch.sources": {"copies_wanted": "copies_enabled"},
     "score.listing": {"list_measures": "list_metrics"},
     "score.metrics.dover_network": {"fragment_places": "fragment_positions"},
-    "score.metrics.feature_cache": {"keeping_features": "caching_features", "with_kept_truth": "with_cached_gt"},
+    "score.metrics.feature_cache": {
+        "keeping_features": "caching_features",
+        "with_kept_truth": "with_cached_gt",
+        "with_cached_gt": "score.metrics.cpu_networks:with_cached_gt",
+    },
     "score.metrics.meter": {"ShownFrames": "FramePair"},
     "score.provenance": {"versions_of_measures": "metric_versions"},
     "score.registry": {

@@ -15,7 +15,7 @@ from oasis.results import legacy
 from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
-ACCEPTED_CODE = "25493223f606 7115d8771ed0 7554bf131a38 94ca21b8c75c 9619b8470e98 c675d2203e8e cea91dc7168f"
+ACCEPTED_CODE = "25493223f606 7115d8771ed0 7167472237df 7554bf131a38 9619b8470e98 c675d2203e8e cea91dc7168f"
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.

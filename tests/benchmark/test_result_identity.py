@@ -233,4 +233,4 @@ def test_the_results_of_an_earlier_version_are_kept_but_never_given_to_another_m
     assert stored.read_bytes() == content and list(exported().timings["subject"]) == ["mine"]
     run({"mine": frame_wise()})
     assert set(exported().scores["dataset"]) == {"clips"} and exported().timings.empty
-    assert Path("runs/bench/replaced-1", *stored.parts[2:]).read_bytes() == content
+    assert [path.read_bytes() for path in Path("runs/bench").glob("replaced-*/results/*/mine-gt.csv")] == [content]

@@ -165,3 +165,8 @@ def _attend(layer: Any, tokens: Float[Tensor, "1 n e"], mask: Tensor) -> Float[T
     query, key, value = (rearrange(x, "b n (heads d) -> b heads n d", heads=layer.num_heads) for x in projected)
     attended = functional.scaled_dot_product_attention(query, key, value, mask.bool().view(1, 1, 1, -1))
     return layer.out(rearrange(attended, "b heads n d -> b n (heads d)"))
+
+
+def with_cached_gt(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
+    """Return pyiqa's DISTS as a function that, on a CPU, runs in strips and caches the ground-truth features."""
+    return lambda output, gt: dists(network, weights_sha256, output, gt) if gt.is_cpu else network(output, gt)

@@ -11,14 +11,12 @@ import os
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import numpy as np
 import torch
 import xxhash
 from numpy import ndarray
-from torch import Tensor
 
 VARIABLE = "OASIS_FEATURES"
 BYTES_PER_PIXEL = 500
@@ -105,10 +103,3 @@ def _has_space(folder: Path, size: int) -> bool:
         with contextlib.suppress(FileNotFoundError):  # another process has just renamed it
             used += entry.stat().st_size
     return used <= MAX_BYTES and shutil.disk_usage(folder).free > SPARED_BYTES + size
-
-
-def with_cached_gt(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
-    """Return pyiqa's DISTS as a function that, on a CPU, runs in strips and caches the ground-truth features."""
-    from oasis.score.metrics.cpu_networks import dists  # which imports this module
-
-    return lambda output, gt: dists(network, weights_sha256, output, gt) if gt.is_cpu else network(output, gt)

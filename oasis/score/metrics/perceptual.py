@@ -25,7 +25,7 @@ from oasis.errors import UserError
 from oasis.runs import allocator
 from oasis.score import registry
 from oasis.score.metrics import costs, cpu_networks, niqe
-from oasis.score.metrics.feature_cache import with_cached_gt
+from oasis.score.metrics.cpu_networks import with_cached_gt
 from oasis.score.metrics.loading import (
     clip_importable,
     fill_network,
