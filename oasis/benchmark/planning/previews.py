@@ -95,4 +95,4 @@ def _centre(frame: Pixels) -> Pixels:
 def _save(path: Path, pixels: Pixels) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     with files.replacing_file(path) as temporary:
-        Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG", optimize=True)
+        Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG")

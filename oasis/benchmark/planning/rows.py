@@ -167,15 +167,21 @@ class BenchRow:
         sample = {metric: numbers for metric, numbers in (wanted or {}).items() if numbers is not None}
         if not sample:
             return job
-        is_checked = all(self.known(clip, metric).values for metric in sample)
+        is_checked = self._alignment_finding(clip) is not None
         return scores.sampled_job(job, sample, self.clips[clip].size.frames, self.outputs[clip].frames, is_checked)
+
+    def _alignment_finding(self, clip: str) -> str | None:
+        """Return what the alignment check has found in an output that it let pass, or None if there was none."""
+        known = (self.known(clip, sampled_metrics.sampled_name(metric)) for metric in self.jobs[clip].measures)
+        return max((record.misalignment for one in known if one.values for record in one.records), default=None)
 
     def add_scores(self, clip: str, wanted: Wanted, outcome: scores.CheckedScores) -> None:
         """Take over the outcome of a `clip_job`. A failure is stored only if every run would meet it."""
         weights = self.scoring.protocol["weights"]
         sha256 = self.outputs[clip].record.sha256
         for metric, record in scores.records_of(outcome, wanted, self.clips[clip].size.frames):
-            record = replace(record, origin=self.scoring.origin)
+            finding = record.misalignment or (not record.is_whole and self._alignment_finding(clip)) or ""
+            record = replace(record, origin=self.scoring.origin, misalignment=finding)
             self._take(clip, metric, record)
             lacks_weights = record.facts["frames"] and not all(map(weights.get, registry.find(metric).weights))
             is_lasting = record.is_whole and (outcome.scores.values[metric].lasting or lacks_weights)
