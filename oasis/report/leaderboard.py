@@ -10,8 +10,8 @@ from markupsafe import Markup
 
 from oasis import files
 from oasis.files import cells
-from oasis.report.board import captions, tables
-from oasis.report.board.cells import BoardTable, with_unit_prefix
+from oasis.report.board import tables
+from oasis.report.board.cells import with_unit_prefix
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_tables
 from oasis.report.board.rows import KINDS, Rows
@@ -90,7 +90,6 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2", *, fragments: bool
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
         measured_here=KINDS["measured"],
         board=markdown_board,
-        meanings=_describe_columns,
         fragments=fragments,
     )
 
@@ -106,11 +105,6 @@ def latex(rows: Rows) -> str:
         full_caption=full_caption,
         latex_cell=latex_cell,
     )
-
-
-def _describe_columns(board_tables: list[BoardTable]) -> list[str]:
-    """Return every distinct note of a column, after the names that have it."""
-    return list(captions.grouped((column.name, column.note) for table in board_tables for column in table.columns))
 
 
 def _values_csv(rows: Rows) -> str:

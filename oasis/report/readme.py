@@ -16,10 +16,7 @@ from oasis.report.board.scored_dataset import REDUCED
 from oasis.report.escaping import escape_markdown
 
 BLOCK = re.compile(r"(<!-- generated: ([^\n]+) -->\n).*?(<!-- end -->)", re.DOTALL)
-"""A generated table: columns of the leaderboard such as "videolq:niqe reds4-bi:time". After the word "speed", it shows
-how the reduced copies change them."""
-REAL_FOOTAGE = "videolq"
-SPEED_COLUMNS = [f"{REAL_FOOTAGE}:{key}" for key in ("time", "niqe", "clipiqa")]
+"""A generated table: columns of the leaderboard such as "videolq:niqe reds4-bi:time"."""
 
 
 def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
@@ -35,12 +32,7 @@ def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
     text = path.read_text(encoding="utf-8") if path.is_file() and (stored / "key_frames.csv").is_file() else ""
 
     def regenerate(block: re.Match[str]) -> str:
-        names = block[2].split()
-        if names[:1] == ["speed"]:
-            table = _speed_table(rows, names[1:] or SPEED_COLUMNS)
-        else:
-            table = _short_leaderboard(rows, names)
-        return f"{block[1]}\n{table}\n\n{block[3]}"
+        return f"{block[1]}\n{_short_leaderboard(rows, block[2].split())}\n\n{block[3]}"
 
     current = BLOCK.sub(regenerate, text)
     return {} if current == text else {path: current}
@@ -79,32 +71,6 @@ def _short_leaderboard(rows: Rows, names: list[str]) -> str:
 
 def _unranked(cell: TableCell) -> str:
     return escape_markdown(cell.text) + BUSY * (BUSY in cell.sign)
-
-
-def _speed_table(rows: Rows, names: list[str]) -> str:
-    """Return what the reduced copies change in some columns, for the networks that have all of them."""
-    headings = ["Network"]
-    columns = {}
-    for name in names:
-        heading, columns[name] = _column(rows, name)
-        dataset, _, key = name.partition(":")
-        headings.append(escape_markdown(datasets.title(dataset) if key == "time" else heading))
-    lines = []
-    for original in columns[names[0]]:
-        copy = f"{original}{REDUCED}"
-        if all(original in cells and copy in cells for cells in columns.values()):
-            changes = [
-                _change(name.partition(":")[2], cells[original].value, cells[copy].value)
-                for name, cells in columns.items()
-            ]
-            lines.append([_title(rows, original), *changes])
-    return markdown_table(headings, lines, "lr")
-
-
-def _change(key: str, before: float, after: float) -> str:
-    if key == "time":
-        return f"**{before / after:.1f}x**"
-    return f"{after - before:+z.2f} dB" if key == "psnr" else f"{after - before:+z.3f}"
 
 
 def _title(rows: Rows, method: str) -> str:

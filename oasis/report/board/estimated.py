@@ -1,10 +1,8 @@
 """The table of a dataset whose scores are estimated from a sample."""
 
 import math
-from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
-from statistics import mode
 
 from oasis.report.board import captions, columns
 from oasis.report.board.cells import NOT_SIGNIFICANT, UNDECIDED, TableCell, fixed_decimals
@@ -17,6 +15,8 @@ from oasis.score.registry import Metric
 
 class EstimatedDataset(ScoredDataset):
     """A `ScoredDataset` whose cells have sampling errors."""
+
+    time_label = "seconds per frame, estimated from the sample"
 
     @cached_property
     def _sampled(self) -> dict[tuple[str, str], SampledMean]:
@@ -41,16 +41,10 @@ class EstimatedDataset(ScoredDataset):
         return 0 if mean.is_representative else mean.total_clips - len(mean.clips)
 
     def _coverage(self) -> Iterator[str]:
-        """Yield the most common sample size, the methods that have another, and the time that empty cells need."""
-        means = defaultdict[str, list[SampledMean]](list)
-        for (_, method), mean in self._sampled.items():
-            means[method].append(mean)
-        if sizes := {method: describe_sizes(of_method) for method, of_method in means.items()}:
-            usual = mode(sizes.values())
-            others = self._of_methods((method, size) for method, size in sizes.items() if size != usual)
-            yield ". ".join((f"Sample: {usual}", *others))
-        if not all(mean.is_representative for mean in self._sampled.values()):
-            yield "Values of different numbers of clips are not comparable"
+        """Yield the size of the sample, and the time that empty cells need."""
+        if means := list(self._sampled.values()):
+            is_uneven = not all(mean.is_representative for mean in means)
+            yield f"Sample: {describe_sizes(means)}" + "; values of fewer clips are not comparable" * is_uneven
         needs = {}
         for (method, _, metric), reason in self._reasons.items():
             if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (metric, method) not in self._sampled:
@@ -59,7 +53,7 @@ class EstimatedDataset(ScoredDataset):
             yield "Empty cells: " + "; ".join(f"{title} ({need})" for title, need in needs.items())
 
     def _remarks(self) -> Iterator[str]:
-        yield "Scores and times are estimates from random frames, so do not compare them with published results"
+        yield "Scores are estimates from random frames, so do not compare them with published results"
         names = {column.key: column.name for column in self.metric_columns}
         yield from captions.grouped(
             (names[metric], f"≈ because {mean.bound.reason}")

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from statistics import mode
-from typing import Any, TypeAlias
+from typing import Any, ClassVar, TypeAlias
 
 import pandas as pd
 
@@ -58,6 +58,7 @@ class ScoredDataset:
     rows: Rows
     dataset: str
     is_aside: bool = False
+    time_label: ClassVar[str] = "seconds per frame of these clips, including file I/O"
 
     @cached_property
     def means(self) -> pd.DataFrame:
@@ -221,7 +222,7 @@ class ScoredDataset:
             for entry, cell in cells.items():
                 if entry[0] in self.timed_elsewhere:
                     cells[entry] = TableCell(exact=cell.text, gap=OTHER_HARDWARE)
-            note = ", on ".join(filter(None, ("seconds per frame of these clips, including file I/O", self._hardware)))
+            note = ", on ".join(filter(None, (self.time_label, self._hardware)))
             return Column("Time", "time", "lower", note), cells
         timed = costs.seconds_per_frame(self.rows)
         cells = {}

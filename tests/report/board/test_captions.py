@@ -98,4 +98,4 @@ def test_a_terminal_table_fits_and_loses_no_value(title_length, count, warning_c
     assert text.count(".1234") == count
     below = text.rpartition(".1234")[2].splitlines()[1:]
     assert len(below) <= 4 and below[0].startswith(table.caveats[0])
-    assert "else" in text or "index.html" in text
+    assert text.count("score.") == warning_count or "index.html" in text

@@ -21,7 +21,7 @@ from oasis.files.tables import Timing, write_rows
 from oasis.report import escaping, leaderboard, paper_table
 from oasis.report.board import figures, rows, statistics, tables
 from oasis.report.board.measured import measured_tables
-from oasis.report.board.published import published_beside_ours
+from oasis.report.board.published import published_beside_ours, published_tables
 from oasis.report.leaderboard import rounded_text, write_tables
 from oasis.score import registry
 
@@ -70,12 +70,16 @@ def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[s
     assert "[Their\\_s &amp; co](https://x.org/a%20%28b%29%7Cc), Venue2025, measured by others" in line
     assert "| 40.00 |" in line
     assert re.search(r"Their.*--align crop:left=0,width=8", page)
-    # Printed tables keep their digits, and say what is known, on a page of their own.
+    # Printed tables keep their digits, on a page of their own.
     assert "paper A" not in page and "(printed.md)" in page
     page = texts["printed.md"]
     assert "<summary>DOVE: paper A</summary>" in page
     assert cells(page, "B") == ["25"] and cells(page, "Printed, x") == ["24.1"]
-    assert "- PSNR: is psnr@pyiqa:" in page
+
+
+def test_a_reported_column_says_how_it_was_computed(board: Path) -> None:
+    (table,) = published_tables(rows.load(board / "results", board / "methods"))["paper A"]
+    assert table.columns[0].note.startswith("is psnr@pyiqa:")
 
 
 def test_all_details_of_a_number_are_kept_beside_it(board: Path) -> None:

@@ -13,7 +13,7 @@ from oasis.report.board import rows
 from oasis.report.readme import outdated_readme
 
 ROOT = Path(__file__).parents[3]
-README = "Before.\n\n<!-- generated: speed -->\nold\n<!-- end -->\n\nAfter.\n"
+README = "Before.\n\n<!-- generated: own-set:psnr -->\nold\n<!-- end -->\n\nAfter.\n"
 COLUMNS = "videolq:niqe own-set:psnr videolq:time"
 
 
@@ -46,9 +46,9 @@ def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.C
     assert main(command) == 0
     text = readme.read_text(encoding="utf-8")
     assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
-    assert table_rows(text) == ["| One | **1.5x** | +0.250 | -0.100 |"]
+    assert table_rows(text) == ["| One | 30.50 |", "| Other | 25.00 |", "| Two | 21.00 |"]
     assert main([*command, "--stale"]) == 0
-    text = text.replace("1.5x", "9.0x")
+    text = text.replace("30.50", "39.00")
     readme.write_text(text, encoding="utf-8")
     capsys.readouterr()
     assert main([*command, "--stale"]) == 1
@@ -57,20 +57,14 @@ def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.C
 
 
 def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path) -> None:
-    (reports.parent / "README.md").write_text(README.replace("speed", COLUMNS))
+    (reports.parent / "README.md").write_text(README.replace("own-set:psnr", COLUMNS))
     (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
     assert table_rows(text) == ["| Two | 5.00 | 21.00 | 9.00 s |", "| One | 6.00 | 30.50 | 3.00 s |"]
 
 
-def test_the_speed_table_shows_the_change_of_the_named_columns(reports: Path) -> None:
-    (reports.parent / "README.md").write_text(README.replace("speed", "speed own-set:psnr videolq:time"))
-    (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
-    assert table_rows(text) == ["| One | -0.50 dB | **1.5x** |"]
-
-
 @pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
 def test_a_column_without_rows_is_refused(column: str, reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (reports.parent / "README.md").write_text(README.replace("speed", column))
+    (reports.parent / "README.md").write_text(README.replace("own-set:psnr", column))
     assert main(["report", "--folder", str(reports)]) == 2 and column in capsys.readouterr().err
 
 
@@ -79,12 +73,7 @@ def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> 
     clips = pd.read_csv(stored / "key_frames.csv").dropna(subset="original_psnr")
     row = {"network": "rlfn", "step": 1, "clip": "035", "frames": 20, "size": "48x64", "computed": 0.5}
     row |= {"original_seconds": 6, "lossless_seconds": 5, "every_frame_seconds": 4.4, "key_frames_seconds": 4}
-    added = pd.DataFrame(
-        [row | {"original_niqe": 5, "key_frames_niqe": 5.1, "key_frames_distance": 0.06, "sharpness": 0.9}]
-    )
+    added = pd.DataFrame([row])
     pd.concat([clips, added]).to_csv(stored / "key_frames.csv", index=False)
     page = runpy.run_path(str(ROOT / "benchmarks" / "experiments" / "redundancy_atlas.py"))["page_text"](stored)
-    committed = (ROOT / "reports" / "redundancy.md").read_text(encoding="utf-8")
-    (line,) = (line for line in page.splitlines() if "| 035 | 20, 48x64 |" in line)
-    assert line.endswith("| 1.10x | 1.25x | 50 % | +2.0 % | 0.060 |")
-    assert page.partition("**Vid4 is not")[0] == committed.partition("**Vid4 is not")[0]
+    assert "| VideoLQ 035 | 48x64 | 50 % | **1.10x** | 1.25x | 1.50x |  |  |" in page

@@ -51,12 +51,13 @@ def test_the_caption_says_that_unequal_samples_are_not_comparable(tmp_path):
     assert any("not comparable" in sentence for sentence in table.caption)
 
 
-def test_the_caption_names_only_the_methods_with_an_unusual_sample(tmp_path):
+def test_the_caption_gives_the_range_of_the_samples_and_a_cell_its_own(tmp_path):
     for method, clips in {"slow": 1, "fast": 8, "quick": 8}.items():
         write_estimates(tmp_path, method, 30.0, clips)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     (caveat,) = (caveat for caveat in table.caveats if caveat.startswith("Sample"))
-    assert re.findall(r"\d clips?|slow|fast|quick", caveat) == ["8 clips", "slow", "1 clip"]
+    assert "2 frames of 1 to 8 clips" in caveat
+    assert [line.cells[0].exact.rpartition(" of ")[2] for line in table.lines] == ["8 clips", "8 clips", "1 clip"]
 
 
 def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
@@ -70,12 +71,12 @@ def test_the_caption_says_in_which_column_a_bound_is_missing(tmp_path):
     assert "temporal" in reasons["Warping error"]
 
 
-def test_the_readme_compares_no_copy_with_an_original_on_other_clips(tmp_path):
+def test_the_readme_leaves_out_a_method_with_fewer_clips(tmp_path):
     reports = tmp_path / "reports"
     for method, clips in {"fast": 8, "fast-reduced": 8, "slow": 1, "slow-reduced": 8}.items():
         write_estimates(reports, method, 30.0, clips, rise=1.0)
     (reports / "redundancy").mkdir()
     (reports / "redundancy" / "key_frames.csv").touch()
-    (tmp_path / "README.md").write_text("<!-- generated: speed own-set+estimates:psnr -->\n<!-- end -->\n")
+    (tmp_path / "README.md").write_text("<!-- generated: own-set+estimates:psnr -->\n<!-- end -->\n")
     (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
-    assert re.findall(r"(\w+), a network.*\| (\S+) dB", text) == [("fast", "+0.00")]
+    assert re.findall(r"(\w+), a network.*\| (\S+) ±", text) == [("fast", "33.50")]
