@@ -291,34 +291,25 @@ def _error_rate_section(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield ""
     yield (
         "`oasis verify --references` compares a new run with reference runs, and answers *changed*, *noise* or *too "
-        f"few references*. Each row gives the shares of these verdicts over {DRAWS} random draws of the references. "
+        f"few references*. The table gives their range over groups of runs, each with {DRAWS} draws of the references. "
         f"The thresholds were calibrated on one group of runs ({chosen}), and the other groups are held out."
     )
     yield ""
-    yield "**False alarms.** The new run comes from the same pipeline version as the references."
-    yield ""
-    counts = ["References", "Changed", "Too few references", "Noise"]
-    rows = [row for prompt in prompts for row in _rows_of_same_pipeline(prompt)]
-    yield from markdown_table(["Model/prompt", "Pipeline version", *counts], rows, "llr").splitlines()
-    yield ""
-    yield "**Detections.** The new run comes from another pipeline version."
-    yield ""
-    rows = [row for prompt in prompts for row in _rows_of_changed_pipeline(prompt)]
-    yield from markdown_table(["Model/prompt", "Pipeline change", *counts], rows, "llr").splitlines()
+    header = ["Pipeline version of the new run", "References", "Changed", "Too few references", "Noise"]
+    same = [(prompt, name, name) for prompt in prompts for name in prompt.runs]
+    changed = [(prompt, *pair) for prompt in prompts for pair in itertools.pairwise(prompt.runs)]
+    changed += [(prompt, other, one) for prompt, one, other in changed]
+    rows = [["the same", count, *_ranges(same, count)] for count in COUNTS]
+    rows += [["another", count, *_ranges(changed, count)] for count in (2, 3)]
+    yield from markdown_table(header, rows, "lr").splitlines()
 
 
-def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[list[object]]:
-    for name, count in itertools.product(prompt.runs, COUNTS):
-        if answers := prompt.shares(name, name, count):
-            mark = " (calibration)" if (prompt.case, name) == CALIBRATION_RUNS else ""
-            yield [prompt.case, f"{name}{mark}", count, *_cells(answers)]
-
-
-def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[list[object]]:
-    for pair in itertools.pairwise(prompt.runs):
-        for (one, other), count in itertools.product((pair, pair[::-1]), (2, 3)):
-            if answers := prompt.shares(one, other, count):
-                yield [prompt.case, f"{one} to {other}", count, *_cells(answers)]
+def _ranges(groups: Sequence[tuple[Prompt, str, str]], count: int) -> Iterator[str]:
+    """Yield the lowest and the highest share of each verdict, among the groups that have so many references."""
+    answers = [shares for prompt, one, other in groups if (shares := prompt.shares(one, other, count))]
+    for verdict in ("changed", "too few references", "noise"):
+        draws = sorted(shares[verdict] for shares in answers)
+        yield " to ".join(dict.fromkeys(f"{number / DRAWS:.1%}" for number in draws[:1] + draws[-1:]))
 
 
 def _faults_section(prompts: Sequence[Prompt]) -> Iterator[str]:
@@ -359,10 +350,6 @@ def _limits_section() -> Iterator[str]:
         "false alarm."
     )
     yield "- The test detects changes; it does not say whether a changed video is worse."
-
-
-def _cells(answers: dict[str, int]) -> list[str]:
-    return [f"{answers[name] / DRAWS:.1%}" for name in ("changed", "too few references", "noise")]
 
 
 def draw_distances(rows: pd.DataFrame) -> Figure:

@@ -10,7 +10,6 @@ import argparse
 import json
 import statistics
 import sys
-from itertools import cycle, product
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -28,7 +27,6 @@ from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.reporting import figure, panels
 from oasis.report import charts
 from oasis.report.readme import key_frame_rows
-from oasis.runs.timing.rounds import median_bounds
 
 REPORTS = Path(__file__).parents[2] / "reports"
 
@@ -60,17 +58,6 @@ NETWORKS = {
     "craft": Entry("CRAFT", SURVEY),
     "ditn": Entry("DITN", SURVEY),
 }
-CONTENTS = {
-    "juggle_720p": "camera motion, people",
-    "teddy_text_jacket": "camera motion, text",
-    "fixed_camera_360p": "fixed camera",
-    "talking_head_720p": "talking head",
-    "screen_1024x768": "screen",
-    "cartoon_360p": "animation, drawn",
-    "sintel_cgi_1024x436": "animation, rendered",
-    "walk": "fast motion: every fourth frame of `walk`",
-}
-"""The kind of content of each test clip."""
 RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings", "method")
 
 
@@ -141,86 +128,12 @@ def draw_video(stored: Path) -> Figure:
     return page
 
 
-def speed_interval(clips: pd.DataFrame) -> tuple[float, float]:
-    """Return the 95 % interval over rounds of the speed against every frame; NaN for fewer than six rounds."""
-    every_frame, key_frames = (
-        clips[f"{name}_rounds"].astype(str).str.split(expand=True).astype(float).sum()
-        for name in ("every_frame", "key_frames")
-    )
-    return median_bounds(list(every_frame / key_frames))
-
-
-def key_frame_totals(clips: pd.DataFrame) -> pd.DataFrame:
-    """Return each network's sums of seconds and frames, its extremes over clips, and the means of its other scores."""
-    speeds = clips["every_frame_seconds"] / clips["key_frames_seconds"]
-    groups = clips.assign(computed=clips["computed"] * clips["frames"], speed=speeds).groupby("network", sort=False)
-    sums = groups[[*clips.filter(like="_seconds"), "computed", "frames"]].sum()
-    extremes = groups.agg(
-        slowest=("speed", "min"),
-        sharpness=("sharpness", "min"),
-        worst_tile=("worst_tile", "max"),
-    )
-    intervals = pd.Series({name: speed_interval(rows) for name, rows in groups})
-    return groups.mean(numeric_only=True).assign(**sums, **extremes, interval=intervals)
-
-
-@matplotlib.rc_context(charts.STYLE)
-def draw_speed(clips: pd.DataFrame) -> Figure:
-    """Draw the speed of each folder on all clips, without and with key frames, and with them on each clip."""
-    totals = key_frame_totals(clips)
-    positions = pd.Series(range(len(totals)), totals.index)
-    steps = {
-        "every_frame": ("reduced model on every frame", -0.2, "#9cc3e0", "black"),
-        "key_frames": ("with key frames", 0.2, "#0b62a4", "white"),
-    }
-    page = Figure(figsize=(charts.WIDTH, 0.55 * len(totals) + 0.9), layout="constrained")
-    axes = page.subplots()
-    has_key_frames = totals["computed"] < totals["frames"]
-    clips = clips[clips["network"].map(has_key_frames)]
-    totals["every_frame_seconds"] = totals["every_frame_seconds"].where(has_key_frames, totals["key_frames_seconds"])
-    totals["key_frames_seconds"] = totals["key_frames_seconds"].where(has_key_frames)
-    for name, (label, offset, colour, text_colour) in steps.items():
-        speeds = totals["original_seconds"] / totals[f"{name}_seconds"]
-        axes.barh(positions + offset, speeds, 0.38, color=colour, label=label)
-        for network, speed in speeds.dropna().items():  # at the start of a bar, where no clip's dot lies
-            axes.text(0.05, positions[network] + offset, f"{speed:.1f}x", color=text_colour, fontsize=9, va="center")
-    speeds, rows = clips["original_seconds"] / clips["key_frames_seconds"], clips["network"].map(positions) + 0.2
-    axes.scatter(speeds, rows, 18, "white", edgecolors="black", linewidths=0.8, label="single clips", zorder=3)
-    axes.set_yticks(positions, [NETWORKS[name].title for name in totals.index])
-    axes.set_xlabel("speed against eager PyTorch on Vid4")
-    axes.invert_yaxis()
-    axes.grid(False, axis="y")
-    page.legend(loc="outside upper center", ncols=3, frameon=False)
-    return page
-
-
 def variant_means(stored: Path) -> pd.DataFrame:
     """Return the means over clips of `smaller_networks.py`. An original gets its fastest lossless time."""
     rows = pd.read_csv(stored / "smaller_networks.csv")
     means = rows.groupby(["input", "network", "variant"], as_index=False)[["seconds", "psnr", "lpips"]].mean()
     fastest = means.replace({"variant": {"lossless": "original"}}).sort_values("seconds")
     return fastest.groupby(["input", "network", "variant"]).first()
-
-
-@matplotlib.rc_context(charts.STYLE)
-def draw_smaller(means: pd.DataFrame) -> Figure:
-    """Draw quality against time for each input and metric, with a line from each network to its reduced copy."""
-    names = [name for name in NETWORKS if name in means.index.unique("network")]
-    page = Figure(figsize=(charts.WIDTH, 6.8), layout="constrained")
-    inputs, metrics = {"bicubic": "Bicubic", "standard": "Degraded"}, {"lpips": "LPIPS", "psnr": "PSNR-Y (dB)"}
-    for axes, (metric, kind) in zip(page.subplots(2, 2, sharex=True).flat, product(metrics, inputs), strict=True):
-        for name, colour, marker in zip(names, charts.palette(len(names)), cycle("osD^v")):
-            pair = means.loc[kind].loc[name]
-            x, y = 1000 * pair["seconds"], pair[metric]
-            axes.plot(x, y, color=colour, marker=marker, linewidth=1, label=NETWORKS[name].title)
-            axes.plot(x["original"], y["original"], color=colour, marker=marker, markerfacecolor="white")
-        axes.set(xscale="log", ylabel=metrics[metric], title=f"{inputs[kind]} input" * (metric == "lpips"))
-        axes.set_xlabel("milliseconds per frame" * (metric == "psnr"))
-        axes.xaxis.set_major_formatter("{x:g}")
-        axes.yaxis.set_inverted(metric == "lpips")
-    title = "Hollow: original. Filled: reduced copy. Top left is better."
-    page.legend(*axes.get_legend_handles_labels(), title=title, loc="outside lower center", ncols=4, frameon=False)
-    return page
 
 
 def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
@@ -267,10 +180,8 @@ def page_text(stored: Path) -> str:
         "runtimes",
         "temporal",
         "branches",
-        "key_frames",
         "tensorrt",
         "self_distance_verdicts",
-        "degraded",
     )
     tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
     tables["artefacts"] = pd.read_csv(stored / "artefacts.csv", dtype={"clip": str})
@@ -282,9 +193,7 @@ def page_text(stored: Path) -> str:
         contexts={name: context_row(profile) for name, profile in tables["temporal"].groupby("network")},
         against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
-        contents=CONTENTS,
-        by_content=tables["key_frames"].drop([*vid4.index, *videolq.index]),
-        vid4=key_frame_totals(vid4),
+        vid4=vid4,
         videolq=videolq,
         smaller=variant_means(stored).to_dict("index"),
         **tables,
@@ -296,8 +205,7 @@ def write_page(reports: Path) -> None:
     stored = reports / "redundancy"
     files.write_text(reports / "redundancy.md", page_text(stored))
     rows, records = read(stored)
-    pages = {"atlas": draw(rows, records), "video": draw_video(stored), "speed": draw_speed(key_frame_rows(stored)[0])}
-    pages["smaller"] = draw_smaller(variant_means(stored))
+    pages = {"atlas": draw(rows, records), "video": draw_video(stored)}
     for name, page in pages.items():
         with files.replacing_file(stored / f"{name}.png") as temporary:
             temporary.write_bytes(figure.render(page, "png"))
