@@ -1,5 +1,4 @@
-"""Input files for the examples of docs/quick-start.md: the same network as in the README."""
+"""Input files for the examples of docs/quick-start.md."""
 
-import front_page
-
-WORDS, WEIGHTS = front_page.WORDS, front_page.WEIGHTS
+WORDS = {"rlfn": "span-48"}  # RLFN's weights are on GitHub alone, which tests do not reach
+WEIGHTS = ("span-48",)

@@ -32,7 +32,7 @@ def scored_datasets(rows: Rows) -> dict[str, ScoredDataset]:
         name = scored.dataset.partition("+")[0]
         leads = name not in seen and datasets.dataset_name(name) in datasets.MAIN_DATASETS
         is_built_in = datasets.sort_key(name)[0]
-        is_fragment = bool(scored.parts and datasets.card_of(name)) and not isinstance(scored, EstimatedDataset)
+        is_fragment = bool(scored.parts and datasets.card_of(name)) and name + datasets.ESTIMATES not in names
         scored.is_aside = is_built_in or (is_fragment and not leads)
         seen.add(name)
     has_main = not all(scored.is_aside for scored in ordered)
