@@ -52,6 +52,7 @@ def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.Mon
     for kind in (*PLACES, "MODEL", "NETWORK", "NETWORKS"):
         monkeypatch.setitem(options.ARGUMENT_PARSERS, kind, str)
     monkeypatch.setitem(models._OPTIONS["weights"], "type", str)
+    monkeypatch.setattr("oasis.cli.bench.parse_routing", str)
     parser = cli._MainParser()
     blocks, in_sentences = (
         {
