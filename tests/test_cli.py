@@ -27,7 +27,7 @@ from oasis.routing.heads import COLUMNS, read_heads
 from oasis.score import registry, verdict
 from oasis.studies.profile import measure as profiling
 
-BARS = ("probing:", "upscaling:")
+BARS = ("probing heads:", "upscaling:")
 
 
 class World:
@@ -92,7 +92,7 @@ def refused(world, before, capsys):
         if arguments[0] == "profile" and not lines[0].startswith("error: "):  # it has announced its work
             del lines[0]
         if late:  # the progress bar is there already
-            lines = [line for line in lines if not line.startswith((*BARS, "probing heads"))]
+            lines = [line for line in lines if not line.startswith(BARS)]
         assert len(lines) == 1 and lines[0].startswith("error: ") and output.out == "", output
         assert world.state() == before
         return lines[0]
