@@ -18,7 +18,6 @@ from oasis.routing.grid import Grid
 from oasis.routing.heads import KEY_COLUMNS, ColumnForm, check_complete, column_array, parse_column
 from oasis.routing.pairs import attended_pairs
 from oasis.routing.rules import Choices, Rule
-from oasis.runs.arguments import check_arguments
 
 ROUTING_FILE = "routing-summaries.json"
 CANDIDATES_FILE = "summaries.csv"
@@ -122,8 +121,7 @@ class Candidates:
         Raises:
             UserError: If no choice of patterns is as cheap as the budget.
         """
-        check_arguments({"budget": budget})
-        budget = float(budget)
+        budget = float(budget) if isinstance(budget, np.floating) else budget
         rule, choices = Rule(name="budget", parameters={"ratio": budget}), self._choices()
         by_name = self.rows.groupby("pattern")["time"].mean()
         time = np.array([1.0, *(by_name[pattern.name] for pattern in choices.patterns[1:])])
