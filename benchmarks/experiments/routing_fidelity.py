@@ -146,7 +146,11 @@ class Dinov2:
         return score
 
 
-CASES = {"tiny": partial(Tiny, damaged=False), "tiny-damaged": partial(Tiny, damaged=True), "dinov2": Dinov2}
+CASES: dict[str, Callable[[Path], Tiny | Dinov2]] = {
+    "tiny": partial(Tiny, damaged=False),
+    "tiny-damaged": partial(Tiny, damaged=True),
+    "dinov2": Dinov2,
+}
 PANELS = {
     "tiny": ("OASIS tiny, real clips", "psnr_to_dense", "PSNR-Y to the dense output (dB)"),
     "tiny-damaged": ("OASIS tiny, damaged frames", "psnr_to_dense", "PSNR-Y to the dense output (dB)"),
