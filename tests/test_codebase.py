@@ -58,6 +58,8 @@ TORCH_FREE = [
     "report.board.terminal",
     "report.leaderboard",
     "report.sections",
+    "results.aggregate",
+    "results.store",
     "routing.decide",
     "score.measures",
     "studies.frontier.page",

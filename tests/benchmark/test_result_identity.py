@@ -220,6 +220,8 @@ def test_the_files_of_a_command_are_its_code_and_what_it_names():
     with mock.patch.dict(os.environ, PYTHONPATH=""):
         found = dependencies.files_of_command(["bash", "run.sh", "--models=given"], is_clone=False)
     assert set(map(os.path.relpath, found)) == set(counted)
+    Path("pkg/deep/a.py").write_text("open(folder / 'notes.md')")
+    assert Path("notes.md").absolute() in dependencies.files_of_command(["run.sh"], is_clone=True)
 
 
 @pytest.mark.parametrize("folder", ["bench", "sampled"])

@@ -75,9 +75,9 @@ class CommandMethod(Method):
         command = [self.script.arguments, self.script.python, recipe.copies, recipe.replacements]
         weights = self.script.weights and os.path.relpath(self.script.weights, self.script.folder)
         files = {os.path.relpath(path, self.script.folder): state for path, state in self._files.items()}
-        return Identity(
-            {"the command": runs.hash_of_values(command=command, options=options, weights=weights), **files}
-        )
+        clone = os.path.relpath(self.script.folder)
+        key = runs.hash_of_values(command=command, options=options, weights=weights, clone=clone)
+        return Identity({"the command": key, **files})
 
     def _current_files(self) -> dict[str, str]:
         """Identify its files, without those that are still as a command wrote them."""

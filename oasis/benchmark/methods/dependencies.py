@@ -54,9 +54,15 @@ def files_of_command(arguments: Sequence[str], *, is_clone: bool) -> set[Path]:
     roots = {Path(entry) for entry in search_path if not Path(entry, "oasis").is_dir()}
     roots |= {Path.cwd(), *(path.parent for path in scripts)}
     code = {path for root in roots for path in files_below(root, SOURCES if is_clone else CODE)}
-    found |= code if is_clone else _without_unrelated(code, named)
+    found |= code | _mentioned(code) if is_clone else _without_unrelated(code, named)
     paths = map(os.path.abspath, found)
     return {Path(path) for path in paths if os.path.isfile(path) and not path.startswith(_SYSTEM)}
+
+
+def _mentioned(code: set[Path]) -> set[Path]:
+    """Return the files of any kind in the working directory whose names occur in some code."""
+    names = {name for path in code for name in re.findall(r"[\w.-]+", _text_of_script(path))}
+    return {path for path in files_below(Path.cwd()) if path.name in names}
 
 
 def _without_unrelated(code: set[Path], named: set[Path]) -> set[Path]:

@@ -19,7 +19,7 @@ from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
 from oasis.model.loading import select_routing
 from oasis.networks.loader import LoadedModel
-from oasis.results.identity import Identity
+from oasis.results.identity import Identity, list_names
 from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
 from oasis.runs.code_hashes import hash_folders
@@ -143,9 +143,13 @@ class ModelMethod(Method):
         return estimates
 
     def warnings(self, dataset: Dataset) -> list[str]:
-        """Return the loader's warnings, without their advice."""
+        """Return the loader's warnings without their advice, and one if its routing may have seen the clips."""
         lines = (line for line in self.summary.assumed if line.startswith("warning: "))
-        return [line.removeprefix("warning: ").partition("; ")[0] for line in lines]
+        warnings = [line.removeprefix("warning: ").partition("; ")[0] for line in lines]
+        profiled = self.routing.probe.get("clips") if self.routing and self.overrides.routing else None
+        if seen := [clip for clip in dataset.clips if isinstance(profiled, list) and clip in profiled]:
+            warnings.append(f"The routing of {self.title} was profiled on clips of the same names: {list_names(seen)}")
+        return warnings
 
     def describe_routing(self) -> list[str]:
         """Return a sentence on its routing, if it has one."""
@@ -154,7 +158,7 @@ class ModelMethod(Method):
         given = self.overrides.routing
         origin = f"the routing {Path(*Path(given).parts[-2:])}" if isinstance(given, str | Path) else "a routing"
         patterns = self.routing.pattern_by_head.values()
-        heads = f"{sum(pattern.kind != 'global' for pattern in patterns)} of {len(patterns)} heads are local"
+        heads = f"{sum(pattern.kind != 'global' for pattern in patterns)} of {len(patterns)} heads are restricted"
         return [f"{self.title} runs with {origin if given else 'the routing that it was trained with'} ({heads})"]
 
     def caveats(self, dataset: Dataset) -> list[str]:
