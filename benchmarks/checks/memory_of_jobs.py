@@ -26,19 +26,22 @@ MAX_GROWTH = 1.2
 COMMANDS = {
     "shards": "shards --out out --videos videos --stages stages.json --crops {crops}",
     "degrade": "degrade clips out",
-    "score": "score clips clips --metrics psnr,ssim --out out",
+    "score": "score outputs clips --metrics psnr,ssim --out out",
     "bench": "bench --data clips --methods bicubic --metrics psnr --no-timing --out out",
     "harm": "harm --data clips --clips {jobs} --frames 1 --crop 8x8 --patterns window-2x2 --pairs 2 --out out",
 }
 
 
 def write_inputs(folder: Path, jobs: int) -> None:
-    """Write a clip per job, and a training video with the first stage of the full-size model."""
+    """Write a clip and an output per job, and a training video with the first stage of the full-size model."""
     sizes = {f"clips/{number}.mkv": (9, 256, 256) for number in range(jobs)} | {"videos/large.mkv": (21, 480, 480)}
     for name, size in sizes.items():
         (folder / name).parent.mkdir(exist_ok=True)
         frames = torch.nn.functional.interpolate(255 * torch.rand(1, 3, 2, 32, 32), size, mode="trilinear")
         video.write_clip(folder / name, frames[0].transpose(0, 1).byte(), video.FPS)
+    (folder / "outputs").mkdir()
+    for path in (folder / "clips").iterdir():
+        video.write_clip(folder / "outputs" / path.name, video.read_clip(path).frames ^ 1, video.FPS)
     write_stages(folder / "stages.json", PRESETS["wan-1.3b"].stages[:1])
 
 
