@@ -237,7 +237,7 @@ def sizes_of_cards() -> dict[InputSize, str]:
         stated = card.lr_size.values() if isinstance(card.lr_size, Mapping) else [card.lr_size]
         frames = [(size.height, size.width) for size in stated if size] or VIDEOLQ_FRAMES
         for length, (height, width) in itertools.product(lengths, frames):
-            sizes[InputSize(length, height, width, card.scale)] = card.name
+            sizes[InputSize(length, height, width, card.scale or 1)] = card.name
     return sizes
 
 

@@ -8,6 +8,8 @@ Run it on idle cores, or with --cpu-time.
 
 Each folder must be in the result folder of a published single-image network's analysis. Ground
 truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
+from typing import Any
+from oasis.stack.capabilities import capabilities_of
 from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
 models upscale the next part of it, so that they see each frame once. The models take turns after every frame.
 
@@ -72,7 +74,7 @@ def upscale_in_turns(
     If the reduced network `is_unchanged`, its output stands for the original's, which is timed on a few frames only.
     """
     for name, model in models.items():  # reduced models compile the sizes of their regions
-        model.capabilities.takes_crops()  # a trial on first use
+        capabilities_of(model).takes_crops()  # a trial on first use
         list(run(model, clip if rounds > 1 and name in REDUCED else clip.part(slice(1))))
     streams = {name: run(model, clip) for name, model in models.items()}
     frames, seconds = {name: list[Any]() for name in models}, {name: list[float]() for name in models}
@@ -163,7 +165,10 @@ def main() -> None:
     args = parser.parse_args()
     if args.cpu_time:
         torch.set_num_threads(1)
-    options = {"clock": time.process_time if args.cpu_time else time.perf_counter, "scored": not args.no_scores}
+    options: dict[str, Any] = {
+        "clock": time.process_time if args.cpu_time else time.perf_counter,
+        "scored": not args.no_scores,
+    }
     args.work.mkdir(parents=True, exist_ok=True)
     for folder in args.reduced:
         network = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))["model"]

@@ -26,7 +26,7 @@ from scripts import run_commands, run_script
 from oasis import __version__, files
 from oasis.cli.options import check_result_folder
 from oasis.files import tables
-from oasis.report.sections import Finding, Verdict, write_section
+from oasis.report.sections import SectionFinding, Verdict, write_section
 from oasis.score import verdict
 from oasis.score.verdict import Comparison
 
@@ -82,10 +82,10 @@ def verdict_rows(comparisons: Iterable[Comparison]) -> Iterator[dict[str, Any]]:
         yield from (options | verdict_row for verdict_row in comparison.record()["measures"])
 
 
-def finding_of(comparison: Comparison) -> Finding:
+def finding_of(comparison: Comparison) -> SectionFinding:
     """Return the overall verdict, followed by those of the metrics."""
     text = ". ".join(reversed(list(comparison.lines())))
-    return Finding(f"{text[0].upper()}{text[1:]}.", FINDING_VERDICTS[comparison.answer])
+    return SectionFinding(f"{text[0].upper()}{text[1:]}.", FINDING_VERDICTS[comparison.answer])
 
 
 def verify_variants(lq: Path, gt: Path, frames: int, tile: str, metrics: str, work: Path, out: Path) -> None:

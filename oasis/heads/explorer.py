@@ -71,9 +71,9 @@ class HeadExplorer(HeadTable):
             raise UserError(f"forwards is {forwards!r}; list forward passes counted from 0, such as [0, 10]")
         super().__init__(model, patterns, weights=weights, queries=queries)
         self.frames = frames
-        self._detail = float(detail)
-        self._wanted_forwards = forwards
-        self._stride = 1
+        self._detail: float = float(detail)
+        self._wanted_forwards: Collection[int] | None = forwards
+        self._stride: int = 1
         self._recordings: dict[int, Recording] = {}
 
     @property
@@ -178,9 +178,9 @@ class HeadExplorer(HeadTable):
 
 
 def _are_indices(values: object) -> bool:
-    return (
-        isinstance(values, Collection) and len(values) > 0 and all(isinstance(n, Integral) and n >= 0 for n in values)
-    )
+    if not isinstance(values, Collection) or len(values) == 0:
+        return False
+    return all(isinstance(n, Integral) and int(n) >= 0 for n in values)
 
 
 def _as_frames(frames: Any) -> list[UInt8[Tensor, "3 h w"]]:
