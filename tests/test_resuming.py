@@ -64,7 +64,7 @@ COMMANDS = {
         words="repair film.mkv made/out.mkv --model little --frames 3,12,20",
         results="out.mkv",
         other="--frames 5",
-        refusal="bad 3 12 --frames",
+        refusal="bad 3 5 --frames",
     ),
     "compare": Command(
         words="compare film.mkv --models bicubic --out made",
