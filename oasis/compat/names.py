@@ -42,7 +42,6 @@ MODULES = {
     "benchmark.fidelity": "benchmark.costs.routing_fidelity",
     "benchmark.figures": "benchmark.tables.qualitative_regions",
     "benchmark.forecast": "benchmark.planning.forecast",
-    "benchmark.frame_scores": "benchmark.planning.frame_scores",
     "benchmark.frames": "benchmark.planning.previews",
     "benchmark.function": "benchmark.methods.python",
     "benchmark.fvcore_count": "benchmark.costs.fvcore_count",
