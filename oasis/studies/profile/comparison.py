@@ -28,8 +28,8 @@ from oasis.runs.precision import exact_float32
 from oasis.runs.timing.rounds import TOTAL, in_rounds, wall_clock
 from oasis.studies.profile.answer import DENSE, routing_hash
 
-BUILTIN_CLIPS = {"train": "chelsea-over-flower", "test": "astronaut-over-china"}
-"""For each split of the built-in clips, a clip of the other split."""
+BUILTIN_CLIPS = ("chelsea-over-flower", "astronaut-over-china")
+"""The preferred clip of each split, which has colour and a moving object."""
 UNUSED_SEED = 100
 MAX_SEARCHED_CLIPS = 8
 BUSY_CORES = 0.25
@@ -64,7 +64,8 @@ def find_sample(data: str, cut: clips.ClipSelection, profiled: clips.LoadedClip,
 
 
 def _builtin_sample(split: builtin.Split | None, cut: clips.ClipSelection, clean: bool) -> Sample:
-    name = BUILTIN_CLIPS[split or "train"]
+    others = builtin.builtin_clip_names("train" if split == "test" else "test")
+    name = next((name for name in others if name in BUILTIN_CLIPS), others[0])
     clip = builtin.render_clip(name, seed=None if split else UNUSED_SEED)
     frames = video.frames_to_tensor(clip.hr if clean else clip.lq)
     description = name if split else f"the photographs of {name} with new motion and degradation"
