@@ -78,7 +78,8 @@ class KeyFrameStream:
     def key_frame(self, number: int) -> KeyFrame:
         """Return a key frame in the memory layout that transfers need."""
         key = self._computed(number)
-        key.output = key.output.contiguous()
+        with plain_float32(self.frames.device):
+            key.output = key.output.contiguous()
         return key
 
     def _computed(self, number: int) -> KeyFrame:

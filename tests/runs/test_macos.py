@@ -83,10 +83,8 @@ from oasis.upscale.run import peak_memory_mib
 assert not main("upscale gt/clip large --model bicubic".split())
 assert not main("bench --data gt --methods bicubic --metrics psnr --out bench".split())
 assert 50 < peak_memory_mib(torch.device("cpu"))["host"] < 50_000
-array = shards._allocate_array(pathlib.Path("a.npy"), 3, np.zeros((100, 100), np.float32))
-assert os.stat("a.npy").st_size == array.offset + array.nbytes
-array[1] = 1
-array.flush()
+for row in (1, 2, 0):
+    shards._write_row(pathlib.Path("a.npy"), 3, row, np.full((100, 100), row % 2, np.float32))
 """
     run_without_linux(code, tmp_path)
     assert len(list((tmp_path / "large").glob("*.png"))) == 2
