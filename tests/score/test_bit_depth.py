@@ -194,7 +194,7 @@ def test_bench_keeps_the_depth_of_videos_that_it_truncates(tmp_path):
         encode(np.moveaxis(clip[..., [1, 2, 0]], -1, 1), "gbrp10le", tmp_path / path)
     options = {"metrics": "psnr@rgb,psnr@grey", "limit": 3, "timing": False, "out": tmp_path / "bench"}
     result = oasis.bench({"mine": tmp_path / "outputs"}, data=tmp_path / "data", **options)
-    (path,) = (tmp_path / "bench" / "work" / "scores").glob("*/mine/scores.csv")
+    (path,) = (tmp_path / "bench" / "results" / "measured").glob("mine-*.csv")
     row = tables.read_rows(path, tables.Score)[0][0]
     assert row.value == pytest.approx(psnr(output[:3] / 1023, gt[:3] / 1023), abs=0.01)
     assert "rounded to 8 bits" in " ".join(str(result).split())

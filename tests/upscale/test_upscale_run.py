@@ -259,7 +259,7 @@ def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> N
     wan.model.set_decoder_tiles((3, 5), 1)
     stopped(wan, job(source, tmp_path / "out.mkv"), after=11)
     wan.model.set_decoder_tiles((3, 5), 0)
-    with pytest.raises(ValueError, match=r"decoder_tiles \{'overlap': 1, 'size': \[3, 5\]\}, not \{'overlap': 0, "):
+    with pytest.raises(ValueError, match=r"decoder_tiles.*overlap 1.* 0"):
         upscale_clip(wan, job(source, tmp_path / "out.mkv"))
     wan.model.set_decoder_tiles((3, 5), 1)
     done = upscale_clip(wan, job(source, tmp_path / "out.mkv"))
