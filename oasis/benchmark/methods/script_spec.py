@@ -124,7 +124,7 @@ class ScriptRecipe:
         replacements: Regular expressions, and what replaces them in the `copies`.
         harmless_error: A regular expression for an error that is ignored if the output is complete.
         caveat: A remark for the table's caption.
-        swallowed_error: A regular expression for a line after which the script goes on, but its output is wrong.
+        swallowed_error: A regular expression for a line after which the script continues, but its output is wrong.
         optional_files: The remark for the caption if the clone lacks a file, by its path.
         min_output_side: The input is padded so that the output is at least as high and wide.
         downloads: Whether the script downloads models on first use. It then gets an untimed call on a few frames.

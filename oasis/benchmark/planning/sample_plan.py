@@ -25,7 +25,7 @@ MAX_SIZE = 4096
 MIN_WHOLE_CLIPS = 8
 """Without a budget, what needs whole clips gets the sample's share of the clips, but at least so many."""
 REFINEMENT = 16
-"""A cell narrows its error bound only before cells whose first bound costs this many times as much."""
+"""A cell tightens its error bound only before cells whose first bound costs this many times as much."""
 WITHOUT_BOUND = 4
 """A metric that never gets a bound counts as so many times as costly."""
 INPUT_SECONDS = 0.15
