@@ -1,8 +1,10 @@
 """The repository around the package: layout, pinned dependencies, entry points, README and versions."""
 
+import builtins
 import importlib.metadata
 import re
 import subprocess
+import symtable
 import sys
 import tomllib
 import zipfile
@@ -193,3 +195,22 @@ def test_callers_ask_for_capabilities_and_not_for_the_class_of_a_model() -> None
         line for path in callers for line in re.findall(rf"isinstance\(.*\b(?:{wrappers})\b", path.read_text("utf-8"))
     ]
     assert len(checks) <= 10, checks
+
+
+def scopes(table):
+    yield table
+    for child in table.get_children():
+        yield from scopes(child)
+
+
+@pytest.mark.parametrize("folder", ["oasis", "pytest_oasis", "analysis", "benchmarks"])
+def test_every_global_name_is_defined(folder):
+    """Ruff and mypy do not check this here, because they take the shapes of jaxtyping for names."""
+    undefined = {}
+    for path in (ROOT / folder).rglob("*.py"):
+        module = symtable.symtable(path.read_text(encoding="utf-8"), str(path), "exec")
+        used = {name.get_name() for scope in scopes(module) for name in scope.get_symbols() if name.is_global()}
+        defined = {name.get_name() for name in module.get_symbols() if name.is_local() or name.is_declared_global()}
+        if missing := [name for name in used - defined - vars(builtins).keys() if not name.startswith("__")]:
+            undefined[path] = missing
+    assert not undefined

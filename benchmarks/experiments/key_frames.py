@@ -8,8 +8,6 @@ Run it on idle cores, or with --cpu-time.
 
 Each folder must be in the result folder of a published single-image network's analysis. Ground
 truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
-from typing import Any
-from oasis.stack.capabilities import capabilities_of
 from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
 models upscale the next part of it, so that they see each frame once. The models take turns after every frame.
 
@@ -41,6 +39,7 @@ from oasis.redundancy.reducing import tiles
 from oasis.runs.timing.comparison import Seconds
 from oasis.runs.timing.machine import processor_name
 from oasis.stack.build import upscale_frames
+from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
