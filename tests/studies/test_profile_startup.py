@@ -10,7 +10,7 @@ from oasis.data import builtin, clips
 from oasis.model.configs import WAN_1_3B
 from oasis.runs import Store
 from oasis.studies.harm.measure import patterns_to_resume
-from oasis.studies.profile import measure, startup
+from oasis.studies.profile import plan, startup
 
 CHILD = """
 import multiprocessing, time
@@ -64,7 +64,7 @@ def test_only_missing_clips_are_rendered_and_the_order_stays(monkeypatch) -> Non
     expected = list(clips.load_clips("builtin-test"))
     ahead = {expected[1].name: small(expected[1].name)}
     rendered.clear()
-    loaded = list(measure._load_clips(measure.ProfileRequest(data="builtin-test"), None, ahead))
+    loaded = list(plan._load_clips(plan.ProfileRequest(data="builtin-test"), None, ahead))
     assert rendered == [clip.name for clip in expected if clip.name not in ahead]
     for one, other in zip(loaded, expected, strict=True):
         assert one.name == other.name and torch.equal(one.lq, other.lq) and torch.equal(one.hr, other.hr)

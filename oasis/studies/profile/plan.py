@@ -1,0 +1,219 @@
+"""The settings of `oasis profile`, and their validation against the model and the clips."""
+
+import hashlib
+import json
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, field
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import Tensor
+
+import oasis
+from oasis import files, runs, video
+from oasis.data import builtin, clips
+from oasis.data.clips import LoadedClip
+from oasis.errors import UserError
+from oasis.heads import (
+    DiffusersOptions,
+    ModelAdapter,
+    common_grid,
+    load,
+    parse_local_patterns,
+    probe,
+)
+from oasis.heads.adapters import PATTERNS
+from oasis.heads.upscalers import UpscalerAdapter
+from oasis.routing import Pattern, decide
+from oasis.routing.grid import Grid
+from oasis.routing.heads import IMPORTANCE
+from oasis.routing.rules import Choices
+from oasis.studies.profile.recording import choose_clip
+from oasis.studies.profile.startup import RenderedClips
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProfileRequest:
+    """The settings of `oasis profile`.
+
+    Attributes:
+        model: The model, as named on the command line.
+        data: The clips. OASIS models read low-quality clips. `diffusers:PATH` reads the ground truth if there is one,
+            as for built-in clips, and otherwise the clip itself.
+        rule: The routing rule; by default a budget of half the dense attention FLOPs.
+        patterns: The candidate local patterns.
+        frames: The maximum number of frames per clip.
+        crop: The maximum height and width.
+        queries: Queries sampled per latent frame for diagnostics. Routing statistics use all queries.
+        steps: The timesteps of density.csv, noisiest first.
+        run_steps: The length of the sampling run that reads density.csv, if `steps` is a subset of it.
+        backend: The attention backend of an OASIS model.
+        device: Where the model runs.
+        diffusers: How to run a diffusers model.
+        command: The command line, for run.json.
+        time: Also count the FLOPs of the dense and the routed forward pass on one clip, and time it.
+        statistic: The column of heads.csv that the rule minimises.
+        importance: Add the column `importance` to heads.csv; implied if it is the `statistic`.
+        summaries: Also write a routing with summary keys.
+        rounds: Timed rounds of the comparison of the dense and routed models on held-out frames; 0 skips it.
+        explorer_detail: Scales the number of attention weights that the head explorer stores; 0 leaves it out.
+        explorer_clip: The name of the explorer's clip; by default the one with the most colour and motion.
+        bench: The words of the command that scores a routing, up to the routing's path.
+    """
+
+    model: str = "tiny"
+    data: str = "builtin"
+    rule: str | None = None
+    patterns: tuple[str, ...] = PATTERNS
+    frames: int = 17
+    crop: tuple[int, int] = (48, 80)
+    queries: int = probe.QUERIES
+    steps: tuple[float, ...] | None = None
+    run_steps: int | None = None
+    backend: str = "folded"
+    device: str = "cpu"
+    diffusers: DiffusersOptions | None = None
+    command: str = ""
+    time: bool = False
+    statistic: str = "kl_mean"
+    importance: bool = False
+    summaries: bool = False
+    rounds: int = 0
+    explorer_detail: float = 0.0
+    explorer_clip: str | None = None
+    bench: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if self.statistic not in (allowed := (*decide.STATISTICS, IMPORTANCE)):
+            raise UserError(f"--statistic is {self.statistic!r}, but must be one of: {', '.join(allowed)}")
+        for option, value in (("--rounds", self.rounds), ("--explorer-detail", self.explorer_detail)):
+            if not 0 <= value < math.inf:
+                raise UserError(f"{option} is {value}; pass a positive number, or 0 to turn it off")
+
+    @property
+    def needs_importance(self) -> bool:
+        """Whether heads.csv gets the column `importance`."""
+        return self.importance or self.statistic == IMPORTANCE
+
+    @property
+    def cut(self) -> clips.ClipSelection:
+        """The frames and crop that are taken from each clip."""
+        return clips.ClipSelection(frames=self.frames, crop=self.crop)
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProfilePlan:
+    """A validated request with its loaded model and clips (name, frames); `started` is when loading began.
+
+    `other_grids` are the subfolders for the layers on other token grids, and `grid_folders` the folder of every grid.
+    `explored` is the clip of the head explorer.
+    """
+
+    request: ProfileRequest
+    adapter: ModelAdapter
+    clips: Sequence[tuple[str, Tensor]]
+    patterns: Sequence[Pattern]
+    grid: Grid
+    rule: decide.Rule
+    run_timesteps: Sequence[float]
+    started: float
+    explored: LoadedClip
+    other_grids: Sequence[str] = ()
+    grid_folders: Mapping[str, Path] = field(default_factory=dict)
+
+    @property
+    def settings_sha256(self) -> str:
+        """A hash of everything that the tables depend on."""
+        request = self.request
+        settings = {
+            "subject": asdict(self.adapter.description),
+            "clips": [(name, frames.shape, _sha256_of_pixels(frames)) for name, frames in self.clips],
+            "patterns": [pattern.name for pattern in self.patterns],
+            "rule": str(self.rule),
+            "queries": request.queries,
+            "steps": [request.steps, list(self.run_timesteps)],
+            "device": runs.device_name(request.device),
+            "oasis": oasis.__version__,
+            "torch": torch.__version__,
+        }
+        if request.needs_importance or request.statistic != ProfileRequest.statistic:  # other hashes stay valid
+            settings["statistic"] = [request.statistic, request.needs_importance]
+        if request.summaries:
+            settings["summaries"] = True
+        return files.sha256_of_text(json.dumps(settings, default=str))
+
+
+def _sha256_of_pixels(frames: Tensor) -> str:
+    return hashlib.sha256(frames.contiguous().numpy().tobytes()).hexdigest()
+
+
+def make_plans(
+    request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: RenderedClips = dict, *, every_grid: bool = True
+) -> list[ProfilePlan]:
+    """Load the model and clips, and validate the request for each token grid before anything is measured."""
+    started = time.monotonic()
+    rule = None if request.rule is None else decide.parse_rule(request.rule)
+    parse_local_patterns(request.patterns)  # before the model is loaded
+    adapter = load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
+    run_timesteps = adapter.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
+    for timestep in request.steps or ():
+        with adapter.at_timestep(timestep):  # raises if the model does not support it
+            pass
+    loaded_clips = _load_clips(request, pool, rendered())
+    selected = [clips.crop_clip(clip, request.cut, adapter.description.clean) for clip in loaded_clips]
+    cropped = [(clip.name, clip.lq) for clip in selected]
+    parts = adapter.by_grid(cropped[0][1]) if every_grid and isinstance(adapter, UpscalerAdapter) else [adapter]
+
+    def plan(part: ModelAdapter) -> ProfilePlan:
+        patterns, grid = parse_local_patterns(request.patterns, part.description.text), common_grid(part, cropped)
+        return ProfilePlan(
+            request=request,
+            adapter=part,
+            clips=cropped,
+            patterns=patterns,
+            grid=grid,
+            rule=_check_rule_is_feasible(rule, patterns, grid, part.description.shape),
+            run_timesteps=run_timesteps,
+            started=started,
+            explored=choose_clip(selected, request.explorer_clip),
+        )
+
+    plans = [plan(part) for part in parts]
+    if request.summaries:
+        from oasis.studies.profile import summaries  # imports the redundancy analysis
+
+        for planned in plans:
+            summaries.check(planned.adapter, cropped[0][1], planned.patterns, planned.rule)
+    return plans
+
+
+def _load_clips(
+    request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: Mapping[str, builtin.BuiltinClip]
+) -> Iterator[clips.LoadedClip]:
+    """Yield the clips of a request, without rendering those in `rendered` again."""
+
+    def load_clip(render: Callable[[str], clips.LoadedClip], name: str) -> clips.LoadedClip:
+        if name not in rendered:
+            return render(name)
+        lq, hr = (video.frames_to_tensor(frames) for frames in (rendered[name].lq, rendered[name].hr))
+        return clips.LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
+
+    def mapper(render: Callable[[str], clips.LoadedClip], names: Sequence[str]) -> Iterator[clips.LoadedClip]:
+        return (pool.map if pool else map)(partial(load_clip, render), names)
+
+    return clips.load_clips(request.data, frames=request.frames, mapper=mapper)
+
+
+def _check_rule_is_feasible(
+    rule: decide.Rule | None, patterns: Sequence[Pattern], grid: Grid, shape: tuple[int, int]
+) -> decide.Rule:
+    """Return the rule or the default rule; raise `UserError` if no head statistics could satisfy it."""
+    choices = Choices.of_patterns(patterns, grid, np.zeros((*shape, len(patterns))))
+    rule = rule or decide.default_rule(choices)
+    rule.choose(choices)
+    return rule
