@@ -7,6 +7,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from oasis.benchmark.datasets.blank_frames import draw_frames
+from oasis.results.aggregate import KnownScores
+from oasis.score.sampling_error import ClipSample, sampling_error
+
 pytestmark = pytest.mark.slow
 FOLDER = Path(__file__).parents[1] / "reports/sampling"
 CASES = [(metric, clips) for metric in ("psnr", "lpips", "niqe", "clipiqa") for clips in (4, 8, 50)]
@@ -45,3 +49,25 @@ def test_only_a_sample_that_holds_a_ruined_frame_sees_it(scores):
     assert is_drawn.mean() == pytest.approx(0.02, abs=0.015)
     assert np.array_equal(before != after, is_drawn)
     assert (errors <= after)[is_drawn].all()
+
+
+@pytest.mark.parametrize("metric", ["psnr", "lpips"])
+def test_bounds_hold_for_the_first_six_of_ten_clips(scores, metric):
+    assert draws.measure_coverage(draws.populations(scores, metric)["networks"], metric, 10, 2, 6).coverage >= 0.92
+
+
+@pytest.mark.parametrize(("count", "reported"), [(0, 0.94), (40, 0.92)])
+def test_blank_frames_leave_an_unbiased_mean_and_the_reported_coverage(scores, count, reported):
+    clips = [[60.0] * count + clip.tolist() for clip in draws.by_method(scores, "psnr")["rlfn"]]
+    full = np.mean([np.mean(clip) for clip in clips])
+    errors, bounds = [], []
+    for seed in range(3000):
+        values = []
+        for number, clip in enumerate(clips):
+            draw = draw_frames("psnr@y", len(clip), range(count), size=2, seed=seed, clip=str(number))
+            values.append(KnownScores(values=dict(enumerate(clip))).clip_value(draw))
+        errors.append(np.mean([value.value for value in values]) - full)
+        samples = [ClipSample(value.sample, value.population) for value in values]
+        bounds.append(sampling_error(samples, len(clips), "psnr").error)
+    assert np.mean(np.abs(errors) <= bounds) == pytest.approx(reported, abs=0.005)
+    assert abs(np.mean(errors)) < 3 * np.std(errors) / np.sqrt(len(errors))

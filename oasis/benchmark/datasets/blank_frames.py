@@ -2,13 +2,18 @@
 
 import contextlib
 import itertools
+from collections.abc import Sequence
 from pathlib import Path
 
 from oasis import video
+from oasis.results.aggregate import FrameDraw
+from oasis.score import sampled_metrics
 from oasis.video import folders
 
 MAX_DEVIATION = 2.0
 """The largest standard deviation of a blank frame, in 8-bit levels."""
+MAX_BLANK_FRAMES = 8
+"""A sample scores about so many of a clip's blank frames."""
 
 
 def find_blank_frames(path: Path) -> list[int]:
@@ -24,6 +29,21 @@ def find_blank_frames(path: Path) -> list[int]:
         by_size = sorted(range(len(sizes)), key=sizes.__getitem__)
         return sorted(itertools.takewhile(lambda number: all(_are_blank(images[number])), by_size))
     return []
+
+
+def draw_frames(metric: str, length: int, blank: Sequence[int], *, size: int, seed: int, clip: str) -> FrameDraw:
+    """Return some `blank` frames of a clip, and `size` random others.
+
+    The others are sampled as a clip of their own, so that each is equally likely and the error bound holds.
+    """
+    if len(blank) == length:
+        blank = ()
+    frames = sampled_metrics.draw(metric, length - len(blank), size, seed, clip)
+    if blank:
+        others = sorted(set(range(length)).difference(blank))
+        frames = [others[index] for index in frames]
+    population = sampled_metrics.population(metric, length - len(blank))
+    return FrameDraw(frames, population, blank[:: max(1, len(blank) // MAX_BLANK_FRAMES)], len(blank))
 
 
 def _are_blank(path: Path) -> list[bool]:

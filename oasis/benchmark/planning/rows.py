@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from oasis import runs
-from oasis.benchmark.datasets.blank_frames import find_blank_frames
+from oasis.benchmark.datasets.blank_frames import draw_frames, find_blank_frames
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.planning import previews, scores
@@ -24,8 +24,6 @@ from oasis.score.request import ClipJob, Region
 
 Wanted: TypeAlias = Mapping[str, Sequence[int] | None]
 """The frames or pairs of a clip for each metric, or None for the whole clip."""
-MAX_BLANK_FRAMES = 8
-"""A sample scores about so many of a clip's blank frames."""
 
 
 @dataclass(eq=False)
@@ -108,12 +106,8 @@ class BenchRow:
         unit = sampled_metrics.unit_of(metric)
         if size is None or unit == "clip":
             return None
-        length = self.clips[clip].size.frames
-        blank = self.blank_frames(clip) if unit == "frame" and len(self.blank_frames(clip)) < length else []
-        order = sampled_metrics.draw(metric, length, size + len(blank), self.request.seed, clip)
-        frames = [frame for frame in order if frame not in blank][:size]
-        population = sampled_metrics.population(metric, length) - len(blank)
-        return FrameDraw(frames, population, blank[:: max(1, len(blank) // MAX_BLANK_FRAMES)], len(blank))
+        blank = self.blank_frames(clip) if unit == "frame" else []
+        return draw_frames(metric, self.clips[clip].size.frames, blank, size=size, seed=self.request.seed, clip=clip)
 
     def score_key(self, name: str, metric: str, output_sha256: str) -> str:
         """Return a hash of the files that a score reads, of the metric's code and weights, and of the settings."""
