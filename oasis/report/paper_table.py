@@ -74,11 +74,11 @@ def _for_paper(table: BoardTable, all_metrics: bool) -> BoardTable:
     lines = [
         line._replace(cells=tuple(values[index] for _, values in visible)) for index, line in enumerate(table.lines)
     ]
-    narrowed = replace(table, columns=tuple(column for column, _ in visible), lines=tuple(lines))
+    shown = replace(table, columns=tuple(column for column, _ in visible), lines=tuple(lines))
     caveats = list(table.caveats)
     if missing := [note.partition(IS_MISSING)[0] for note in table.notes]:
         caveats.insert(len(table.warnings), f"Not scored: {', '.join(missing)} (table.csv says why)")
-    return replace(narrowed, caveats=tuple(caveats), remarks=tuple(_method_remarks(narrowed)))
+    return replace(shown, caveats=tuple(caveats), remarks=tuple(_method_remarks(shown)))
 
 
 def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_ColumnWithCells]:

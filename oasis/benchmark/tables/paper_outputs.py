@@ -110,7 +110,8 @@ class Paper:
                 )
                 identities.append([[title, hash_if_readable(output)] for title, output in titled.items()])
         if not comparisons:
-            self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
+            if region or path.exists():
+                self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
             return []
         key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region))
 

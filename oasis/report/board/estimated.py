@@ -41,16 +41,16 @@ class EstimatedDataset(ScoredDataset):
         return 0 if mean.is_representative else mean.total_clips - len(mean.clips)
 
     def _coverage(self) -> Iterator[str]:
-        """Yield the size of the sample, and the time that empty cells need."""
+        """Yield the size of the sample, and the time that the methods without any value need."""
         if means := list(self._sampled.values()):
-            is_uneven = not all(mean.is_representative for mean in means)
-            yield f"Sample: {describe_sizes(means)}" + "; values of fewer clips are not comparable" * is_uneven
-        needs = {}
-        for (method, _, metric), reason in self._reasons.items():
-            if (need := reason.partition(f"{NOT_SAMPLED}; ")[2]) and (metric, method) not in self._sampled:
-                needs[self._titles[method]] = need
+            yield f"Sample: {describe_sizes(means)}" + "; values of fewer clips are not comparable" * _is_uneven(means)
+        reached = {method for _, method in self._sampled}
+        needs: dict[str, str] = {}
+        for (method, _, _), reason in self._reasons.items():
+            if method not in reached and (need := reason.partition(f"{NOT_SAMPLED}; ")[2]):
+                needs.setdefault(self._titles[method], need)
         if needs:
-            yield "Empty cells: " + "; ".join(f"{title} ({need})" for title, need in needs.items())
+            yield "Not reached: " + "; ".join(f"{title} ({need})" for title, need in needs.items())
 
     def _remarks(self) -> Iterator[str]:
         yield "Scores are estimates from random frames, so do not compare them with published results"
@@ -61,6 +61,16 @@ class EstimatedDataset(ScoredDataset):
             if mean.bound.error is None
         )
         yield from super()._remarks()
+
+
+def _is_uneven(means: list[SampledMean]) -> bool:
+    """Return whether a mean of too few clips shares its column with a mean of other clips."""
+    return any(
+        other.metric == mean.metric and other.clips.keys() != mean.clips.keys()
+        for mean in means
+        if not mean.is_representative
+        for other in means
+    )
 
 
 def _with_error(cell: TableCell, mean: SampledMean, metric: Metric) -> TableCell:

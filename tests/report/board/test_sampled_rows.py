@@ -80,3 +80,10 @@ def test_the_readme_leaves_out_a_method_with_fewer_clips(tmp_path):
     (tmp_path / "README.md").write_text("<!-- generated: own-set+estimates:psnr -->\n<!-- end -->\n")
     (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
     assert re.findall(r"(\w+), a network.*\| (\S+) ±", text) == [("fast", "33.50")]
+
+
+def test_values_of_the_same_few_clips_are_comparable(tmp_path):
+    for method in ("one", "other"):
+        write_estimates(tmp_path, method, 30.0, 2)
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    assert not any("not comparable" in sentence for sentence in table.caption)
