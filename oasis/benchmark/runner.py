@@ -30,7 +30,7 @@ from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.methods.network_choices import RECOMMENDED
 from oasis.benchmark.planning import forecast, plan_summary, required_weights
 from oasis.benchmark.planning.changes import describe_changes
-from oasis.benchmark.planning.planner import Planner
+from oasis.benchmark.planning.planner import Planner, needs_workers
 from oasis.benchmark.planning.rows import BenchRow, table_rows
 from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
 from oasis.benchmark.planning.scores import metrics_for
@@ -145,6 +145,8 @@ class Bench:
             inputs = [path for dataset in self.datasets for path in dataset.paths]
             inputs += [path for method in self.methods for path in method.input_files()]
             check_cluster(executor, self.work, inputs)
+        elif self.request.budget and needs_workers(self.prepared_datasets):
+            executor.start_workers(jobs.warm_up)
         if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
             self._profile_heads()
         for row in self.rows:

@@ -24,6 +24,7 @@ MAX_TRIES = 3
 """How often a task may lose its worker before it is given up."""
 _SPAWN = multiprocessing.get_context("spawn")  # a forked child of a process with threads (OpenCV, torch) can hang
 _SECONDS_TO_STOP = 3
+_EARLY_WORKERS = 2
 
 
 class LostJob(Exception):
@@ -55,11 +56,18 @@ class Executor:
         self.placement = Placement[Task](resources)
         self._futures: dict[Future[Any], Task] = {}
         self._workers: list[_Worker] = []
+        self._warm_ups: list[Future[Any]] = []
 
     def limit_workers(self, workers: int) -> None:
         """Change how many tasks may run at a time."""
         self.resources = replace(self.resources, workers=workers)
         self.placement.resources = self.resources
+
+    def start_workers(self, warm_up: Callable[[], None]) -> None:
+        """Start the first CPU workers, which run `warm_up` while the caller prepares the tasks."""
+        if self.resources.workers > 1:
+            self._workers += [_Worker(None) for _ in range(_EARLY_WORKERS)]
+            self._warm_ups = [worker.start(warm_up) for worker in self._workers[-_EARLY_WORKERS:]]
 
     def submit(self, task: Task) -> None:
         """Queue a task. That is also allowed while `results` is being read."""
@@ -71,6 +79,7 @@ class Executor:
         A task that runs out of memory or loses its worker is tried again alone, and then gives `LostJob`. Any other
         exception of a task is raised here.
         """
+        wait(self._warm_ups)  # they would disturb a task that is timed
         while self._start_tasks():
             done = wait(self._futures, return_when=FIRST_COMPLETED).done
             for future in sorted(done, key=lambda future: future.exception() is not None):  # lose no result to an error

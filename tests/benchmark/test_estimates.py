@@ -21,6 +21,7 @@ from oasis.benchmark import runner
 from oasis.benchmark.execution import jobs as execution
 from oasis.benchmark.execution import sampling
 from oasis.benchmark.methods import inference, stopwatch
+from oasis.benchmark.planning import plan_summary
 from oasis.benchmark.request import parse_budget
 from oasis.cli import main
 from oasis.errors import UserError
@@ -274,3 +275,33 @@ def test_cheap_cells_of_every_dataset_get_an_error_bar_before_a_costly_one_grows
     values = run(methods, data="sets", budget=300).values.set_index("method")
     assert values["sampling_error"]["fast"].notna().all()
     assert values["sampling_error"]["slow"].isna().all()
+
+
+def timed_methods(clock, **seconds):
+    """Return frame-wise methods of these seconds per frame, which a run on one clip has shown to the benchmark."""
+    write_clips("abcdefghij")
+    methods = {name: counting([], on_frames=clock.taking(taken)) for name, taken in seconds.items()}
+    clock.now = time.monotonic()
+    run(methods, clips=1, sample=2)
+    clock.now = time.monotonic()
+    return methods
+
+
+@pytest.mark.slow
+def test_methods_of_similar_cost_are_compared_before_one_of_them_gets_an_error_bar(clock):
+    values = run(timed_methods(clock, fast=10, slower=11), budget=130).values
+    assert values["clips"].min() >= 3
+    assert values["clips"].nunique() == 1
+
+
+@pytest.mark.slow
+def test_the_budget_that_the_plan_names_gives_a_slow_method_its_error_bar(clock, monkeypatch):
+    methods = timed_methods(clock, fast=1, slow=100)
+    lines = []
+    describe = plan_summary.describe_misfits
+    monkeypatch.setattr(plan_summary, "describe_misfits", lambda *arguments: lines.extend(describe(*arguments)) or ())
+    assert run(methods, budget=30).values.set_index("method")["sampling_error"].isna()["slow"]
+    (minutes,) = re.findall(r"slow will not fit.*--budget (\d+)m", "\n".join(lines))
+    assert 1000 < 60 * int(minutes) < 2000  # five more clips take 1,000 s
+    clock.now = time.monotonic()
+    assert run(methods, budget=f"{minutes}m").values["sampling_error"].notna().all()

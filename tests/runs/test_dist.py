@@ -1,3 +1,4 @@
+import contextlib
 import functools
 import multiprocessing
 import os
@@ -13,7 +14,7 @@ import pytest
 from messages import raises_about
 
 from oasis.runs import dist
-from oasis.runs.executor import Task
+from oasis.runs.executor import Executor, Task, local_resources
 from oasis.runs.placement import Needs, Resources
 
 pytestmark = pytest.mark.slow
@@ -329,3 +330,15 @@ def test_a_cluster_that_is_asked_for_as_local_is_started_for_this_machine_alone(
     monkeypatch.setenv("RAY_ADDRESS", "local")
     dist.join_or_start_ray(3)
     assert calls == [("local", False)]  # Ray uses 127.0.0.1 where it thinks that there is no other machine
+
+
+@pytest.mark.slow
+def test_workers_that_start_early_get_the_tasks():
+    with contextlib.closing(Executor(local_resources(2, "cpu"))) as executor:
+        executor.start_workers(os.getpid)
+        started = {child.pid for child in multiprocessing.active_children()}
+        for priority in range(4):
+            executor.submit(Task(os.getpid, Needs(), priority))
+        used = {pid for _, pid in executor.results()}
+    assert len(used) == 2
+    assert used <= started

@@ -241,6 +241,11 @@ def _shares_files(row: BenchRow, rows: Iterable[BenchRow], clip: str) -> bool:
     return row.outputs[clip].path in paths or any(other.method.identity == row.method.identity for other in others)
 
 
+def warm_up() -> None:
+    """Prepare a worker, which imports this module and torch to receive the call."""
+    allocator.keep_freed_memory()
+
+
 def _timed(call: Callable[[], Any], *, frees_models: bool) -> tuple[Any, float]:
     start = time.perf_counter()
     if frees_models:

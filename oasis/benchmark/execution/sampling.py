@@ -103,8 +103,8 @@ class Sampling:
             return False
         Execution(planned, self.rows, executor, log, deadline=deadline, is_round=True).run()
         self._rounds += 1
-        if was_predictable:
-            self._pace = max(time.monotonic() - start, 1e-3) / chosen.seconds
+        if was_predictable:  # only an overrun counts, because the speeds below already correct for a quick round
+            self._pace = max(1.0, (time.monotonic() - start) / chosen.seconds)
         if pace := planned.scoring_pace():
             self._scoring_pace = pace / planned.settings.workers
         self.update()
@@ -114,7 +114,7 @@ class Sampling:
         return True
 
     def _new_round(self) -> SampleRound:
-        return SampleRound(self.planner, self._scoring_pace)
+        return SampleRound(self.planner, self._scoring_pace, workers=self.resources.workers)
 
     def _fill(self, seconds: float, limit: float, *, is_quick: bool) -> SampleRound:
         chosen = self._new_round()
@@ -125,7 +125,7 @@ class Sampling:
                 is_long = method.needs_whole_clips or sampled_metrics.unit_of(cell.metric) == "clip"
                 if step != cell.steps[cell.done] or (is_quick and is_long):
                     return False
-            return self._pace * chosen.seconds + cost <= limit
+            return max(self._pace * chosen.seconds + cost, chosen.job_seconds(cell, step)) <= limit
 
         cells = [cell for cell in self.cells if not (cell.is_finished or self._runs_once(cell))]
         chosen.fill(cells, seconds / self._pace, admits)
@@ -147,7 +147,7 @@ class Sampling:
         reached = {cell: cell.draws for cell in self.cells}
         unbounded = defaultdict[tuple[str, str], list[SampleCell]](list)
         for cell in filter(attrgetter("lacks_bound"), self.cells):
-            unbounded[cell.row.prepared.dataset, cell.metric].append(cell)
+            unbounded[cell.column].append(cell)
         for column in unbounded.values():
             shared = min((reached[cell] for cell in column), key=len)
             reached |= {cell: {clip: reached[cell][clip] for clip in shared} for cell in column}

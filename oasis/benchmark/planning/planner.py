@@ -9,7 +9,7 @@ import torch
 
 from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets.discovery import InputSize
-from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
@@ -169,6 +169,12 @@ class Planner:
         if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":
             return typical_seconds(method.choice.model, self._threads)
         return None
+
+
+def needs_workers(datasets: Sequence[PreparedDataset]) -> bool:
+    """Return whether even one method on these datasets is worth starting workers."""
+    sizes = (size for dataset in datasets for size in dataset.sizes.values())
+    return sum(size.frames * plan.frame_area(size) for size in sizes) >= FRAMES_FOR_WORKERS
 
 
 def needs_input(row: BenchRow, clip: BenchClip, wanted: Wanted) -> bool:

@@ -5,9 +5,11 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
+from statistics import fmean
 from typing import NamedTuple, TypeAlias
 
+from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning.plan import FILE_SECONDS, JOB_SECONDS, Item, frame_area
 from oasis.benchmark.planning.planner import Planner, needs_input
 from oasis.benchmark.planning.rows import BenchRow, Wanted
@@ -28,10 +30,17 @@ REFINEMENT = 16
 """A cell tightens its error bound only before cells whose first bound costs this many times as much."""
 WITHOUT_BOUND = 4
 """A metric that never gets a bound counts as so many times as costly."""
+FIRST_OF_ROW = 3
+"""The cheapest cell of a row is worth so many others, because it brings the method into the table."""
+SIMILAR_COST = 4
+"""Cells of a column grow together, clip by clip, if their costs are within this factor."""
+NEGLIGIBLE_COST = 0.15
+"""A metric is scored with another one if it adds less than this share to the time of a step."""
 INPUT_SECONDS = 0.15
 """Seconds to generate the LQ input of a 1280x720 frame."""
 Draws: TypeAlias = Mapping[tuple[str, str], FrameDraw | str | None]
 """The sample of a row by clip and metric. None is the whole clip, and a text says why a clip is not in it."""
+_metric_seconds = lru_cache(maxsize=4096)(costs.seconds)
 
 
 class SampleStep(NamedTuple):
@@ -70,6 +79,26 @@ class SampleCell:
             if len(sizes) >= clips and sum(sizes.values()) >= frames:
                 return count
         return len(self.steps)
+
+    @property
+    def column(self) -> tuple[str, str]:
+        """Its dataset and metric."""
+        return self.row.prepared.dataset, self.metric
+
+    @cached_property
+    def goal_sample(self) -> list[SampleStep]:
+        """The last step of each clip up to the `goal`."""
+        return list({step.clip: step for step in self.steps[: self.goal]}.values())
+
+    def price_factor(self, index: int) -> float:
+        """Return the price of a step, relative to that of the steps up to the `goal`.
+
+        Beyond the goal, it is the time per unit of variance that a step removes. That grows with the sample's square.
+        """
+        if index < self.goal:
+            return 1.0
+        frames = self.steps[index].size * min(index + 1, len(self.row.clips))
+        return REFINEMENT * (frames / sum(step.size for step in self.goal_sample)) ** 2
 
     def draw(self, step: SampleStep) -> FrameDraw | None:
         """Return the clip's whole sample after a step."""
@@ -125,16 +154,31 @@ def _has_fixed_size(row: BenchRow) -> bool:
     return row.request.sample is not None and row.request.budget is None
 
 
-def _scored_together(cell: SampleCell, step: SampleStep, cells: Sequence[SampleCell]) -> Iterator[SampleCell]:
-    """Yield a cell and the others that take a step with it.
+def _scoring_seconds(size: InputSize, sample: Wanted) -> float:
+    """Return the time that `costs` expects of one core for a scoring job."""
+    seconds = JOB_SECONDS + len(frames_read(sample, size.frames)) * frame_area(size) * FILE_SECONDS
+    for metric, numbers in sample.items():
+        count = size.frames if numbers is None else len(numbers)
+        seconds += _metric_seconds(metric, count, size.height * size.scale, size.width * size.scale)
+    return seconds
 
-    Without a budget, all metrics of a row take the step sooner or later. Together, they need only one run of the
-    method, which would otherwise compute the start of a chunk again.
+
+def _column_prices(seconds: Mapping[SampleCell, float]) -> dict[SampleCell, float]:
+    """Return one price for the cells of a column whose goals take similar `seconds`.
+
+    They then give a comparison at any time, and share the work on the ground truth. A cell that would be alone in its
+    column compares nothing, and waits longer.
     """
-    yield cell
-    if _has_fixed_size(cell.row):
-        others = (other for other in cells if other.row is cell.row and other is not cell)
-        yield from (other for other in others if unit_of(other.metric) != "clip" and step in other.steps)
+    groups: list[list[SampleCell]] = []
+    for cell in sorted(seconds, key=seconds.__getitem__):
+        if groups and seconds[cell] <= SIMILAR_COST * seconds[groups[-1][0]]:
+            groups[-1].append(cell)
+        else:
+            groups.append([cell])
+    prices = {cell: fmean(seconds[member] for member in group) for group in groups for cell in group}
+    if len(groups[0]) == 1:
+        prices[groups[0][0]] *= SIMILAR_COST
+    return prices
 
 
 @dataclass
@@ -146,31 +190,54 @@ class SampleRound:
         scoring_pace: Wall-clock seconds for each second that `costs` expects of one core.
         samples: What is to be scored, by row and clip, and then by metric.
         seconds: The estimated time of all that.
+        workers: How many jobs run at a time.
     """
 
     planner: Planner
     scoring_pace: float
     samples: dict[tuple[BenchRow, str], Wanted] = field(default_factory=dict)
     seconds: float = 0.0
-    _goals: dict[SampleCell, tuple[float, int]] = field(default_factory=dict)
+    workers: int = 1
 
     def fill(
         self, cells: Sequence[SampleCell], seconds: float, admits: Callable[[SampleCell, SampleStep, float], bool]
     ) -> None:
-        """Add the most useful steps until they take `seconds`. A cell ends at a step that `admits` rejects."""
-        queue = [(self._price(cell, cell.done), number, cell.done) for number, cell in enumerate(cells)]
+        """Add the most useful steps until they take `seconds`. A cell ends at a step that `admits` rejects.
+
+        If one job takes longer than that, the other workers get steps for as long.
+        """
+        prices = self._prices(cells)
+        queue = [(prices[cell] * cell.price_factor(cell.done), cell.done, number) for number, cell in enumerate(cells)]
         heapq.heapify(queue)
         while queue and self.seconds < seconds:
-            _, number, index = heapq.heappop(queue)
+            _, index, number = heapq.heappop(queue)
             cell = cells[number]
             step = cell.steps[index]
             cost = self.cost(cell, step)
             if cost and not admits(cell, step, cost):
                 continue
-            for companion in _scored_together(cell, step, cells):
+            self.add(cell, step)
+            for companion in self._companions(cell, step, cost, cells):
                 self.add(companion, step)
+            seconds = max(seconds, self.job_seconds(cell, step))
             if index + 1 < len(cell.steps):
-                heapq.heappush(queue, (self._price(cell, index + 1), number, index + 1))
+                heapq.heappush(queue, (prices[cell] * cell.price_factor(index + 1), index + 1, number))
+
+    def _companions(
+        self, cell: SampleCell, step: SampleStep, cost: float, cells: Sequence[SampleCell]
+    ) -> Iterator[SampleCell]:
+        """Yield the other cells that take a step with a cell, because a job of their own would cost more.
+
+        Without a budget, all metrics of a row take the step sooner or later. Together, they need only one run of the
+        method, which would otherwise compute the start of a chunk again.
+        """
+        for other in cells:
+            is_in_row = other.row is cell.row and other is not cell
+            if not is_in_row or unit_of(other.metric) == "clip" or step not in other.steps:
+                continue
+            reads_same_frames = unit_of(other.metric) == unit_of(cell.metric)
+            if _has_fixed_size(cell.row) or (reads_same_frames and self.cost(other, step) < NEGLIGIBLE_COST * cost):
+                yield other
 
     @property
     def is_predictable(self) -> bool:
@@ -190,29 +257,29 @@ class SampleRound:
         stored = cell.row.stored_frames(step.clip)
         return self._seconds(cell.row, step.clip, after, stored) - self._seconds(cell.row, step.clip, before, stored)
 
-    def _price(self, cell: SampleCell, index: int) -> float:
-        """Return the rank of a step, so that cheap cells get an error bound before a costly cell starts.
+    def job_seconds(self, cell: SampleCell, step: SampleStep) -> float:
+        """Return the time of the job that scores a step. More workers do not shorten it."""
+        sample = {**self.samples.get((cell.row, step.clip), {}), **cell.missing(step)}
+        return self.workers * self.scoring_pace * _scoring_seconds(cell.row.clips[step.clip].size, sample)
 
-        Up to a cell's `goal`, that is the time of the goal. Beyond it, it is the time per unit of variance that the
-        step removes, which grows with the square of the sample.
-        """
-        if cell not in self._goals:
-            last = {step.clip: step for step in cell.steps[: cell.goal]}.values()
-            seconds = sum(self._seconds(cell.row, step.clip, cell.wanted(step), ()) for step in last)
-            self._goals[cell] = seconds * (1 if cell.can_be_bounded else WITHOUT_BOUND), sum(step.size for step in last)
-        seconds, frames = self._goals[cell]
-        growth = cell.steps[index].size * min(index + 1, len(cell.row.clips)) / frames
-        return seconds if index < cell.goal else seconds * REFINEMENT * growth**2
+    def _prices(self, cells: Sequence[SampleCell]) -> dict[SampleCell, float]:
+        """Rank cells by the time of their goals, so that cheap columns get error bounds before a costly one starts."""
+        rows = defaultdict[BenchRow, dict[SampleCell, float]](dict)
+        for cell in cells:
+            seconds = sum(self._seconds(cell.row, step.clip, cell.wanted(step), ()) for step in cell.goal_sample)
+            rows[cell.row][cell] = seconds * (1 if cell.can_be_bounded else WITHOUT_BOUND)
+        for row in rows.values():
+            row[min(row, key=row.__getitem__)] /= FIRST_OF_ROW
+        columns = defaultdict[tuple[str, str], dict[SampleCell, float]](dict)
+        for cell in cells:
+            columns[cell.column][cell] = rows[cell.row][cell]
+        return {cell: price for column in columns.values() for cell, price in _column_prices(column).items()}
 
     def _seconds(self, row: BenchRow, name: str, sample: Wanted, stored: Collection[int]) -> float:
         if not sample:
             return 0.0
         size = row.clips[name].size
         frames = frames_read(sample, size.frames)
-        scoring = JOB_SECONDS + len(frames) * frame_area(size) * FILE_SECONDS
-        for metric, numbers in sample.items():
-            count = size.frames if numbers is None else len(numbers)
-            scoring += costs.seconds(metric, count, size.height * size.scale, size.width * size.scale)
         computed = row.method.frames_computed(set(frames).difference(stored), size.frames)
         inference = self.planner.overheads.get(row.method, 0.0) + computed * self.planner.frame_seconds(
             row.method, size
@@ -220,7 +287,7 @@ class SampleRound:
         if row.prepared.original.recipe and name not in row.prepared.generated:
             generated = size.frames if needs_input(row, row.clips[name], sample) else computed
             inference += generated * frame_area(size) * INPUT_SECONDS
-        return self.scoring_pace * scoring + (inference if computed else 0.0)
+        return self.scoring_pace * _scoring_seconds(size, sample) + (inference if computed else 0.0)
 
     def items(self) -> list[Item]:
         """Return the items of its plan: row by row, so that each network is loaded once, and the safest first."""
