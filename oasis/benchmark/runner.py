@@ -52,6 +52,8 @@ FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
 PUBLISHING_SECONDS = 30
 """The tables are updated before a round that would leave them older than this, unless that takes over 5 %."""
+LEADERBOARD_SECONDS = 300
+"""While a budget runs, the leaderboard is updated at most this often. No job runs while its plots are drawn."""
 
 
 @dataclass
@@ -67,6 +69,7 @@ class Bench:
     failed_downloads: set[str] = field(default_factory=set, init=False)
     _is_profiled: bool = field(default=False, init=False)
     _publishing_seconds: float = field(default=2.0, init=False)
+    _leaderboard_time: float = field(default_factory=time.monotonic, init=False)
 
     def __post_init__(self) -> None:
         """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
@@ -238,8 +241,8 @@ class Bench:
         start = time.monotonic()
         for row, draws in sampling.draws().items():
             self.tabulation.add(row, draws)
-        self._publish()
-        self._publishing_seconds = time.monotonic() - start
+        self._publish(leaderboard=not self.request.budget or start > self._leaderboard_time + LEADERBOARD_SECONDS)
+        self._publishing_seconds = max(self._publishing_seconds, time.monotonic() - start)
         self.log(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
 
     def _score_exactly(self, rows: Sequence[BenchRow], resources: Resources, executor: Executor) -> list[BenchRow]:
@@ -386,7 +389,11 @@ class Bench:
         path = routing_fidelity.measure_fidelity(self.request.model, self.request.device, heads_csv, self.work)
         self.results.put_fidelity(path, self.request.device)
 
-    def _publish(self) -> BenchResult:
+    def _publish(self, *, leaderboard: bool = True) -> BenchResult:
+        if leaderboard:
+            self._leaderboard_time = time.monotonic()
         problems = list(itertools.chain(*self.tabulation.problems.values()))
         timed = {row.subject for rows, _, kind in self.profiler.exports for row in rows if kind is Timing}
-        return self.results.publish(problems, all_metrics=self.request.metrics is not None, timed=timed)
+        return self.results.publish(
+            problems, all_metrics=self.request.metrics is not None, timed=timed, leaderboard=leaderboard
+        )

@@ -127,6 +127,7 @@ def _bench(args: argparse.Namespace) -> int:
     from oasis.benchmark.request import BenchRequest, parse_budget
     from oasis.benchmark.runner import Bench
     from oasis.networks.loader import kind_of
+    from oasis.runs import limits
 
     is_oasis = kind_of(args.model) == "oasis"
     request = dataclass_from_arguments(
@@ -148,11 +149,12 @@ def _bench(args: argparse.Namespace) -> int:
         align=args.align or "",
         may_download=args.fetch,
     )
-    bench = Bench(request, args.out, args.work or args.out / "work", args.workers, tqdm.write, started)
-    if args.dry_run:
-        bench.dry_run()
-        return 0
-    result = bench.run()
+    with limits.frozen_objects():
+        bench = Bench(request, args.out, args.work or args.out / "work", args.workers, tqdm.write, started)
+        if args.dry_run:
+            bench.dry_run()
+            return 0
+        result = bench.run()
     print(f"\n{result}\n")
     for name in ("table.tex", "leaderboard.md", "index.html"):
         print(args.out / name)

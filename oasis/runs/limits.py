@@ -69,6 +69,16 @@ def release_memory() -> None:
         ctypes.CDLL(None).malloc_trim(0)
 
 
+@contextlib.contextmanager
+def frozen_objects() -> Iterator[None]:
+    """Hide all existing objects from the garbage collector, so that `release_memory` does not walk through torch."""
+    gc.freeze()
+    try:
+        yield
+    finally:
+        gc.unfreeze()
+
+
 def _page_cache(group: Path) -> int:
     """Return the bytes of cached files, which count as used but can be reclaimed. Shared memory is not among them."""
     stat = group / "memory.stat"  # some sandboxes omit it

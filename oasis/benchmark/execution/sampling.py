@@ -18,7 +18,8 @@ from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
 from oasis.score import sampled_metrics
 
-FIRST_ROUND_SECONDS = 35.0
+FIRST_ROUND_SECONDS = 25.0
+ROUND_GROWTH = 6
 MAX_ROUND_SECONDS = 1800.0
 MIN_ROUND_SECONDS = 5.0
 QUICK_ROUNDS = 2
@@ -75,7 +76,7 @@ class Sampling:
         It takes only a part of the time that is left, so that the next one can correct its errors.
         """
         left = self._extended(deadline) - time.monotonic()
-        seconds = min(FIRST_ROUND_SECONDS * 3 ** min(self._rounds, 10), MAX_ROUND_SECONDS)
+        seconds = min(FIRST_ROUND_SECONDS * ROUND_GROWTH ** min(self._rounds, 10), MAX_ROUND_SECONDS)
         seconds = min(seconds, max(left / 2, MIN_ROUND_SECONDS), left)
         is_quick = self._rounds < QUICK_ROUNDS
         chosen = self._fill(seconds, min(1.5 * seconds, left) if is_quick else 2 / 3 * left, is_quick=is_quick)

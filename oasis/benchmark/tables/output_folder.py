@@ -245,11 +245,14 @@ class ResultsFolder:
         folder.mkdir(parents=True, exist_ok=True)
         return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
-    def publish(self, problems: Collection[str], *, all_metrics: bool, timed: Collection[str] = ()) -> BenchResult:
-        """Write the leaderboard of all rows and the tables of this run, which `timed` some names; return those."""
+    def publish(
+        self, problems: Collection[str], *, all_metrics: bool, timed: Collection[str] = (), leaderboard: bool = True
+    ) -> BenchResult:
+        """Write the `leaderboard` of all rows and the tables of this run, which `timed` some names; return those."""
         results = self.out / "results"
         every_row = rows.load(results, self.out / "methods")
-        write_leaderboard(every_row, self.out, self.out / "frames")
+        if leaderboard:
+            write_leaderboard(every_row, self.out, self.out / "frames")
         # The tables keep a dataset's estimates until all its methods have exact scores.
         shown = {path.name: path for path in sorted(self.written, key=lambda path: path.parent.name != "measured")}
         run_rows = every_row.of_run(
