@@ -22,6 +22,7 @@ from oasis.model import tensors
 from oasis.routing import RoutingTable
 from oasis.routing.decide import read_heads
 from oasis.studies.profile import measure as profiling
+from oasis.studies.profile import plan
 from oasis.studies.profile.results import read_run
 
 pytestmark = pytest.mark.slow
@@ -107,7 +108,7 @@ def test_the_clean_clip_is_read_where_there_is_one(
     folder_of: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recorded = []
-    real = profiling.load
+    real = plan.load
 
     def loading(*args: Any, **kwargs: Any) -> object:
         model = real(*args, **kwargs)
@@ -115,15 +116,15 @@ def test_the_clean_clip_is_read_where_there_is_one(
         monkeypatch.setattr(type(model), "arguments", lambda self, clip: recorded.append(clip) or arguments(self, clip))
         return model
 
-    monkeypatch.setattr(profiling, "load", loading)
-    monkeypatch.setattr(profiling.clips, "load_clips", lambda *_, **__: iter([clip()]))
+    monkeypatch.setattr(plan, "load", loading)
+    monkeypatch.setattr(plan.clips, "load_clips", lambda *_, **__: iter([clip()]))
     command = ["profile", "--model", f"diffusers:{folder_of('wan')}", "--out", str(tmp_path / "run"), "--device", "cpu"]
     assert main([*command, "--frames", "1", "--crop", "16x32", "--patterns", "frame,window-1x1"]) == 0
     assert torch.equal(recorded[0], clip().hr[:1, :, 8:24, 0:32])
 
 
-def clip() -> profiling.clips.LoadedClip:
-    return profiling.clips.LoadedClip(
+def clip() -> plan.clips.LoadedClip:
+    return plan.clips.LoadedClip(
         name="both", lq=frames(5, 8, 8, seed=1), hr=frames(5, 32, 32, seed=2), fps=Fraction(25)
     )
 
