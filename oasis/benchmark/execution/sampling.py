@@ -77,7 +77,9 @@ class Sampling:
         """
         left = self._extended(deadline) - time.monotonic()
         seconds = min(FIRST_ROUND_SECONDS * ROUND_GROWTH ** min(self._rounds, 10), MAX_ROUND_SECONDS)
-        seconds = min(seconds, max(left / 2, MIN_ROUND_SECONDS), left)
+        is_predictable = all(self.planner.seconds_per_frame(row.method) is not None for row in self.rows)
+        share = 1 / 2 if is_predictable else 1 / 4  # a method's first clip may take any time
+        seconds = min(seconds, max(share * left, MIN_ROUND_SECONDS), left)
         is_quick = self._rounds < QUICK_ROUNDS
         chosen = self._fill(seconds, min(1.5 * seconds, left) if is_quick else 2 / 3 * left, is_quick=is_quick)
         if not chosen.samples:
