@@ -30,6 +30,7 @@ class Paper:
 
     def __init__(self, request: BenchRequest, datasets: Sequence[PreparedDataset], log: Log) -> None:
         self.datasets, self.log = datasets, log
+        self._is_sampled = request.asks_for_estimates
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
         self.regions = {prepared.dataset: list[FigureRegion]() for prepared in datasets}
         self.outputs = defaultdict[tuple[str, str], dict[Method, Path]](dict)  # by dataset and clip
@@ -110,7 +111,7 @@ class Paper:
                 )
                 identities.append([[title, hash_if_readable(output)] for title, output in titled.items()])
         if not comparisons:
-            if region or path.exists():
+            if region or path.exists() or not self._is_sampled:
                 self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
             return []
         key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region))
