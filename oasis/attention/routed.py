@@ -13,14 +13,19 @@ from torch import Tensor
 
 from oasis.attention import kernels
 from oasis.attention.kernels import choice, triton
+from oasis.attention.kernels.folded import concatenate
 from oasis.attention.kernels.head_groups import HeadIndex, head_index, heads_by_pattern
 from oasis.attention.kernels.masked import MASKED
 from oasis.attention.patterns import GLOBAL, Pattern
-from oasis.attention.tensors import Float
+from oasis.attention.tensors import Float, at_least_float32
 from oasis.errors import UserError
 
 if TYPE_CHECKING:
     from oasis.attention.calls import AttentionCall
+
+CPU_SCORES, GPU_SCORES = 2**22, 2**26
+"""Scores that are held at a time where a pattern is a mask. Those of a whole chunk of FlashVSR take many gigabytes."""
+MIN_ROWS = 64
 
 
 def routed_attention(
@@ -122,8 +127,13 @@ def _attend_to_scores(
             f"attention backend 'triton' cannot route {call.module or 'the model'}, which computes its own scores or "
             "attends to cached keys; use 'folded'"
         )
-    scores = call.scores(heads=heads).clamp(min=MASKED)
-    weights = call.restricted(scores, pattern).softmax(-1)
-    if call.score_rows is not None:  # kernels give zeros to a query that sees no key
-        weights = weights * (scores.amax(dim=-1, keepdim=True) > MASKED / 2)
-    return (weights @ call.value[:, heads].to(weights)).to(call.value)
+    value, outputs = call.value[:, heads].to(at_least_float32(call.value)), []
+    step = max((CPU_SCORES if value.is_cpu else GPU_SCORES) // call.key.shape[:3].numel(), MIN_ROWS)
+    for start in range(0, call.query.shape[2], step):
+        rows = slice(start, start + step)
+        scores = call.scores(rows, heads).clamp(min=MASKED)
+        weights = call.restricted(scores, pattern, rows).softmax(-1)
+        if call.score_rows is not None:  # kernels give zeros to a query that sees no key
+            weights = weights * (scores.amax(dim=-1, keepdim=True) > MASKED / 2)
+        outputs.append((weights @ value.to(weights)).to(call.value))
+    return concatenate(outputs, dim=2)

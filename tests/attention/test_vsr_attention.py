@@ -8,6 +8,7 @@ import torch.nn.functional as F
 from small_vsr import MutualWindows, RaggedWindows, Recurrent, Streaming
 from torch import nn
 
+from oasis.attention import routed
 from oasis.attention.calls import change
 from oasis.attention.capture.watching import watch
 from oasis.attention.patterns import FRAME, window
@@ -73,6 +74,18 @@ def test_a_pattern_without_keys_leaves_a_head_unchanged():
             torch.testing.assert_close(model.run(), dense)
         with watch(model, change({(1, 0): window(1, 1)})):
             assert (model.run() - dense).abs().min() > 0.1
+
+
+@pytest.mark.parametrize("network", [MutualWindows, Streaming])
+def test_a_pattern_that_is_a_mask_is_applied_to_a_few_queries_at_a_time(network, monkeypatch):
+    model, calls = network(), []
+    with watch(model, calls.append), torch.no_grad():
+        model.run()
+    monkeypatch.setattr(routed, "CPU_SCORES", 1)
+    monkeypatch.setattr(routed, "MIN_ROWS", 7)
+    probabilities, queries, keys = model.seen[-1]
+    weights = F.normalize(probabilities * (queries[:, None, :, None, 0] == keys[:, None, None, :, 0]), p=1, dim=-1)
+    torch.testing.assert_close(calls[-1].attend(FRAME, [1]), (weights @ calls[-1].value)[:, 1:])
 
 
 @pytest.mark.parametrize("autocast", [False, True])

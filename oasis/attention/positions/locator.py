@@ -1,14 +1,14 @@
 """Trace each forward pass of a new shape once, and answer later ones from that record.
 
-A pass is traced every time if its positions can change while its shapes stay: if the model keeps tokens for a later
-pass, as a cache of keys does, or orders tokens by their values.
+Positions can change while shapes stay. If the model keeps tokens for a later pass, as a cache of keys does, `streams`
+replays its traces. If it orders tokens by their values, every pass is traced.
 """
 
 import contextlib
 import math
 import weakref
 from collections import Counter, deque
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,19 +18,18 @@ from torch import Tensor, nn
 from oasis.attention.positions.locate import CHANNELS, IRREGULAR, Location, locate
 from oasis.attention.positions.shadows import Shadow, compact, storage_of
 from oasis.attention.positions.sources import LOST, OUTSIDE
+from oasis.attention.positions.state import reachable_tensors, settings_of, signature, state_of
+from oasis.attention.positions.streams import Snapshot, StreamTraces, Trace, TracedCall
 from oasis.attention.positions.tracer import Tracer
 from oasis.attention.tensors import is_backward_pass, is_capturing, tensors_in
 
 CHANGED = "the call did not occur when this input shape was traced; the next forward pass is traced again"
 MAX_RECORDS = 1024
-MAX_KEY_VALUES = 2**16
-"""Integer arguments, such as shapes and masks, are compared by value up to this size. Larger ones are always traced."""
 MAX_SHADOW_OF_SLICE = 2**24
 """The elements of a long video above which a slice of it is not numbered, unless it is at least a quarter of it."""
 Record = dict[Hashable, Location]
 """The calls of one pass, by module, index among its calls, and shapes."""
 _KEPT_RECORDS = weakref.WeakKeyDictionary[nn.Module, MutableMapping[Hashable, Record]]()
-_MODULE_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers"}
 
 
 def keep_positions(model: nn.Module, records: MutableMapping[Hashable, Record] | None = None) -> None:
@@ -66,8 +65,15 @@ class _Pass:
     is_stale: bool = False
     cached: list[Shadow] = field(default_factory=list)
     """The shadows of its keys and values."""
-    last: tuple[Tensor, Tensor, Location] | None = None
-    """The numbers and the location of its last call, which the next layer usually shares."""
+    traced_calls: dict[Hashable, TracedCall] = field(default_factory=dict)
+    start: Snapshot | None = None
+    """The state in which it began, if a later pass may replay it."""
+    replayed: Trace | None = None
+
+    @property
+    def has_numbers(self) -> bool:
+        """Whether the tensors that it leaves have shadows."""
+        return self.is_traced or self.replayed is not None
 
 
 class Locator:
@@ -88,6 +94,11 @@ class Locator:
         """The grid that a pipeline last passed to a submodule; the blocks after it get tokens of that grid."""
         self._keys: dict[str, Hashable] = {}
         self._is_stream = False
+        self._streams = StreamTraces(self.tracer.shadows)
+        self._attends: dict[str, bool] = {}
+        """Whether the last pass of a module had attention. Passes without any are never replayed."""
+        self._recent = deque[tuple[Sequence[Tensor], Location]](maxlen=4)
+        """The numbers and locations of the last calls, which the next layers usually share."""
         self._attended = self._layer_start = 0
         self._latest: Record = {}
         self._by_input = weakref.WeakKeyDictionary[torch.UntypedStorage, Record]()
@@ -120,16 +131,13 @@ class Locator:
         tracer.starts_grids = True
         try:
             yield outputs
-            if current.is_traced and current.calls:
-                self.traced_passes += 1
-                is_stream = self.needs_history and self._keeps_tokens(module, arguments, outputs, writes)
-                self._store(key, None if tracer.depends_on_values or is_stream else current.record)
-            elif current.is_stale:
-                self._records.clear()
+            with tracer.unobserved():
+                self._finish(key, module, arguments, outputs, writes)
+            self._attends[path] = bool(current.calls)
         finally:
             self._passes.pop()
             tracer.starts_grids = bool(self._passes)
-            continues = bool(path) and current.is_traced and any(map(self._is_placed, _reachable(outputs)))
+            continues = bool(path) and current.has_numbers and any(map(self._is_placed, reachable_tensors(outputs)))
             tracer.switch(was_on if self._passes or is_backward_pass() else continues)
 
     def _begin(self, path: str, module: nn.Module, arguments: Mapping[str, Any]) -> tuple[_Pass, Hashable]:
@@ -145,15 +153,52 @@ class Locator:
         described = {key: value for key, value in arguments.items() if key not in self.ignored}
         described[name] = [x.shape for x in first]  # the words of a text do not move its tokens
         if not is_capturing() or path not in self._keys:  # a CUDA graph is captured on the inputs of its warm-up
-            self._keys[path] = path, path and self._grid, _signature(described), _settings(module)
+            self._keys[path] = path, path and self._grid, signature(described), settings_of(module)
         key = self._keys[path]
         if key in self._records and not self._is_stream:
             return _Pass(self._records[key], False, first[0]), key
         if not self._passes:
-            self.tracer.depends_on_values = False
+            self.tracer.depends_on_values = self.tracer.may_branch = False
+            self.tracer.shadows.storages_read.clear()
             self.tracer.sources.forward += not path
         self._start_inputs(path, inputs, arguments)
-        return _Pass({}, True, first[0], None if path else (path, name)), key
+        current = _Pass({}, True, first[0], None if path else (path, name))
+        if self._passes:  # the model calls itself
+            self._streams.is_enabled = False
+        elif self.needs_history and self._streams.is_enabled and self._attends.get(path, True):
+            self._prepare_replay(current, key, module, arguments)
+        return current, key
+
+    def _prepare_replay(self, current: _Pass, key: Hashable, module: nn.Module, arguments: Mapping[str, Any]) -> None:
+        """Look for a trace that began in the same state. The timestep counts, as a cache may be written at only one."""
+        times = tensors_in(arguments.get(name) for name in self.ignored)
+        values = [tuple(time.unique().tolist()) for time in times if not time.is_meta]
+        current.start = self._streams.snapshot((key, *values), state_of(module, arguments))
+        current.replayed = self._streams.find(current.start)
+        current.is_traced = current.replayed is None
+
+    def _finish(
+        self, key: Hashable, module: nn.Module, arguments: Mapping[str, Any], outputs: list[Any], since: int
+    ) -> None:
+        """Keep the trace of the pass that ends, or complete its replay."""
+        current = self._passes[-1]
+        if current.is_stale:
+            self._records.clear()
+        if current.replayed is None and not (current.is_traced and current.calls):
+            return
+        kept, returned = reachable_tensors(state_of(module, arguments)), reachable_tensors(outputs)
+        if current.replayed is not None:
+            has_same_calls = not current.is_stale and current.record.keys() == current.replayed.calls.keys()
+            self._streams.restore(current.replayed, kept + returned, has_same_calls=has_same_calls)
+            return
+        self.traced_passes += 1
+        self._is_stream |= self.needs_history and self._keeps_tokens(arguments, kept, returned, since)
+        if self.tracer.depends_on_values:
+            return
+        if not self._is_stream:
+            self._store(key, current.record)
+        elif current.start is not None and not self.tracer.may_branch:
+            self._streams.store(current.start, current.traced_calls, kept + returned)
 
     def _start_inputs(self, path: str, inputs: Mapping[str, list[Tensor]], arguments: Mapping[str, Any]) -> None:
         """Number the first argument, and the flat others. Another argument is a video only if the first is none."""
@@ -181,20 +226,20 @@ class Locator:
         shadow = self.tracer.shadows.of(tensor)
         return shadow is not None and shadow.source is not None and shadow.source.kind != "flat"
 
-    def _keeps_tokens(self, module: nn.Module, arguments: Mapping[str, Any], outputs: list[Any], since: int) -> bool:
+    def _keeps_tokens(
+        self, arguments: Mapping[str, Any], kept: list[Tensor], returned: list[Tensor], since: int
+    ) -> bool:
         """Return whether a pass has left tokens in its modules or arguments, or returns its keys or values."""
         shadows, cached = self.tracer.shadows, self._passes[-1].cached
-        state = [value for x in module.modules() for name, value in vars(x).items() if name not in _MODULE_INTERNALS]
-        left = {shadows.of(x) for x in _reachable([*state, *arguments.values()]) if self._is_placed(x)}
+        left = {shadows.of(x) for x in kept if self._is_placed(x)}
         left -= {shadows.of(x) for x in next(filter(None, map(_inputs_in, arguments.values())), [])}
-        returns_keys = any(shadows.of(x) in cached for x in _reachable(outputs) if self._is_placed(x))
+        returns_keys = any(shadows.of(x) in cached for x in returned if self._is_placed(x))
         return returns_keys or any(shadow is not None and shadow.written > since for shadow in left)
 
-    def _store(self, key: Hashable, record: Record | None) -> None:
-        if record is not None:
-            if len(self._records) >= MAX_RECORDS:
-                del self._records[next(iter(self._records))]
-            self._records[key] = record
+    def _store(self, key: Hashable, record: Record) -> None:
+        if len(self._records) >= MAX_RECORDS:
+            del self._records[next(iter(self._records))]
+        self._records[key] = record
 
     def before_module(self, module: nn.Module, inputs: Sequence[Tensor]) -> None:
         """Note which pass a submodule belongs to, in case gradient checkpointing calls it again."""
@@ -222,37 +267,44 @@ class Locator:
         current = self._passes[-1]
         site = path, current.calls[path], query.shape[:-1], key.shape[:-1]
         current.calls[path] += 1
-        if current.is_traced:
+        replayed = current.replayed.calls.get(site) if current.replayed and not current.is_stale else None
+        if current.is_traced or replayed:
             with self.tracer.unobserved(), torch.inference_mode(False):
-                current.record[site] = self._trace(current, query, key, value)
+                call = current.traced_calls[site] = replayed or self._trace(current, query, key, value)
+                current.record[site] = self._location_of(current, call)
         current.is_stale |= site not in current.record
         location = self._latest[site] = current.record.get(site, Location(reason=CHANGED))
         return location
 
-    def _trace(self, current: _Pass, query: Tensor, key: Tensor, value: Tensor) -> Location:
+    def _trace(self, current: _Pass, query: Tensor, key: Tensor, value: Tensor) -> TracedCall:
         shadows = self.tracer.shadows
         current.cached += filter(None, map(shadows.of, (key, value)))
         shadow = shadows.of(query)
         follows = shadow is not None and shadow.layer > self._layer_start
         cells = compact(shadows.read(query))
         if cells.shape[-2] == 1 < min(cells.shape[-1], query.shape[-2]):
-            return Location(reason=CHANNELS, follows=follows)
+            return TracedCall(reason=CHANNELS, follows=follows)
         queries, keys = (self._sequences(x, query.shape[:-2]) for x in (query, key))
         if keys is not None and keys.max() < 0:  # a fused rotary embedding loses the keys, but not their values
             is_fixed = queries is not None and queries.shape == keys.shape and _is_constant(queries, keys)
             keys = self._sequences(value, query.shape[:-2])
             queries = keys if is_fixed else queries  # scores that depend on no input mix the values among themselves
         if queries is None or keys is None:
-            return Location(reason=IRREGULAR, follows=follows)
-        if current.last is None or not all(map(torch.equal, current.last[:2], (queries, keys))):
-            is_video = current.first.ndim > 3 or query.shape[-2] in current.first.shape
-            current.last = (
-                queries,
-                keys,
-                locate(self.tracer.sources, queries, keys, current.video if is_video else None),
-            )
-            self._is_stream |= self.needs_history and self._has_earlier_clips(queries, keys)
-        return current.last[2]._replace(follows=follows)
+            return TracedCall(reason=IRREGULAR, follows=follows)
+        return TracedCall((queries, keys), follows=follows)
+
+    def _location_of(self, current: _Pass, call: TracedCall) -> Location:
+        if not call.numbers:
+            return Location(reason=call.reason, follows=call.follows)
+        for numbers, location in self._recent:
+            if all(map(torch.equal, numbers, call.numbers)):
+                return location._replace(follows=call.follows)
+        queries, keys = call.numbers
+        is_video = current.first.ndim > 3 or queries.shape[1] in current.first.shape
+        location = locate(self.tracer.sources, queries, keys, current.video if is_video else None)
+        self._recent.append((call.numbers, location))
+        self._is_stream |= self.needs_history and self._has_earlier_clips(queries, keys)
+        return location._replace(follows=call.follows)
 
     def _has_earlier_clips(self, queries: Tensor, keys: Tensor) -> bool:
         own, seen = ({s.clip for s, _ in self.tracer.sources.among(x) if s.kind == "grid"} for x in (queries, keys))
@@ -309,36 +361,3 @@ def _grid_of_arguments(tokens: Tensor, arguments: Mapping[str, Any]) -> Sequence
     sides: list[Any] = [arguments.get(name) for name in ("num_frames", "height", "width")]
     is_told = tokens.ndim == 3 and all(type(side) is int for side in sides) and math.prod(sides) == tokens.shape[1]
     return sides if is_told else ()
-
-
-def _signature(value: Any) -> Hashable:
-    """Return all of an argument that can decide where tokens go: shapes, integers and names, but no real numbers."""
-    if isinstance(value, Tensor):
-        if value.is_floating_point() or value.is_complex() or value.is_meta:
-            return value.shape
-        return (value.shape, *value.flatten().tolist()) if value.numel() <= MAX_KEY_VALUES else object()
-    if isinstance(value, Mapping):
-        return tuple((str(name), _signature(item)) for name, item in value.items())
-    if isinstance(value, list | tuple):
-        return tuple(map(_signature, value))
-    return value if isinstance(value, int | str | range) else type(value).__qualname__
-
-
-def _settings(module: nn.Module) -> Hashable:
-    """Return the attributes of a module and its submodules that can decide where tokens go, such as a window size."""
-    return tuple(
-        (name, value if isinstance(value, int | str) else _signature(value) if type(value) is tuple else type(value))
-        for part in module.modules()
-        for name, value in vars(part).items()
-        if name[0] != "_" and name != "forward" and value is not None and not isinstance(value, Tensor)
-    )
-
-
-def _reachable(values: Iterable[object], depth: int = 4) -> Iterator[Tensor]:
-    """Yield the tensors in containers and in the attributes of objects, other than modules."""
-    for value in values:
-        if isinstance(value, Tensor):
-            yield value
-        elif depth and not isinstance(value, nn.Module | str) and not callable(value):
-            items = value.values() if isinstance(value, dict) else getattr(value, "__dict__", {}).values()
-            yield from _reachable(value if isinstance(value, list | tuple | deque) else items, depth - 1)

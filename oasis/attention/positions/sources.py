@@ -96,14 +96,18 @@ class Sources:
         self._clips += 1
         return Clip(argument, self._clips, self.forward)
 
+    def add(self, like: Source) -> Source:
+        """Start a source with the box of another, and with the next free numbers."""
+        self._sources.append(replace(like, first=self._count))
+        self._count += math.prod(like.shape)
+        return self._sources[-1]
+
     def number(self, like: Source, coordinates: Sequence[Tensor | int], margin: Sequence[int] = (0,) * 5) -> Tensor:
         """Start a source whose box holds some coordinates, one per axis, and a margin. Return their numbers."""
         ends = [(int(x.min()), int(x.max())) if isinstance(x, Tensor) else (x, x) for x in coordinates]
         origin = [low - extra for (low, _), extra in zip(ends, margin, strict=True)]
         shape = [high - low + 1 + 2 * extra for (low, high), extra in zip(ends, margin, strict=True)]
-        source = replace(like, first=self._count, origin=origin, shape=shape)
-        self._sources.append(source)
-        self._count += math.prod(shape)
+        source = self.add(replace(like, origin=origin, shape=shape))
         offsets = (
             (x - origin[axis]).to(self.dtype) * source.stride(axis)
             for axis, x in enumerate(coordinates)

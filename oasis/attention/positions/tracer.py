@@ -37,6 +37,7 @@ class Tracer(TorchDispatchMode):
     Attributes:
         starts_grids: Whether a convolution of an unknown tensor starts a grid. It does so only inside the model.
         depends_on_values: Whether tokens were moved by indices that derive from an input or from random numbers.
+        may_branch: Whether Python has read such a value, for example to empty a cache at a scene cut.
     """
 
     supports_higher_order_operators = True
@@ -45,7 +46,7 @@ class Tracer(TorchDispatchMode):
         super().__init__()
         self.sources = Sources()
         self.shadows = Shadows(self.sources)
-        self.starts_grids = self.depends_on_values = False
+        self.starts_grids = self.depends_on_values = self.may_branch = False
         self._outer = [mode for mode in _get_current_dispatch_mode_stack() if not hasattr(mode, "_mode_key")]
         """The modes that were active before. They outlast this one, and may stand for the device."""
         self._unflattened: dict[tuple[int, ...], Tensor] = {}
@@ -95,6 +96,8 @@ class Tracer(TorchDispatchMode):
         with torch._C.DisableTorchFunction():
             result = operator(*args, **kwargs)
             outputs = [x for x in tensors_in([result]) if storage_of(x) is not None]
+            if isinstance(result, int | float):
+                self.may_branch |= any(map(self.shadows.of, tensors_in(args)))
             if outputs and isinstance(operator, torch._ops.OpOverload) and not is_backward_pass():
                 with observing():
                     self._follow(operator, args, kwargs, outputs)

@@ -2,7 +2,7 @@
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from types import FunctionType
 from typing import Any
 
@@ -23,13 +23,6 @@ _ATTENTION = re.compile(r"attn|attention|softmax", re.IGNORECASE)
 
 class _PartWatcher(Watcher):
     """A watcher that gives up, instead of raising an error, if its part turns out to have no attention."""
-
-    def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        # diffusers shares one SiLU among all models. In the VAE, it must not begin a traced pass of the transformer.
-        is_activation = type(module).__module__ == nn.SiLU.__module__ and not module._modules
-        if is_activation and not self.running:
-            return call(*args, **kwargs)
-        return super()._run(path, module, call, args, kwargs)
 
     def _check_forward(self, path: str) -> None:
         if self.calls or self.min_layers:
