@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.attention.kernels.lse import pattern_lse
+from oasis.attention.kernels import attend
 from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
 from oasis.routing import GLOBAL, Pattern, RoutingTable
@@ -82,7 +82,7 @@ class AttentionLayer(NamedTuple):
 
     def output_under(self, pattern: Pattern) -> Float[Tensor, "1 heads n d"]:
         """Return the output of every head under a pattern."""
-        output = pattern_lse(self.query, self.key, self.value, pattern, self.grid).out
+        output = attend(self.query, self.key, self.value, (pattern,) * self.query.shape[1], self.grid)
         return output[..., : self.output.shape[-1]]
 
 
