@@ -1,6 +1,7 @@
 """The exception for errors that the user can fix, and the text of others."""
 
 import contextlib
+import warnings
 from collections.abc import Iterator
 
 
@@ -23,3 +24,14 @@ def prefixed(where: object) -> Iterator[None]:
         yield
     except ValueError as error:
         raise UserError(f"{where}: {error}") from error
+
+
+@contextlib.contextmanager
+def errors_as_warnings(what: str) -> Iterator[None]:
+    """Turn any error in the block into a warning that names the output (`what`) that was skipped."""
+    try:
+        yield
+    except Exception as error:  # a failed figure must not discard days of measurements
+        warnings.warn(
+            f"{what} could not be made ({type(error).__name__}: {error}). Other results are not affected.", stacklevel=3
+        )

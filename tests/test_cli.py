@@ -103,7 +103,7 @@ def refused(world, before, capsys):
 @pytest.fixture
 def no_page(monkeypatch):
     """Leave out the figures, which take most of the time."""
-    monkeypatch.setattr(profiling.page, "write_page", lambda folder: [])
+    monkeypatch.setattr("oasis.heads.profile.page.write_page", lambda folder: [])
 
 
 PROFILE = "profile --model @model --data @clip.mkv --patterns frame,window-2x2 --out @out"

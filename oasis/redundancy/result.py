@@ -16,7 +16,7 @@ from torch import nn
 
 from oasis import files
 from oasis.deploy.export import ExportError
-from oasis.errors import UserError
+from oasis.errors import UserError, errors_as_warnings
 from oasis.files.ownership import visible_names
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
@@ -316,7 +316,6 @@ class RedundancyReport:
 
         `links` are the titles of further pages, by relative path.
         """
-        from oasis.report import charts
         from oasis.report.html import render_template
 
         reducer, best, row = self._analysis.reducer, self._outcome.final, self._reduced_row
@@ -341,7 +340,7 @@ class RedundancyReport:
                 files.write_bytes(folder / REDUCED / tensorrt.FILE, file.checked_bytes())
             if self._analysis.loaded.spec is not None:
                 recipe.add_measurements(folder / REDUCED, measured or {})
-        with charts.errors_as_warnings("redundancy.png"):
+        with errors_as_warnings("redundancy.png"):
             _write_figure(self.figure(), folder / "redundancy.png", folder / "redundancy.pdf")
         graphs = [f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))]
         page = render_template(

@@ -5,9 +5,7 @@
 `heat_maps` takes whole tables. To customise a chart further, change the axes of the returned figure.
 """
 
-import contextlib
 import io
-import warnings
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal
@@ -22,6 +20,7 @@ from matplotlib.ticker import MaxNLocator
 from PIL import Image
 
 from oasis import files
+from oasis.errors import errors_as_warnings
 from oasis.video import luma
 
 WIDTH = 9.6  # inches; the same for all figures, so that their text has the same size on a page
@@ -92,17 +91,6 @@ def write_figures(folder: Path, figures: Mapping[str, Drawing]) -> list[Path]:
                 files.write_bytes(path, content)
             written += contents
     return written
-
-
-@contextlib.contextmanager
-def errors_as_warnings(what: str) -> Iterator[None]:
-    """Turn any error in the block into a warning that names the output (`what`) that was skipped."""
-    try:
-        yield
-    except Exception as error:  # a failed figure must not discard days of measurements
-        warnings.warn(
-            f"{what} could not be made ({type(error).__name__}: {error}). Other results are not affected.", stacklevel=3
-        )
 
 
 def fix_layout(figure: Figure) -> None:

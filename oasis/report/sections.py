@@ -16,7 +16,7 @@ import pandas as pd
 from jinja2 import Environment, StrictUndefined
 
 from oasis import files
-from oasis.errors import UserError
+from oasis.errors import UserError, errors_as_warnings
 from oasis.files import records
 from oasis.files.records import Field
 from oasis.report import charts
@@ -142,7 +142,7 @@ def write_section(
     texts = read_texts(name)
     answers = list[str]()
     sentences = list[SectionFinding]()
-    with charts.errors_as_warnings(f"{name}: some sentences"):
+    with errors_as_warnings(f"{name}: some sentences"):
         answers += fill_paragraphs(texts.get("answer", ""), values)
         answers.extend(answer)
         sentences += fill_findings(texts.get("findings", ""), values)
@@ -171,7 +171,7 @@ def write_section(
         record=record,
         trained=bool(record["trained"]) if trained is None else trained,
     )
-    with charts.errors_as_warnings(f"{name}: index.html"):
+    with errors_as_warnings(f"{name}: index.html"):
         content = json.dumps({"format": FORMAT, **asdict(section)}, indent=1, ensure_ascii=False, allow_nan=False)
         files.write_text(folder / SECTION_FILE, content + "\n")
         _write_page(folder, section.title, {folder: section}, [folder], **values)

@@ -18,11 +18,10 @@ from tqdm import tqdm
 
 import oasis
 from oasis import files
-from oasis.errors import UserError
+from oasis.errors import UserError, errors_as_warnings
 from oasis.explorer import storage
 from oasis.heads.profile import page
 from oasis.heads.profile.output_change import OUTPUT_CHANGE
-from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, candidates, decide, parse_pattern
 from oasis.routing.heads import parse_local_patterns
 from oasis.routing.needs import Needs
@@ -185,7 +184,7 @@ class _ProfileWriter:
                 storage.write_recordings(folder / storage.FOLDER, recordings)
                 record["explorer"] = {"detail": self.request.explorer_detail}
             files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
-            with charts.errors_as_warnings("index.html"):
+            with errors_as_warnings("index.html"):
                 page.write_page(folder)
         if warning := Needs.of(heads).cost_of(table).warning:
             warnings.warn(warning, stacklevel=3)

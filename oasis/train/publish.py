@@ -20,7 +20,7 @@ from torch import Tensor
 from oasis import files, heads, upscale, video
 from oasis.data import builtin, clips
 from oasis.data.degrade import recipes
-from oasis.errors import UserError
+from oasis.errors import UserError, errors_as_warnings
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.checkpoint import save
@@ -99,7 +99,7 @@ def publish(
         table = route_heads(read_heads(heads_csv), parse_rule(rule), heads_csv_sha256=files.sha256(heads_csv))
         table.save(folder / "routing.json")
     statistics = read_heads(heads_csv)
-    with charts.errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
+    with errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
         plot_loss(run / "log.csv").savefig(temporary_file, dpi=120, metadata={"Software": None})
     methods: dict[str, Callable[[HeldOutPair], Tensor]] = {
         "bicubic": upscale_bicubically,

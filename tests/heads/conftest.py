@@ -8,7 +8,6 @@ import torch
 from mini_pipelines import frames, pipeline
 
 from oasis import video
-from oasis.heads.profile import measure as profiling
 
 
 @pytest.fixture(scope="session")
@@ -34,7 +33,7 @@ def clips(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def no_page(monkeypatch: pytest.MonkeyPatch) -> None:
     """Leave out the figures of `oasis profile`, which take most of the time."""
-    monkeypatch.setattr(profiling.page, "write_page", lambda folder: [])
+    monkeypatch.setattr("oasis.heads.profile.page.write_page", lambda folder: [])
 
 
 @pytest.fixture

@@ -18,7 +18,6 @@ from safetensors.torch import save_file
 
 from oasis import adapters
 from oasis.cli import main
-from oasis.heads.profile import measure as profiling
 from oasis.heads.profile import plan
 from oasis.heads.profile.results import read_run
 from oasis.model import tensors
@@ -39,7 +38,7 @@ def test_a_pipeline_is_profiled_and_routed(
     kind: str, folder_of: Folder, clips: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if kind in ("wan", "cogvideox-1.0"):
-        monkeypatch.setattr(profiling.page, "write_page", lambda folder: [])
+        monkeypatch.setattr("oasis.heads.profile.page.write_page", lambda folder: [])
     assert main(profiled(folder_of(kind), clips, tmp_path / "run", "--timestep", "399")) == 0
     text = TEXT if kind.startswith("cog") else 0
     ending = f"+text{text}" if text else ""

@@ -57,7 +57,7 @@ def test_the_section_shows_every_head_of_a_profiled_run(undrawn, tmp_path):
 
 def test_what_was_measured_outlives_a_page_that_fails(tmp_path, monkeypatch):
     patterns = tuple(f"window-{number}x2" for number in range(1, 12))  # more than there are colours
-    monkeypatch.setattr(profiling.page, "write_page", lambda folder: 1 / 0)
+    monkeypatch.setattr("oasis.heads.profile.page.write_page", lambda folder: 1 / 0)
     with pytest.warns(UserWarning, match=r"index\.html could not be made \(ZeroDivisionError"):
         table = profiling.profile(request(tmp_path, patterns=patterns), tmp_path / "out")
     assert len(table.patterns) == 12 and set(pd.read_csv(tmp_path / "out" / "heads.csv")["pattern"]) == set(patterns)

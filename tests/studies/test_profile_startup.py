@@ -76,3 +76,9 @@ def test_a_stored_run_resumes_with_its_fixed_cells(tmp_path) -> None:
     Store(tmp_path / "old" / "chunks").check_settings({"patterns": ["frame", "window-3x5x5"]})
     assert patterns_to_resume(defaults, tmp_path / "old") == ("frame", "window-3x5x5")
     assert patterns_to_resume(("frame", "window-8x8"), tmp_path / "old") == ("frame", "window-8x8")
+
+
+def test_probing_does_not_wait_for_the_libraries_of_the_page():
+    program = "import sys, oasis.heads.profile.measure; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout.split()
+    assert {"torch", "matplotlib", "jinja2"} & set(modules) == {"torch"}

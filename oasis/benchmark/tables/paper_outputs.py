@@ -12,8 +12,8 @@ from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
-from oasis.errors import UserError
-from oasis.report import charts, qualitative
+from oasis.errors import UserError, errors_as_warnings
+from oasis.report import qualitative
 from oasis.report.board.datasets import dataset_name
 from oasis.report.board.rows import Rows
 from oasis.report.html import file_name
@@ -84,10 +84,10 @@ class Paper:
             regions: Sequence[FigureRegion | None] = self.regions[prepared.dataset] or (None,)
             for number, region in enumerate(regions, start=1):
                 path = result.out / FOLDER / f"qualitative-{name}{f'-{number}' if number > 1 else ''}.pdf"
-                with charts.errors_as_warnings(path.name):
+                with errors_as_warnings(path.name):
                     paths += self._write_comparison(prepared, region, result.order, path, runs.Store(work / "pictures"))
             path = result.out / FOLDER / f"quality-time-{name}.pdf"
-            with charts.errors_as_warnings(path.name):
+            with errors_as_warnings(path.name):
                 paths += _write_plot(result.rows, prepared.dataset, path)
         return replace(result, figures=tuple(paths))
 

@@ -24,13 +24,14 @@ from tqdm import tqdm
 import oasis
 from oasis import files, runs
 from oasis.attention.calls import CombinedObserver, Observer
+from oasis.errors import errors_as_warnings
 from oasis.explorer import storage
 from oasis.heads import probe
 from oasis.heads.adapters import ModelAdapter
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.adapters.pipelines import DiffusersAdapter
 from oasis.heads.importance import with_importance
-from oasis.heads.profile import answer, comparison, page, savings, summaries
+from oasis.heads.profile import answer, comparison, savings, summaries
 from oasis.heads.profile.plan import ProfilePlan, make_plans
 from oasis.heads.profile.plan import ProfileRequest as ProfileRequest
 from oasis.heads.profile.recording import MapRecorder
@@ -38,7 +39,6 @@ from oasis.heads.profile.startup import RenderedClips
 from oasis.heads.profile.typical_heads import TypicalMaps
 from oasis.heads.profile.typical_heads import select_typical_heads as select_typical_heads
 from oasis.networks.published import dove
-from oasis.report import charts
 from oasis.routing import RoutingTable, candidates, decide, densities
 from oasis.routing.needs import Needs
 from oasis.runs.result_folders import replacing_results
@@ -134,7 +134,9 @@ def _write_profile(plan: ProfilePlan, out: Path, pool: ThreadPoolExecutor | None
             results["explorer"] = {"clip": plan.explored.name, "detail": request.explorer_detail}
         record = _run_record(plan, heads_csv_sha256, out) | results
         files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
-        with charts.errors_as_warnings("index.html"):
+        with errors_as_warnings("index.html"):
+            from oasis.heads.profile import page  # the first import of Matplotlib would delay the probing by seconds
+
             page.write_page(folder)
     if warning := Needs.of(heads).cost_of(table).warning:
         warnings.warn(warning, stacklevel=3)
@@ -168,7 +170,7 @@ def _record_of_comparison(plan: ProfilePlan, routings: Mapping[str, RoutingTable
         record["bench"] = shlex.join([*request.bench, str(out / answer.FILES[best])])
     if request.rounds:
         tqdm.write("comparing the dense and the routed model", file=sys.stderr)
-        with charts.errors_as_warnings("the comparison with the dense model"):
+        with errors_as_warnings("the comparison with the dense model"):
             clean, enlarge = plan.adapter.description.clean, plan.adapter.description.enlarge
             sample = comparison.find_sample(request.data, request.cut, plan.explored, clean=clean, enlarge=enlarge)
             record["comparison"] = comparison.compare_routings(

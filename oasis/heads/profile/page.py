@@ -10,6 +10,7 @@ from matplotlib.colors import ListedColormap, Normalize
 from matplotlib.figure import Figure
 
 from oasis import files
+from oasis.errors import errors_as_warnings
 from oasis.explorer import storage
 from oasis.explorer.page import Explorer, layer_group
 from oasis.heads.profile.answer import BENCH_HINT, read_answer
@@ -102,7 +103,7 @@ def write_page(folder: Path) -> Section:
 def _explorer(folder: Path, run: ProfiledRun, heads: pd.DataFrame) -> Explorer | None:
     """Return the head explorer, or None for a run without maps, whose page shows figures instead."""
     if "explorer" in run.record:
-        with charts.errors_as_warnings("the head explorer"):
+        with errors_as_warnings("the head explorer"):
             group = layer_group(heads, files.sha256(folder / "heads.csv"), table=run.table)
             complete = Explorer(run.table.model, [group], storage.read_maps(folder / storage.FOLDER))
             explorer = complete.fitted()

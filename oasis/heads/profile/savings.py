@@ -7,11 +7,11 @@ from typing import Any
 from jaxtyping import UInt8
 from torch import Tensor
 
+from oasis.errors import errors_as_warnings
 from oasis.heads.adapters import ModelAdapter
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.savings import count_forwards
 from oasis.model.configs import OasisConfig
-from oasis.report import charts
 from oasis.routing import RoutingTable
 
 
@@ -47,7 +47,7 @@ def record_of_savings(
     if isinstance(adapter, OasisAdapter):
         record["attention_share"] = round(attention_share(adapter.loaded.model.config, adapter.grid(frames).tokens), 4)
     if counted and table.ratio < 1:
-        with charts.errors_as_warnings("the FLOP count of the routed model"):
+        with errors_as_warnings("the FLOP count of the routed model"):
             counts = count_forwards(partial(adapter.routed, frames, None), partial(adapter.routed, frames, table))
             if counts["dense_flops"] and math.isfinite(counts["error"]):
                 record["savings"] = counts

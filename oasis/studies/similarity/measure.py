@@ -16,10 +16,10 @@ from tqdm import tqdm
 import oasis
 from oasis import files, heads, runs
 from oasis.data import clips
+from oasis.errors import errors_as_warnings
 from oasis.heads.profile import measure as profiling
 from oasis.model.oasis import Oasis
 from oasis.redundancy.executing.head_effect import EffectMeter
-from oasis.report import charts
 from oasis.report.sections import read_section, write_report
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
@@ -56,7 +56,7 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
     adapter = heads.load(request.model, options=request.diffusers, device=request.device)
     with replacing_results(out, "redundancy") as folder:
         sections = _write_sections(adapter, request, folder, profile)
-        with charts.errors_as_warnings("index.html"):
+        with errors_as_warnings("index.html"):
             write_report(folder, f"Head, layer and token redundancy in {adapter.description.name}", sections)
     return out / "index.html"
 
