@@ -13,11 +13,10 @@ from torch import Tensor
 
 from oasis.attention import kernels
 from oasis.attention.kernels import choice, triton
-from oasis.attention.kernels.folded import concatenate
 from oasis.attention.kernels.head_groups import HeadIndex, head_index, heads_by_pattern
 from oasis.attention.kernels.masked import MASKED
 from oasis.attention.patterns import GLOBAL, Pattern
-from oasis.attention.tensors import Float, at_least_float32
+from oasis.attention.tensors import Float, at_least_float32, join_blocks
 from oasis.errors import UserError
 
 if TYPE_CHECKING:
@@ -127,13 +126,15 @@ def _attend_to_scores(
             f"attention backend 'triton' cannot route {call.module or 'the model'}, which computes its own scores or "
             "attends to cached keys; use 'folded'"
         )
-    value, outputs = call.value[:, heads].to(at_least_float32(call.value)), []
+    value, count = call.value[:, heads].to(at_least_float32(call.value)), call.query.shape[2]
     step = max((CPU_SCORES if value.is_cpu else GPU_SCORES) // call.key.shape[:3].numel(), MIN_ROWS)
-    for start in range(0, call.query.shape[2], step):
+
+    def attend_from(start: int) -> list[Tensor]:
         rows = slice(start, start + step)
         scores = call.scores(rows, heads).clamp(min=MASKED)
         weights = call.restricted(scores, pattern, rows).softmax(-1)
         if call.score_rows is not None:  # kernels give zeros to a query that sees no key
             weights = weights * (scores.amax(dim=-1, keepdim=True) > MASKED / 2)
-        outputs.append((weights @ value.to(weights)).to(call.value))
-    return concatenate(outputs, dim=2)
+        return [(weights @ value.to(weights)).to(call.value)]
+
+    return join_blocks(map(attend_from, range(0, count, step)), count, dim=2)[0]

@@ -21,7 +21,7 @@ from oasis.attention.kernels.masked import MASKED
 from oasis.attention.patterns import FRAME, Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
-from oasis.attention.tensors import Float
+from oasis.attention.tensors import Float, join_blocks
 from oasis.errors import UserError
 
 QUERIES = 48
@@ -215,8 +215,8 @@ def _measure_rows(call: AttentionCall, patterns: Sequence[Pattern], queries: int
     device = call.query.device
     raster, keys = call.known_tokens.video_last[-call.grid.tokens :].to(device), call.key_tokens.video_last.to(device)
     block = (4 * diagnostics.CPU_BLOCK if call.query.is_cpu else diagnostics.CUDA_BLOCK) // call.key.shape[:3].numel()
-    blocks = zip(*(_measure_block(call, patterns, rows) for rows in raster.split(max(block, 16))), strict=True)
-    kl, uniform, error, norm = (torch.cat(parts, dim=-1).double() for parts in blocks)
+    blocks = (_measure_block(call, patterns, rows) for rows in raster.split(max(block, 16)))
+    kl, uniform, error, norm = (x.double() for x in join_blocks(blocks, len(call.query) * len(raster), dim=2))
 
     def rows_of(tokens: Tensor) -> Callable[[slice], Tensor]:
         scores = _finite_scores(call, raster[tokens])[..., keys].flatten(0, 1)

@@ -3,7 +3,7 @@
 `Float[Tensor, "b n d"]` reads as in jaxtyping, but needs no package. The shapes are not checked.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Annotated as Bool
 from typing import Annotated as Float
 from typing import Annotated as Int
@@ -12,7 +12,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-__all__ = ["Bool", "Float", "Int", "at_least_float32", "is_backward_pass", "is_capturing", "tensors_in"]
+__all__ = ["Bool", "Float", "Int", "at_least_float32", "is_backward_pass", "is_capturing", "join_blocks", "tensors_in"]
 
 
 def at_least_float32(x: Tensor) -> torch.dtype:
@@ -24,6 +24,22 @@ def tensors_in(values: Iterable[Any]) -> list[Tensor]:
     """Return the tensors among the arguments or results of an operator, including those in lists and tuples."""
     items = (item for value in values for item in (value if isinstance(value, list | tuple) else [value]))
     return [item for item in items if isinstance(item, Tensor)]
+
+
+def join_blocks(blocks: Iterable[Sequence[Tensor]], length: int, dim: int) -> list[Tensor]:
+    """Concatenate each of the results of blocks while they are computed, to a known length.
+
+    `torch.cat` would keep the small results between the large scores that each block frees. That fragments the heap,
+    and a CPU then needs as much memory as for all scores at once.
+    """
+    joined: list[Tensor] = []
+    start = 0
+    for parts in blocks:
+        joined = joined or [x.new_empty(*x.shape[:dim], length, *x.shape[dim + 1 :]) for x in parts]
+        for whole, part in zip(joined, parts, strict=True):
+            whole.narrow(dim, start, part.shape[dim]).copy_(part)
+        start += parts[0].shape[dim]
+    return joined
 
 
 def is_backward_pass() -> bool:

@@ -13,7 +13,7 @@ from torch import Tensor
 from torch.overrides import handle_torch_function
 
 from oasis.attention.capture.fused.masks import Extent, Mask, Rows, ScoreMod, count_pairs, masks_of, score_mods_of
-from oasis.attention.tensors import Float
+from oasis.attention.tensors import Float, join_blocks
 from oasis.errors import UserError
 
 _SYNONYMS = {
@@ -89,7 +89,8 @@ class Segment:
             mask, causal, key = self.as_torch["mask"], self.as_torch["causal"], self._for_all_heads(self.key)
             return F.scaled_dot_product_attention(self.query, key, value, mask, dropout, causal, scale=self.scale)
         weights = (self.modify(self.products(rows), rows).softmax(-1) for rows in self.extent.row_blocks())
-        return torch.cat([F.dropout(x.nan_to_num(0), dropout) @ value.to(x) for x in weights], dim=2).to(value)
+        outputs = ([F.dropout(x.nan_to_num(0), dropout) @ value.to(x)] for x in weights)
+        return join_blocks(outputs, self.extent.queries, dim=2)[0].to(value)
 
     def _visible(self, rows: Rows) -> Tensor:
         return functools.reduce(torch.logical_and, (mask.visible(rows) for mask in self.masks))
