@@ -4,6 +4,7 @@ import contextlib
 import random
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
@@ -53,9 +54,9 @@ def every_fourth(state, x):
     return keys
 
 
-def by_content(state, x):
+def by_content(state, x, read):
     keys = joined(state, x)
-    if state.cache is None or x[0, 0, 0] % 5 == 0:
+    if state.cache is None or read(x[0, 0, 0]) % 5 == 0:
         state.cache = x
     return keys
 
@@ -159,8 +160,9 @@ def test_buffers_whose_values_cannot_be_listed():
     assert traced_passes(model) == 3
 
 
-def test_a_cache_that_depends_on_the_content_is_traced_in_every_pass():
-    assert traced_passes(Stream(sliding, by_content)) == 12
+@pytest.mark.parametrize("read", [lambda x: x, float, torch.Tensor.tolist, torch.Tensor.numpy, np.asarray])
+def test_a_cache_that_depends_on_the_content_is_traced_in_every_pass(read):
+    assert traced_passes(Stream(sliding, lambda state, x: by_content(state, x, read))) == 12
 
 
 def test_a_cache_outside_the_model_is_traced_in_every_pass():

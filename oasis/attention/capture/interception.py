@@ -230,6 +230,11 @@ class AttentionMode(TorchFunctionMode):
         locator.attended(in_order(output), query, value)
         return output
 
+    def read_values(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Report values that leave torch without an operator, which the tracer would not see."""
+        self.watcher.locator.tracer.note_read(args)
+        return function(*args, **kwargs)
+
     def project_and_attend(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Run the function behind `nn.MultiheadAttention` so that its inner calls are intercepted."""
         with self:
@@ -241,6 +246,7 @@ HANDLERS: Mapping[str, Callable[..., Any]] = {
     "fused_attention": AttentionMode.run_kernel,
     **dict.fromkeys(("softmax", "special_softmax"), AttentionMode.normalise),
     **dict.fromkeys(("matmul", "__matmul__", "linalg_matmul", "bmm", "baddbmm", "einsum"), AttentionMode.multiply),
+    **dict.fromkeys(("tolist", "numpy", "__array__", "__dlpack__"), AttentionMode.read_values),
     "multi_head_attention_forward": AttentionMode.project_and_attend,
 }
 """The handler of each intercepted torch function, by name."""

@@ -97,11 +97,15 @@ class Tracer(TorchDispatchMode):
             result = operator(*args, **kwargs)
             outputs = [x for x in tensors_in([result]) if storage_of(x) is not None]
             if isinstance(result, int | float):
-                self.may_branch |= any(map(self.shadows.of, tensors_in(args)))
+                self.note_read(args)
             if outputs and isinstance(operator, torch._ops.OpOverload) and not is_backward_pass():
                 with observing():
                     self._follow(operator, args, kwargs, outputs)
         return result
+
+    def note_read(self, arguments: Sequence[Any]) -> None:
+        """Note that Python reads the values of the tensors among some arguments; see `may_branch`."""
+        self.may_branch |= any(map(self.shadows.of, tensors_in(arguments)))
 
     def _follow(self, operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], outputs: list[Tensor]) -> None:
         name = operator.overloadpacket.__name__.strip("_").removeprefix("upsample_").removeprefix("adaptive_")
