@@ -7,7 +7,7 @@ import torch
 from torch import nn
 
 from oasis.attention.capture.hooks import unwrap
-from oasis.attention.positions.locator import keeping_positions
+from oasis.attention.positions.records import keeping_positions
 from oasis.heads.routing.routed import route, routing_of, unroute
 from oasis.heads.savings import Savings, compare_forwards
 from oasis.routing import RoutingTable

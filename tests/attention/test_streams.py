@@ -150,7 +150,7 @@ def traced_passes(model, run=None):
 
 def test_a_block_without_a_cache_passes_its_positions_on():
     model = Stream(lambda _, x: x, sliding)
-    assert traced_passes(model, model.forward) == 5
+    assert traced_passes(model, model.forward) == 4
 
 
 def test_buffers_whose_values_cannot_be_listed():
@@ -163,6 +163,10 @@ def test_buffers_whose_values_cannot_be_listed():
 @pytest.mark.parametrize("read", [lambda x: x, float, torch.Tensor.tolist, torch.Tensor.numpy, np.asarray])
 def test_a_cache_that_depends_on_the_content_is_traced_in_every_pass(read):
     assert traced_passes(Stream(sliding, lambda state, x: by_content(state, x, read))) == 12
+
+
+def test_a_cache_that_is_written_at_random_is_traced_in_every_pass():
+    assert traced_passes(Stream(sliding, lambda state, x: by_content(state, x, lambda _: random.randrange(2)))) == 12
 
 
 def test_a_cache_outside_the_model_is_traced_in_every_pass():

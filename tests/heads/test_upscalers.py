@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 from oasis import heads, video
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.positions.locator import keep_positions
+from oasis.attention.positions.records import keep_positions
 from oasis.cli import main
 from oasis.heads.probe import measure_heads
 from oasis.networks.spec import ModelSpec

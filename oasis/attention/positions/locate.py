@@ -44,6 +44,15 @@ class Location(NamedTuple):
     reason: str = ""
     follows: bool = False
 
+    @property
+    def is_rearranged(self) -> bool:
+        """Whether the tokens are cut into windows, are out of raster order, or attend to other tokens."""
+        if self.tokens is None or self.positions is None:
+            return False
+        sides = zip(vars(self.tokens.grid).values(), self.positions.extent or (), strict=False)
+        has_windows = any(1 < side < int(whole) for side, whole in sides)
+        return has_windows or self.tokens.order is not None or self.positions.key_tokens is not None
+
 
 class _NoLayoutError(Exception):
     """The tokens of a call have no layout; the argument is the reason."""

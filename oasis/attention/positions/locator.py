@@ -1,14 +1,14 @@
 """Trace each forward pass of a new shape once, and answer later ones from that record.
 
 Positions can change while shapes stay. If the model keeps tokens for a later pass, as a cache of keys does, `streams`
-replays its traces. If it orders tokens by their values, every pass is traced.
+replays its traces. If it orders tokens by their values or at random, every pass is traced.
 """
 
 import contextlib
 import math
 import weakref
 from collections import Counter, deque
-from collections.abc import Collection, Hashable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,40 +16,21 @@ import torch
 from torch import Tensor, nn
 
 from oasis.attention.positions.locate import CHANNELS, IRREGULAR, Location, locate
+from oasis.attention.positions.records import KEPT_RECORDS, NEEDS_REPLAY, Record, keys_of, store
 from oasis.attention.positions.shadows import Shadow, compact, storage_of
 from oasis.attention.positions.sources import LOST, OUTSIDE
-from oasis.attention.positions.state import reachable_tensors, settings_of, signature, state_of
+from oasis.attention.positions.state import (
+    random_state,
+    reachable_tensors,
+    state_of,
+)
 from oasis.attention.positions.streams import Snapshot, StreamTraces, Trace, TracedCall
 from oasis.attention.positions.tracer import Tracer
 from oasis.attention.tensors import is_backward_pass, is_capturing, tensors_in
 
 CHANGED = "the call did not occur when this input shape was traced; the next forward pass is traced again"
-MAX_RECORDS = 1024
 MAX_SHADOW_OF_SLICE = 2**24
 """The elements of a long video above which a slice of it is not numbered, unless it is at least a quarter of it."""
-Record = dict[Hashable, Location]
-"""The calls of one pass, by module, index among its calls, and shapes."""
-_KEPT_RECORDS = weakref.WeakKeyDictionary[nn.Module, MutableMapping[Hashable, Record]]()
-
-
-def keep_positions(model: nn.Module, records: MutableMapping[Hashable, Record] | None = None) -> None:
-    """Let all later `watch` blocks and routings of a model share their traces. Its code must not change after this.
-
-    `records` is where they are kept, and may hold those of another process.
-    """
-    _KEPT_RECORDS.setdefault(model, {} if records is None else records)
-
-
-@contextlib.contextmanager
-def keeping_positions(model: nn.Module) -> Iterator[None]:
-    """Apply `keep_positions` for a block."""
-    was_kept = model in _KEPT_RECORDS
-    keep_positions(model)
-    try:
-        yield
-    finally:
-        if not was_kept:
-            del _KEPT_RECORDS[model]
 
 
 @dataclass(eq=False)
@@ -61,8 +42,13 @@ class _Pass:
     first: Tensor
     video: object = None
     """The argument that holds the video for certain."""
+    keys: Sequence[Hashable] = ()
+    """The `keys_of` its start."""
+    random_state: bytes = b""
     calls: Counter[str] = field(default_factory=Counter)
     is_stale: bool = False
+    branches: int = 0
+    """How many branches it had taken when its record was last looked for."""
     cached: list[Shadow] = field(default_factory=list)
     """The shadows of its keys and values."""
     traced_calls: dict[Hashable, TracedCall] = field(default_factory=dict)
@@ -88,12 +74,12 @@ class Locator:
     def __init__(self, model: nn.Module, ignored: Collection[str], *, needs_history: bool = True) -> None:
         self.tracer, self.ignored, self.needs_history = Tracer(), ignored, needs_history
         self.traced_passes = 0
-        self._records = _KEPT_RECORDS.get(model, {})
+        self._records = KEPT_RECORDS.get(model, {})
         self._passes: list[_Pass] = []
         self._grid: object = None
         """The grid that a pipeline last passed to a submodule; the blocks after it get tokens of that grid."""
-        self._keys: dict[str, Hashable] = {}
-        self._is_stream = False
+        self._keys: dict[str, list[Hashable]] = {}
+        self._is_stream = NEEDS_REPLAY in self._records
         self._streams = StreamTraces(self.tracer.shadows)
         self._attends: dict[str, bool] = {}
         """Whether the last pass of a module had attention. Passes without any are never replayed."""
@@ -107,6 +93,11 @@ class Locator:
     def is_tracing(self) -> bool:
         """Whether the running pass, or one around it, is traced."""
         return any(current.is_traced for current in self._passes)
+
+    @property
+    def has_traced(self) -> bool:
+        """Whether any pass was traced, at least in part."""
+        return self.tracer.shadows.writes > 0
 
     @property
     def clip(self) -> Tensor:
@@ -125,14 +116,14 @@ class Locator:
         """
         tracer, shadows, outputs = self.tracer, self.tracer.shadows, list[Any]()
         with self.tracer.unobserved():
-            current, key = self._begin(path, module, arguments)
+            current = self._begin(path, module, arguments)
         writes, was_on = shadows.writes, tracer.switch(current.is_traced or self.is_tracing)
         self._passes.append(current)
         tracer.starts_grids = True
         try:
             yield outputs
             with tracer.unobserved():
-                self._finish(key, module, arguments, outputs, writes)
+                self._finish(module, arguments, outputs, writes)
             self._attends[path] = bool(current.calls)
         finally:
             self._passes.pop()
@@ -140,46 +131,56 @@ class Locator:
             continues = bool(path) and current.has_numbers and any(map(self._is_placed, reachable_tensors(outputs)))
             tracer.switch(was_on if self._passes or is_backward_pass() else continues)
 
-    def _begin(self, path: str, module: nn.Module, arguments: Mapping[str, Any]) -> tuple[_Pass, Hashable]:
+    def _begin(self, path: str, module: nn.Module, arguments: Mapping[str, Any]) -> _Pass:
         inputs = {name: found for name, value in arguments.items() if (found := _inputs_in(value))}
         name, first = next(iter(inputs.items()), ("", [torch.empty(0)]))
         if is_backward_pass():  # gradient checkpointing repeats a part of an earlier pass
             storage = storage_of(first[0])
-            return _Pass(
-                self._latest if storage is None else self._by_input.get(storage, self._latest), False, first[0]
-            ), None
+            record = self._latest if storage is None else self._by_input.get(storage, self._latest)
+            return _Pass(record, False, first[0])
         if path and (shadow := self.tracer.shadows.of(first[0])) and shadow.source and shadow.source.kind == "grid":
             self._grid = shadow.source.resolution, tuple(shadow.source.size)
-        described = {key: value for key, value in arguments.items() if key not in self.ignored}
-        described[name] = [x.shape for x in first]  # the words of a text do not move its tokens
-        if not is_capturing() or path not in self._keys:  # a CUDA graph is captured on the inputs of its warm-up
-            self._keys[path] = path, path and self._grid, signature(described), settings_of(module)
-        key = self._keys[path]
-        if key in self._records and not self._is_stream:
-            return _Pass(self._records[key], False, first[0]), key
+        shapes = [x.shape for x in first]  # the words of a text do not move its tokens
+        keys = self._look_up(path, module, arguments, {name: shapes})
+        if keys[-1] in self._records and not self._is_stream:
+            return _Pass(self._records[keys[-1]], False, first[0])
         if not self._passes:
-            self.tracer.depends_on_values = self.tracer.may_branch = False
+            self.tracer.depends_on_values = self.tracer.reads_values = False
+            self.tracer.branches.clear()
             self.tracer.shadows.storages_read.clear()
             self.tracer.sources.forward += not path
         self._start_inputs(path, inputs, arguments)
-        current = _Pass({}, True, first[0], None if path else (path, name))
+        current = _Pass({}, True, first[0], None if path else (path, name), keys, random_state())
         if self._passes:  # the model calls itself
             self._streams.is_enabled = False
         elif self.needs_history and self._streams.is_enabled and self._attends.get(path, True):
-            self._prepare_replay(current, key, module, arguments)
-        return current, key
+            self._prepare_replay(current, module, arguments)
+        return current
 
-    def _prepare_replay(self, current: _Pass, key: Hashable, module: nn.Module, arguments: Mapping[str, Any]) -> None:
+    def _look_up(
+        self, path: str, module: nn.Module, arguments: Mapping[str, Any], shapes: Mapping[str, Any]
+    ) -> list[Hashable]:
+        """Return the keys of a pass, up to the first that has a record. A stream needs only the first."""
+        if is_capturing() and path in self._keys:  # a CUDA graph is captured on the inputs of its warm-up
+            return self._keys[path]
+        described = dict(arguments)
+        times = [described.pop(name, None) for name in self.ignored]
+        keys = self._keys[path] = []
+        for key in keys_of((path, path and self._grid), module, {**described, **shapes}, times):
+            keys.append(key)
+            if key in self._records or self._is_stream:
+                break
+        return keys
+
+    def _prepare_replay(self, current: _Pass, module: nn.Module, arguments: Mapping[str, Any]) -> None:
         """Look for a trace that began in the same state. The timestep counts, as a cache may be written at only one."""
         times = tensors_in(arguments.get(name) for name in self.ignored)
         values = [tuple(time.unique().tolist()) for time in times if not time.is_meta]
-        current.start = self._streams.snapshot((key, *values), state_of(module, arguments))
+        current.start = self._streams.snapshot((current.keys[0], *values), state_of(module, arguments))
         current.replayed = self._streams.find(current.start)
         current.is_traced = current.replayed is None
 
-    def _finish(
-        self, key: Hashable, module: nn.Module, arguments: Mapping[str, Any], outputs: list[Any], since: int
-    ) -> None:
+    def _finish(self, module: nn.Module, arguments: Mapping[str, Any], outputs: list[Any], since: int) -> None:
         """Keep the trace of the pass that ends, or complete its replay."""
         current = self._passes[-1]
         if current.is_stale:
@@ -193,12 +194,29 @@ class Locator:
             return
         self.traced_passes += 1
         self._is_stream |= self.needs_history and self._keeps_tokens(arguments, kept, returned, since)
+        self._keep(current, kept + returned)
+
+    def _keep(self, current: _Pass, tensors: Sequence[Tensor]) -> None:
+        """Keep a trace for the passes that it holds for."""
+        branches = (*self.tracer.branches,) if current.random_state == random_state() else (None,)
+        is_rearranged = any(location.is_rearranged for location in current.record.values())
+        if self._grid and (is_rearranged or self.tracer.depends_on_values or self._is_stream):
+            # This block may be traced again, and then needs the numbers that only a replay of those before it leaves.
+            self._is_stream = True
+            self._records.setdefault(NEEDS_REPLAY, {})
         if self.tracer.depends_on_values:
             return
-        if not self._is_stream:
-            self._store(key, current.record)
-        elif current.start is not None and not self.tracer.may_branch:
-            self._streams.store(current.start, current.traced_calls, kept + returned)
+        if self._is_stream:
+            if current.start is not None and not branches:
+                self._streams.store(current.start, current.traced_calls, tensors)
+            return
+        by_shapes, by_state, by_values = current.keys
+        if not is_rearranged:
+            store(self._records, by_shapes, current.record)
+        elif not branches:
+            store(self._records, by_values if self.tracer.reads_values else by_state, current.record)
+        elif None not in branches:
+            store(self._records, (by_values, branches), current.record)
 
     def _start_inputs(self, path: str, inputs: Mapping[str, list[Tensor]], arguments: Mapping[str, Any]) -> None:
         """Number the first argument, and the flat others. Another argument is a video only if the first is none."""
@@ -236,13 +254,20 @@ class Locator:
         returns_keys = any(shadows.of(x) in cached for x in returned if self._is_placed(x))
         return returns_keys or any(shadow is not None and shadow.written > since for shadow in left)
 
-    def _store(self, key: Hashable, record: Record) -> None:
-        if len(self._records) >= MAX_RECORDS:
-            del self._records[next(iter(self._records))]
-        self._records[key] = record
+    def _stop_tracing_if_known(self, current: _Pass) -> None:
+        """Answer the rest of a pass from the record of an earlier one, once it has taken all the same branches."""
+        branches = self.tracer.branches
+        if not current.is_traced or self._is_stream or len(self._passes) > 1 or current.branches == len(branches):
+            return
+        current.branches = len(branches)
+        if record := self._records.get((current.keys[-1], tuple(branches))):
+            current.record.update(record)
+            current.is_traced = False
+            self.tracer.switch(False)
 
     def before_module(self, module: nn.Module, inputs: Sequence[Tensor]) -> None:
-        """Note which pass a submodule belongs to, in case gradient checkpointing calls it again."""
+        """Stop tracing if possible, and note the pass of a submodule, which gradient checkpointing may call again."""
+        self._stop_tracing_if_known(self._passes[0])
         if inputs and (module.training or torch.is_grad_enabled()) and not is_backward_pass():
             with torch._C.DisableTorchFunction():
                 if (storage := storage_of(inputs[0])) is not None:

@@ -1,14 +1,25 @@
 """Read what can decide where a forward pass puts its tokens: its arguments, and the attributes of its modules."""
 
+import ctypes
+import hashlib
+import pickle
+import random
+import sys
 from collections import deque
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from enum import Enum
 from typing import Any
 
 from torch import Tensor, nn
+from torch.utils.weak import WeakIdKeyDictionary
+
+from oasis.attention.positions.shadows import storage_of
 
 MAX_KEY_VALUES = 2**16
 """Integer arguments, such as shapes and masks, are compared by value up to this size. Larger ones are always traced."""
-_MODULE_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers"}
+_MODULE_INTERNALS = frozenset(vars(nn.Module())) | {"num_batches_tracked"}
+_DIGESTS = WeakIdKeyDictionary()
+"""The version and the digest of tensors on a GPU, which every read would have to wait for."""
 
 
 def signature(value: Any) -> Hashable:
@@ -36,18 +47,63 @@ def settings_of(module: nn.Module) -> Hashable:
 
 def state_of(module: nn.Module, arguments: Mapping[str, Any]) -> list[Any]:
     """Return all places where a pass can keep something for a later one: attributes, buffers and arguments."""
-    attributes = (value for x in module.modules() for name, value in vars(x).items() if name not in _MODULE_INTERNALS)
+    named = (item for part in module.modules() for item in (*vars(part).items(), *part._buffers.items()))
+    attributes = (value for name, value in named if name not in _MODULE_INTERNALS)
     return [*attributes, *arguments.values()]
 
 
-def leaves(values: Iterable[object], depth: int = 4) -> Iterator[Tensor | int | float | str | None]:
+def leaves(values: Iterable[object], depth: int = 4, seen: dict[int, int] | None = None) -> Iterator[Hashable]:
     """Yield the tensors and plain values in containers and in the attributes of objects, other than modules."""
+    seen = {} if seen is None else seen
     for value in values:
-        if value is None or isinstance(value, Tensor | int | float | str):
+        if value is None or isinstance(value, Tensor | int | float | str | Enum):
             yield value
-        elif depth and not callable(value):
-            items = value.values() if isinstance(value, dict) else getattr(value, "__dict__", {}).values()
-            yield from leaves(value if isinstance(value, list | tuple | deque) else items, depth - 1)
+        elif callable(value) or not depth:
+            continue
+        elif contents := _bytes_of(value):
+            yield hashlib.sha256(contents).digest()
+        elif isinstance(value, list | tuple | deque):
+            yield from leaves(value, depth - 1, seen)
+        elif seen.get(id(value), 0) < depth:  # all modules may share one large config
+            seen[id(value)] = depth
+            attributes = value if isinstance(value, dict) else getattr(value, "__dict__", {})
+            yield from leaves([*attributes.values()], depth - 1, seen)
+
+
+def _bytes_of(value: Any) -> bytes:
+    """Return the state of a random generator or the values of a small NumPy array, and nothing for other objects."""
+    if (numpy := sys.modules.get("numpy")) and isinstance(value, numpy.ndarray | numpy.generic):
+        return value.tobytes() if value.size <= MAX_KEY_VALUES else b""
+    is_generator = type(value) is random.Random or str(type(value).__module__).startswith("numpy.random")
+    return pickle.dumps(value) if is_generator else b""
+
+
+def fingerprint(values: Sequence[object], *, max_floats: int = 0) -> bytes:
+    """Return a hash of plain values at any depth, of index tensors, and of tensors of up to `max_floats` real numbers.
+
+    Tensors in containers are left out, because they are mostly logs. So is None, which stands for one yet to come.
+    """
+    described = [leaf for leaf in leaves(values) if not isinstance(leaf, Tensor | None)]
+    for value in values:
+        if isinstance(value, Tensor) and storage_of(value) and not (value.is_meta or value.is_quantized):
+            limit = max_floats if value.is_floating_point() or value.is_complex() else MAX_KEY_VALUES
+            described += [digest(value)] if value.numel() <= limit else []
+    return hashlib.sha256(repr(described).encode()).digest()
+
+
+def digest(tensor: Tensor) -> bytes:
+    """Return a hash of a tensor's values, without NumPy."""
+    version = 0 if tensor.is_inference() else tensor._version
+    if tensor.is_cpu or _DIGESTS.get(tensor, [None])[0] != version:
+        values = tensor.detach().cpu().contiguous()
+        _DIGESTS[tensor] = version, hashlib.sha256(ctypes.string_at(values.data_ptr(), values.nbytes)).digest()
+    return _DIGESTS[tensor][1]
+
+
+def random_state() -> bytes:
+    """Return the state of the global random generators of Python and NumPy."""
+    numpy_random = sys.modules.get("numpy.random")
+    return pickle.dumps([random.getstate(), numpy_random and numpy_random.get_state(legacy=False)])
 
 
 def reachable_tensors(values: Iterable[object]) -> list[Tensor]:

@@ -5,8 +5,6 @@ its cache arranged as an earlier pass did moves the tokens in the same way. The 
 the sources of that pass's chunks are replaced by those of its own.
 """
 
-import ctypes
-import hashlib
 import itertools
 import math
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -18,7 +16,7 @@ from torch import Tensor
 
 from oasis.attention.positions.shadows import Shadows, compact, storage_of
 from oasis.attention.positions.sources import LOST, Source
-from oasis.attention.positions.state import MAX_KEY_VALUES, leaves, signature
+from oasis.attention.positions.state import digest, fingerprint, leaves
 
 MAX_BYTES = 2**28
 MAX_TRACES = 1024
@@ -89,11 +87,11 @@ class StreamTraces:
                 numbers.append(self._numbers(leaf))
                 storages.add(shadow.born)
                 values.append((leaf.shape, numbers[-1].shape))
-            elif storage_of(leaf) is not None and not leaf.is_quantized:
-                values.append(hash(signature(leaf) if leaf.numel() <= MAX_KEY_VALUES else leaf.shape))
+            elif storage_of(leaf) is not None:
+                values.append((leaf.shape, fingerprint([leaf])))
         sources = self._sources_of(numbers)
         starts = [0, *itertools.accumulate(math.prod(source.shape) for source in sources)][:-1]
-        values += [_digest(_renumbered(x, sources, starts)) for x in numbers]
+        values += [digest(_renumbered(x, sources, starts)) for x in numbers]
         clips = sorted({source.clip.number for source in sources})
         for source in sources:
             age = clips.index(source.clip.number), source.clip.forward == self._sources.forward
@@ -156,9 +154,3 @@ def _renumbered(numbers: Tensor, sources: Sequence[Source], starts: Sequence[int
     firsts = torch.tensor([first for first, _ in moves], dtype=torch.long, device="cpu")
     shifts = torch.tensor([0, *(shift for _, shift in moves)], device="cpu")
     return shifts[torch.bucketize(numbers.contiguous(), firsts, right=True)].add_(numbers)
-
-
-def _digest(numbers: Tensor) -> bytes:
-    """Return a hash of a tensor on the CPU, without NumPy."""
-    numbers = numbers.contiguous()
-    return hashlib.sha256(ctypes.string_at(numbers.data_ptr(), numbers.nbytes)).digest()

@@ -37,7 +37,8 @@ class Tracer(TorchDispatchMode):
     Attributes:
         starts_grids: Whether a convolution of an unknown tensor starts a grid. It does so only inside the model.
         depends_on_values: Whether tokens were moved by indices that derive from an input or from random numbers.
-        may_branch: Whether Python has read such a value, for example to empty a cache at a scene cut.
+        branches: Such values that Python has read, for example to detect a scene cut; None for all but booleans.
+        reads_values: Whether Python has read the value of any tensor, such as the timestep.
     """
 
     supports_higher_order_operators = True
@@ -46,7 +47,8 @@ class Tracer(TorchDispatchMode):
         super().__init__()
         self.sources = Sources()
         self.shadows = Shadows(self.sources)
-        self.starts_grids = self.depends_on_values = self.may_branch = False
+        self.starts_grids = self.depends_on_values = self.reads_values = False
+        self.branches: list[bool | None] = []
         self._outer = [mode for mode in _get_current_dispatch_mode_stack() if not hasattr(mode, "_mode_key")]
         """The modes that were active before. They outlast this one, and may stand for the device."""
         self._unflattened: dict[tuple[int, ...], Tensor] = {}
@@ -97,15 +99,17 @@ class Tracer(TorchDispatchMode):
             result = operator(*args, **kwargs)
             outputs = [x for x in tensors_in([result]) if storage_of(x) is not None]
             if isinstance(result, int | float):
-                self.note_read(args)
+                self.note_read(args, result)
             if outputs and isinstance(operator, torch._ops.OpOverload) and not is_backward_pass():
                 with observing():
                     self._follow(operator, args, kwargs, outputs)
         return result
 
-    def note_read(self, arguments: Sequence[Any]) -> None:
-        """Note that Python reads the values of the tensors among some arguments; see `may_branch`."""
-        self.may_branch |= any(map(self.shadows.of, tensors_in(arguments)))
+    def note_read(self, arguments: Sequence[Any], value: object = None) -> None:
+        """Note that Python reads the values of the tensors among some arguments; see `branches`."""
+        self.reads_values = True
+        if any(map(self.shadows.of, tensors_in(arguments))):
+            self.branches.append(value if isinstance(value, bool) else None)
 
     def _follow(self, operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], outputs: list[Tensor]) -> None:
         name = operator.overloadpacket.__name__.strip("_").removeprefix("upsample_").removeprefix("adaptive_")

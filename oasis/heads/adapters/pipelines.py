@@ -17,7 +17,7 @@ from oasis import video
 from oasis.attention.calls import AttentionCall, Observer, change
 from oasis.attention.capture.watching import attention_modules, watch
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.positions.locator import keep_positions
+from oasis.attention.positions.records import keep_positions
 from oasis.attention.positions.tokens import Contents
 from oasis.heads.adapters.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.routing.routed import attend_by

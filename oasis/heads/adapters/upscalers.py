@@ -24,7 +24,7 @@ from oasis.attention.calls import AttentionCall, Observer, Restriction, change
 from oasis.attention.capture.omissions import Omissions
 from oasis.attention.capture.watching import watch
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.positions.locator import keep_positions
+from oasis.attention.positions.records import keep_positions
 from oasis.attention.positions.tokens import check_text_tokens
 from oasis.errors import UserError
 from oasis.heads.adapters.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter

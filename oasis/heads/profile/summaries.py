@@ -23,7 +23,7 @@ from oasis.attention.capture.hooks import unwrap
 from oasis.attention.capture.watching import watch
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import check_summary_backend
-from oasis.attention.positions.locator import keeping_positions
+from oasis.attention.positions.records import keeping_positions
 from oasis.attention.positions.tokens import Contents
 from oasis.errors import UserError, one_line
 from oasis.heads.adapters import PATTERNS, ModelAdapter, parse_local_patterns

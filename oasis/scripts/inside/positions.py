@@ -12,7 +12,7 @@ from torch import Tensor
 
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.locate import Location
-from oasis.attention.positions.locator import Record
+from oasis.attention.positions.records import Record
 from oasis.attention.positions.tokens import Axes, Cache, Positions, Tokens
 from oasis.scripts.inside.reporting import Settings, report
 

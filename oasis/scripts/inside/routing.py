@@ -7,7 +7,7 @@ from torch import Tensor, nn
 
 from oasis.attention.calls import AttentionCall, Observer
 from oasis.attention.capture.watching import Watcher
-from oasis.attention.positions.locator import keep_positions
+from oasis.attention.positions.records import keep_positions
 from oasis.errors import UserError
 from oasis.heads.routing.routed import HookRouting
 from oasis.heads.routing.routing_config import RoutingSettings
@@ -47,7 +47,7 @@ class Router(WatchingHandler):
 
     def after_call(self, name: str, watcher: Watcher, *, is_whole: bool) -> None:
         """Report whether tracing slowed the call. Submodules without attention are traced in every call."""
-        if watcher.locator.traced_passes or not is_whole:
+        if watcher.locator.has_traced or not is_whole:
             self.report_once("traced")
 
 

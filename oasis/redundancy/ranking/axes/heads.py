@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.positions.locator import keep_positions
+from oasis.attention.positions.records import keep_positions
 from oasis.errors import UserError
 from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.adapters.dit import as_probe
