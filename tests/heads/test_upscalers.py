@@ -218,3 +218,14 @@ def test_windows_of_several_frames_get_frame_as_a_candidate(tmp_path: Path) -> N
     assert main(["profile", "--model", f"{__file__}:FrameWindows", *options]) == 0
     rows = read_heads(tmp_path / "out" / "heads.csv")
     assert set(rows["pattern"]) == {"frame", "window-4x4", "window-1x1"} and set(rows["T"]) == {3}
+
+
+@pytest.mark.parametrize(
+    "hook", [lambda x: x if x.isfinite().all() else None, lambda x: x[x[:, 0, 0, 0].isnan().long()]]
+)
+def test_a_network_that_is_traced_in_every_pass_is_ablated(tmp_path, hook):
+    adapter = heads.load(write_weights(tmp_path, SwinIR))
+    adapter.network.network.conv_first.register_forward_hook(lambda *call: hook(call[2]))
+    dense, changes = adapter.dense(FRAMES[:1]), {(1, 0): window(1, 1)}
+    assert not torch.equal(dense.changed(changes), dense.latents)
+    torch.testing.assert_close(dense.changed(changes), adapter.run(FRAMES[:1], heads.change(changes)))

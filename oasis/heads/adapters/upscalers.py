@@ -24,7 +24,7 @@ from oasis.attention.calls import AttentionCall, Observer, Restriction, change
 from oasis.attention.capture.omissions import Omissions
 from oasis.attention.capture.watching import watch
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.positions.records import keep_positions
+from oasis.attention.positions.records import KEPT_RECORDS, keep_positions
 from oasis.attention.positions.tokens import check_text_tokens
 from oasis.errors import UserError
 from oasis.heads.adapters.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
@@ -239,7 +239,7 @@ class DenseUpscaler:
     """The dense forward pass of a clip. `latents` holds the upscaled frames.
 
     Block outputs are cached, so a change recomputes only the first affected block and those after it. Nothing is
-    cached if blocks are direct children of the network.
+    cached if blocks are direct children of the network, or if passes have to be traced again.
     """
 
     def __init__(self, model: UpscalerAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> None:
@@ -267,15 +267,22 @@ class DenseUpscaler:
         """Return the upscaled frames with some heads' patterns changed."""
         if not changes:
             return self.latents
+        network = self.model.network.network
         changed = {self.model.layers[layer].module for layer, _ in changes}
         with contextlib.ExitStack() as undo:
             for name, output in self._outputs.items():
                 if any(module.startswith(f"{name}.") for module in changed):
                     break
                 if output is not None:
-                    block = self.model.network.network.get_submodule(name)
+                    block = network.get_submodule(name)
                     undo.enter_context(patched(block, {"forward": partial(_return, *output)}))
-            return self.model.run(self.frames, change(changes))
+            with watch(network, self.model._by_layer(change(changes))) as watcher:
+                upscaled = self.model._upscale(self.frames)
+        if self._outputs and watcher.locator.has_traced:  # cached outputs have no positions, so layers were missed
+            self._outputs.clear()
+            KEPT_RECORDS.get(network, {}).clear()
+            return self.changed(changes)
+        return upscaled
 
     def pixels(self, latents: Float[Tensor, "t 3 y x"]) -> Float[Tensor, "t 3 y x"]:
         """Return the frames as they are."""
