@@ -195,10 +195,12 @@ class UpscalerAdapter(VideoAdapter):
         return DenseUpscaler(self, frames)
 
     def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
-        """Return a function that upscales the frames with a routing, or densely."""
+        """Return a function that upscales the frames with a routing, or densely and without hooks."""
+        if table is None:
+            return partial(self._upscale, frames)
 
         def forward() -> Tensor:
-            with watch(self.network.network, change({}) if table is None else self.restriction(table)):
+            with watch(self.network.network, self.restriction(table)):
                 return self._upscale(frames)
 
         return forward

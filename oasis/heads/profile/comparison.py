@@ -94,7 +94,7 @@ def compare_routings(
     outputs: dict[str, Pixels] = {}
 
     def set_up(name: str) -> Forward:
-        forward = _forward(adapter, frames, tables.get(name))
+        forward = adapter.routed(frames, tables.get(name))
         return lambda: outputs.update({name: decode(forward())})
 
     # The dense model comes last, so that what remains of the warm-up never flatters a routing.
@@ -130,13 +130,6 @@ def compare_routings(
 def _cpu_seconds_of_others() -> float:
     machine = psutil.cpu_times()
     return machine.user + machine.nice + machine.system - time.process_time()
-
-
-def _forward(adapter: ModelAdapter, frames: Tensor, table: RoutingTable | None) -> Callable[[], Tensor]:
-    if table is None and isinstance(adapter, UpscalerAdapter):  # a dense network does not pay for the hooks
-        device = next(adapter.network.parameters(), frames).device
-        return lambda: adapter.network(frames.to(device) / 255)
-    return adapter.routed(frames, table)
 
 
 def _decoder(adapter: ModelAdapter, frames: Tensor) -> Callable[[Tensor], Pixels]:

@@ -9,16 +9,13 @@ from torch import Tensor
 
 from oasis.attention import routed, summary_limits
 from oasis.attention.calls import AttentionCall
-from oasis.attention.kernels.biased import MASKED
-from oasis.attention.patterns.axes import pattern_axes
-from oasis.attention.patterns.grid import Grid
+from oasis.attention.kernels.masked import MASKED, mask_between
 from oasis.attention.positions.tokens import Tokens, check_text_tokens, warn_if_far
 from oasis.errors import UserError
 from oasis.routing import Pattern, parse_pattern
 
 Layout = tuple[int, int, int, int, int]
 """A sequence: tokens before the grid, the frames, rows and columns of the grid, and tokens after it."""
-_ENDLESS_ROW = Grid(1, 1, 2**31)
 
 
 # Dynamo records one call instead of interpreting the Python that cuts a grid into cells. The backend still traces
@@ -131,11 +128,8 @@ def _mask_for_cache(heads: Sequence[Pattern], query: Tensor, key: Tensor, mask: 
     if mask is not None:  # a static cache has empty slots at its end, which the mask hides
         newest = ((mask if mask.dtype == torch.bool else mask > MASKED / 2) * keys).amax()
     positions = queries + (newest - queries[-1]).clamp(min=0)
-    allowed = {}
-    for pattern in dict.fromkeys(heads):
-        axis = pattern_axes(pattern, _ENDLESS_ROW)[2]
-        distance = (positions[:, None] + axis.shift) // axis.size - (keys + axis.shift) // axis.size
-        allowed[pattern] = distance.abs() <= axis.reach
+    in_one_row = [F.pad(columns[:, None], (2, 0)) for columns in (positions, keys)]
+    allowed = {pattern: mask_between(pattern, *in_one_row) for pattern in dict.fromkeys(heads)}
     by_head = torch.stack([allowed[pattern] for pattern in heads])[None]
     if mask is None:
         return by_head
