@@ -162,6 +162,14 @@ def test_each_branch_of_a_test_of_the_input_is_traced_once(mode):
     assert not torch._C._len_torch_dispatch_stack()
 
 
+def test_a_pass_without_a_shift_does_not_stand_for_later_ones():
+    model, calls = ShiftedWindows(lambda given: int(given.timestep), window=8), []
+    with watch(model, [check_positions, calls.append]):
+        for timestep in (2, 0, 1):
+            model(image_of(0), timestep)
+    assert [call.tokens.order is None for call in calls] == [False, True, False]
+
+
 class Block(nn.Module):
     """Attends in bands of rows, and passes its flat tokens on unchanged."""
 

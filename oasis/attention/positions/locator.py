@@ -19,11 +19,7 @@ from oasis.attention.positions.locate import CHANNELS, IRREGULAR, Location, loca
 from oasis.attention.positions.records import KEPT_RECORDS, NEEDS_REPLAY, Record, keys_of, store
 from oasis.attention.positions.shadows import Shadow, compact, storage_of
 from oasis.attention.positions.sources import LOST, OUTSIDE
-from oasis.attention.positions.state import (
-    random_state,
-    reachable_tensors,
-    state_of,
-)
+from oasis.attention.positions.state import random_state, reachable_tensors, state_of
 from oasis.attention.positions.streams import Snapshot, StreamTraces, Trace, TracedCall
 from oasis.attention.positions.tracer import Tracer
 from oasis.attention.tensors import is_backward_pass, is_capturing, tensors_in
@@ -80,6 +76,8 @@ class Locator:
         """The grid that a pipeline last passed to a submodule; the blocks after it get tokens of that grid."""
         self._keys: dict[str, list[Hashable]] = {}
         self._is_stream = NEEDS_REPLAY in self._records
+        self._rearranges = False
+        """Whether any pass has rearranged its tokens. A later one may leave them in place by chance."""
         self._streams = StreamTraces(self.tracer.shadows)
         self._attends: dict[str, bool] = {}
         """Whether the last pass of a module had attention. Passes without any are never replayed."""
@@ -142,8 +140,8 @@ class Locator:
             self._grid = shadow.source.resolution, tuple(shadow.source.size)
         shapes = [x.shape for x in first]  # the words of a text do not move its tokens
         keys = self._look_up(path, module, arguments, {name: shapes})
-        if keys[-1] in self._records and not self._is_stream:
-            return _Pass(self._records[keys[-1]], False, first[0])
+        if not self._is_stream and (known := next(filter(None, map(self._records.get, keys)), None)):
+            return _Pass(known, False, first[0])
         if not self._passes:
             self.tracer.depends_on_values = self.tracer.reads_values = False
             self.tracer.branches.clear()
@@ -199,8 +197,8 @@ class Locator:
     def _keep(self, current: _Pass, tensors: Sequence[Tensor]) -> None:
         """Keep a trace for the passes that it holds for."""
         branches = (*self.tracer.branches,) if current.random_state == random_state() else (None,)
-        is_rearranged = any(location.is_rearranged for location in current.record.values())
-        if self._grid and (is_rearranged or self.tracer.depends_on_values or self._is_stream):
+        self._rearranges |= any(location.is_rearranged for location in current.record.values())
+        if self._grid and (self._rearranges or self.tracer.depends_on_values or self._is_stream):
             # This block may be traced again, and then needs the numbers that only a replay of those before it leaves.
             self._is_stream = True
             self._records.setdefault(NEEDS_REPLAY, {})
@@ -211,7 +209,7 @@ class Locator:
                 self._streams.store(current.start, current.traced_calls, tensors)
             return
         by_shapes, by_state, by_values = current.keys
-        if not is_rearranged:
+        if not self._rearranges:
             store(self._records, by_shapes, current.record)
         elif not branches:
             store(self._records, by_values if self.tracer.reads_values else by_state, current.record)

@@ -108,8 +108,12 @@ class VisionTransformer(Attention):
         return super().forward(self.embedding(image).flatten(2).mT.contiguous().unflatten(2, (len(HEADS), -1)))
 
 
-def test_a_model_whose_tokens_are_traced(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_reordered", [False, True])
+def test_a_model_whose_tokens_are_traced(is_reordered: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     model = VisionTransformer()
+    if is_reordered:
+        model.register_buffer("rows", torch.arange(5, device="cuda").roll(2))
+        model.embedding.register_forward_hook(lambda *call: call[2][:, :, model.rows])
     table = RoutingTable(model="any", weights_sha256="", patterns=by_letter(SUMMARY, WINDOW), layers=(HEADS,))
     adapters.route(model, table, check_weights=False)
     check_replay(lambda q, k, v: model(q[:, 0].mT.unflatten(2, (5, 8))), 40, monkeypatch)
