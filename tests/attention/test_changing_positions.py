@@ -76,6 +76,11 @@ HOLDERS = {
     "float": (float, int),
     "list": (lambda n: [n, n], lambda x: x[0]),
     "dict": (lambda n: {"shift": n}, lambda x: x["shift"]),
+    "dict key": (lambda n: {n: True}, min),
+    "set": (lambda n: {n}, min),
+    "range": (range, len),
+    "slice": (slice, lambda x: x.stop),
+    "optional": (lambda n: [None] * n + [1], lambda x: x.index(1)),
     "config": (lambda n: SimpleNamespace(shift=n), lambda x: x.shift),
     "numpy": (np.int64, int),
     "tensor": (torch.tensor, int),
@@ -128,6 +133,7 @@ def test_an_index_buffer_that_changes_in_place(mode):
 @pytest.mark.parametrize("dtype", [torch.long, torch.float])
 def test_fixed_windows_are_traced_once_for_all_images_and_timesteps(dtype):
     model = ShiftedWindows(lambda _: 2)
+    model.library, model.masked = np, np.ma.masked
     model.norm = nn.BatchNorm2d(3)  # counts its batches in a buffer
     model._mask, model.odd_values = None, [np.array([lambda: 0]), random.SystemRandom(), torch.eye(2).to_sparse()]
 

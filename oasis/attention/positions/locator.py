@@ -77,7 +77,7 @@ class Locator:
         self._keys: dict[str, list[Hashable]] = {}
         self._is_stream = NEEDS_REPLAY in self._records
         self._rearranges = False
-        """Whether any pass has rearranged its tokens. A later one may leave them in place by chance."""
+        """Whether any pass has rearranged its tokens. A later pass without a shift must not stand for all others."""
         self._streams = StreamTraces(self.tracer.shadows)
         self._attends: dict[str, bool] = {}
         """Whether the last pass of a module had attention. Passes without any are never replayed."""

@@ -8,6 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
+from types import ModuleType
 from typing import Any
 
 from torch import Tensor, nn
@@ -19,7 +20,7 @@ MAX_KEY_VALUES = 2**16
 """Integer arguments, such as shapes and masks, are compared by value up to this size. Larger ones are always traced."""
 _MODULE_INTERNALS = frozenset(vars(nn.Module())) | {"num_batches_tracked"}
 _DIGESTS = WeakIdKeyDictionary()
-"""The version and the digest of tensors on a GPU, which every read would have to wait for."""
+"""The version and the digest of each tensor, kept because every read from a GPU has to wait for it."""
 
 
 def signature(value: Any) -> Hashable:
@@ -58,33 +59,43 @@ def leaves(values: Iterable[object], depth: int = 4, seen: dict[int, int] | None
     for value in values:
         if value is None or isinstance(value, Tensor | int | float | str | Enum):
             yield value
-        elif callable(value) or not depth:
+        elif callable(value) or isinstance(value, ModuleType) or not depth:
             continue
         elif contents := _bytes_of(value):
             yield hashlib.sha256(contents).digest()
-        elif isinstance(value, list | tuple | deque):
+        elif isinstance(value, list | tuple | deque | set | frozenset):
             yield from leaves(value, depth - 1, seen)
         elif seen.get(id(value), 0) < depth:  # all modules may share one large config
             seen[id(value)] = depth
-            attributes = value if isinstance(value, dict) else getattr(value, "__dict__", {})
-            yield from leaves([*attributes.values()], depth - 1, seen)
+            yield from leaves(_members_of(value), depth - 1, seen)
+
+
+def _members_of(value: object) -> list[object]:
+    """Return the values of a dictionary or the attributes of an object, and the keys of those that are numbers."""
+    members = dict(value if isinstance(value, dict) else getattr(value, "__dict__", {}))
+    return [*members.values(), *(key for key, member in members.items() if isinstance(member, int | float))]
 
 
 def _bytes_of(value: Any) -> bytes:
-    """Return the state of a random generator or the values of a small NumPy array, and nothing for other objects."""
+    """Return the contents of a range, slice, small NumPy array or random generator; nothing for other objects."""
+    if isinstance(value, range | slice):
+        return repr(value).encode()
     if (numpy := sys.modules.get("numpy")) and isinstance(value, numpy.ndarray | numpy.generic):
-        return value.tobytes() if value.size <= MAX_KEY_VALUES else b""
+        return numpy.asarray(value).tobytes() if value.size <= MAX_KEY_VALUES else b""
     is_generator = type(value) is random.Random or str(type(value).__module__).startswith("numpy.random")
     return pickle.dumps(value) if is_generator else b""
 
 
 def fingerprint(values: Sequence[object], *, max_floats: int = 0) -> bytes:
-    """Return a hash of plain values at any depth, of index tensors, and of tensors of up to `max_floats` real numbers.
+    """Return a hash of the plain `leaves`, of index tensors, and of tensors of up to `max_floats` real numbers.
 
     Tensors in containers are left out, because they are mostly logs. So is None, which stands for one yet to come.
     """
-    described = [leaf for leaf in leaves(values) if not isinstance(leaf, Tensor | None)]
-    for value in values:
+    described: list[object] = []
+    seen: dict[int, int] = {}
+    for index, value in enumerate(value for value in values if not callable(value)):  # hooks come and go
+        numbered = enumerate(leaves([value], seen=seen))
+        described += [(index, place, leaf) for place, leaf in numbered if not isinstance(leaf, Tensor | None)]
         if isinstance(value, Tensor) and storage_of(value) and not (value.is_meta or value.is_quantized):
             limit = max_floats if value.is_floating_point() or value.is_complex() else MAX_KEY_VALUES
             described += [digest(value)] if value.numel() <= limit else []
@@ -93,8 +104,8 @@ def fingerprint(values: Sequence[object], *, max_floats: int = 0) -> bytes:
 
 def digest(tensor: Tensor) -> bytes:
     """Return a hash of a tensor's values, without NumPy."""
-    version = 0 if tensor.is_inference() else tensor._version
-    if tensor.is_cpu or _DIGESTS.get(tensor, [None])[0] != version:
+    version = None if tensor.is_inference() else tensor._version  # inference mode does not count writes
+    if tensor.is_cpu or version is None or _DIGESTS.get(tensor, [None])[0] != version:
         values = tensor.detach().cpu().contiguous()
         _DIGESTS[tensor] = version, hashlib.sha256(ctypes.string_at(values.data_ptr(), values.nbytes)).digest()
     return _DIGESTS[tensor][1]

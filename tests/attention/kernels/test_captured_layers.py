@@ -9,6 +9,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from oasis import adapters
+from oasis.attention.capture.watching import watch
 from oasis.attention.kernels import attend
 from oasis.attention.kernels.ordered import attend_in_window_order
 from oasis.attention.patterns import Pattern, parse_pattern
@@ -117,6 +118,18 @@ def test_a_model_whose_tokens_are_traced(is_reordered: bool, monkeypatch: pytest
     table = RoutingTable(model="any", weights_sha256="", patterns=by_letter(SUMMARY, WINDOW), layers=(HEADS,))
     adapters.route(model, table, check_weights=False)
     check_replay(lambda q, k, v: model(q[:, 0].mT.unflatten(2, (5, 8))), 40, monkeypatch)
+
+
+@pytest.mark.parametrize("mode", [torch.no_grad, torch.inference_mode])
+def test_indices_that_are_overwritten_on_the_gpu_are_traced_again(mode) -> None:
+    model, calls = VisionTransformer(), []
+    model.embedding.register_forward_hook(lambda *call: call[2][:, :, model.rows])
+    with mode(), watch(model, calls.append):
+        model.register_buffer("rows", torch.arange(5, device="cuda"))
+        for _ in range(2):
+            model.rows.copy_(model.rows.roll(1))
+            model(torch.ones(1, 16, 5, 8, device="cuda", dtype=torch.float16))
+    assert [int(call.tokens.positions[0, 1]) for call in calls] == [4, 3]
 
 
 @pytest.mark.parametrize("layout", [(3, 2, 4, 5, 0), (1, 2, 4, 5, 2), None], ids=["text first", "around", "KV cache"])
