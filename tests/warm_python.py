@@ -3,6 +3,9 @@
 `started_server` yields the path of the stand-in. A fork gets its arguments, folder, environment and open files, and the
 stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. Nothing of OASIS is
 imported beforehand. Tests of start-up, resource limits or process groups need the real `python`.
+
+The probe starts in a fork as it does in a new interpreter, but finds `LIBRARIES` imported. So tests of a script that
+lacks one of them, or has its own package of that name, need the real `python` too.
 """
 
 import atexit
@@ -56,9 +59,8 @@ def ask(folder: str, command_line: list[str]) -> int:
     while arguments[0] in IGNORED_OPTIONS:
         del arguments[0]
     has_other_option = arguments[0].startswith("-") and arguments[0] not in ("-c", "-m")
-    is_probed = "OASIS_PROBE" in os.environ  # the probe starts with the interpreter
     outlives_server = "multiprocessing.resource_tracker" in arguments[-1]
-    if has_other_option or is_probed or outlives_server:
+    if has_other_option or outlives_server:
         os.execv(sys.executable, [sys.executable, *command_line])
     numbers = [int(name) for name in os.listdir("/proc/self/fd") if os.path.lexists(f"/proc/self/fd/{name}")]
     request = {"arguments": arguments, "folder": os.getcwd(), "environment": dict(os.environ), "numbers": numbers}
@@ -141,8 +143,20 @@ def take_over(request: dict[str, Any], python: str) -> None:
     os.environ.update(request["environment"])
     sys.path[1:1] = [os.path.abspath(item) for item in os.environ.get("PYTHONPATH", "").split(os.pathsep) if item]
     sys.stdout.reconfigure(line_buffering=True)
+    sys.dont_write_bytecode = bool(os.environ.get("PYTHONDONTWRITEBYTECODE"))
     sys.executable = python
     multiprocessing.set_executable(python)
+
+
+def start_probe() -> None:
+    """Import the probe's `sitecustomize` if it is on the path, and do not run the server's own a second time."""
+    if not any(entry.endswith(os.path.join("probe", "startup")) for entry in sys.path):
+        return
+    own = sys.modules.pop("sitecustomize", None)
+    folder = os.path.dirname(own.__file__) if own else None
+    if folder != os.path.dirname(os.__file__):  # Debian has one in the standard library
+        sys.path[:] = [entry for entry in sys.path if entry != folder]
+    importlib.import_module("sitecustomize")
 
 
 def run_as_python(first: str, *others: str) -> None:
@@ -179,6 +193,7 @@ def main(folder: str, *command: str) -> None:
     try:
         request = serve(folder)
         take_over(request, os.path.join(folder, "python"))
+        start_probe()
         run_as_python(*request["arguments"])
         ending.status = 0
     except SystemExit as stop:
