@@ -55,6 +55,7 @@ nav:
       - Routing: docs/routing.md
       - FLOPs and speed: docs/flops-and-speed.md
       - Scripts: docs/scripts.md
+      - Costs of scripts: docs/script-costs.md
   - Benchmark:
       - Benchmarking: docs/benchmarking.md
       - Published methods: docs/published-methods.md

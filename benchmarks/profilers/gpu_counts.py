@@ -1,7 +1,6 @@
 """Count the launches, bytes and FLOPs that operators on the meta device would have on a GPU, and estimate time."""
 
 import contextlib
-import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 from unittest import mock
@@ -10,8 +9,6 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
-from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils.flop_counter import flop_registry
 
 from oasis.attention.kernels.triton import launch
 from oasis.attention.kernels.triton.plan import SummaryHead, Tile
@@ -19,6 +16,7 @@ from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import CLUSTERING_QUERIES
 from oasis.attention.tensors import tensors_in
+from oasis.profiling.operators import Operator, OperatorRecorder, bytes_of
 
 TRITON_SHARE = 0.65
 GPUS = {
@@ -29,8 +27,6 @@ GPUS = {
 LAUNCH_SECONDS = 8e-6
 LAUNCHES = {"sort": 6, "cumsum": 2}
 """Operators that take several launches on CUDA."""
-WITHOUT_LAUNCH = ("empty", "empty_like", "empty_strided", "new_empty", "_unsafe_view")
-GATHERS = ("index", "index_select", "gather")
 
 
 class Count(NamedTuple):
@@ -57,64 +53,52 @@ def seconds(counts: Sequence[Count], gpu: str) -> float:
 @contextlib.contextmanager
 def counting() -> Iterator[list[Count]]:
     """Collect the counts of all operators in a block."""
-    counts: list[Count] = []
-    with _FusedFunctions(counts), _Operators(counts):
-        yield counts
+    recorder = _LaunchRecorder()
+    with _FusedNorms(recorder.counts), recorder.recording():
+        yield recorder.counts
 
 
 def size(tensors: Iterable[Any]) -> int:
     """Return the bytes of the tensors among some values; an expanded axis counts once."""
-    return sum(
-        x.element_size() * math.prod(length for length, stride in zip(x.shape, x.stride(), strict=True) if stride)
-        for x in tensors_in(tensors)
-    )
+    return bytes_of(tensors_in(tensors))
 
 
-class _FusedFunctions(TorchFunctionMode):
-    """Counts attention and RMS norms as one kernel each, as on CUDA; the meta device would write out their steps."""
+class _FusedNorms(TorchFunctionMode):
+    """Makes an RMS norm one kernel, as on CUDA; the meta device would write out its steps."""
 
     def __init__(self, counts: list[Count]) -> None:
         super().__init__()
         self.counts = counts
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if func is F.rms_norm:
-            self.counts.append(Count("rms_norm", 2 * size(args[:1])))
-            return torch.empty_like(args[0])
-        if func is not F.scaled_dot_product_attention:
+        if func is not F.rms_norm:
             return func(*args, **(kwargs or {}))
-        q, k, v, *others = tensors_in([*args, *(kwargs or {}).values()])
-        rate = "biased attention" if others else "attention"
-        self.counts.append(Count(rate, size([q, k, v, q, *others]), 4 * q.numel() * k.shape[-2], rate))
-        return q.new_empty(q.transpose(1, 2).shape).transpose(1, 2)
+        self.counts.append(Count("rms_norm", 2 * size(args[:1])))
+        return torch.empty_like(args[0])
 
 
-class _Operators(TorchDispatchMode):
-    def __init__(self, counts: list[Count]) -> None:
+class _LaunchRecorder(OperatorRecorder):
+    def __init__(self) -> None:
         super().__init__()
-        self.counts = counts
+        self.counts: list[Count] = []
 
-    def __torch_dispatch__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        result, name = func(*args, **(kwargs or {})), func.overloadpacket.__name__
-        if name == "triton_attention":
-            self.counts += _count_triton_layer(*args)
-        elif not func.is_view and name not in WITHOUT_LAUNCH and size([result]):
-            self.counts.append(_count_operator(func, args, kwargs or {}, result))
-        return result
+    def record(self, operator: Operator) -> None:
+        if operator.name == "oasis::triton_attention":
+            self.counts += _count_triton_layer(*operator.args)
+        elif operator.moved_bytes and size(operator.results):
+            self.counts.append(_count_operator(operator))
 
 
-def _count_operator(func: Any, args: Sequence[Any], kwargs: dict[str, Any], result: Any) -> Count:
-    name, written = func.overloadpacket.__name__, size([result])
-    if name in GATHERS:
-        return Count(name, min(size(args[:1]), written) + size(args[1:]) + written)
+def _count_operator(operator: Operator) -> Count:
+    name, flops, operands, results = operator[:4]
+    if operator.attention:
+        rate = "biased attention" if len(operands) > 3 else "attention"
+        return Count(rate, operator.moved_bytes, flops or 0, rate)
     if name.startswith("_embedding_bag"):
-        table, rows = args[:2]
-        return Count(name, size([*args, result[0]]), cached=len(rows) * size([table]) / len(table))
-    read = size(args[1:] if name in ("copy_", "new_zeros", "new_ones") else args)
-    formula = flop_registry.get(func.overloadpacket)
-    flops = formula(*args, **kwargs, out_val=result) if formula else 0
-    rate = "float32" if formula and result.dtype == torch.float32 else "product"
-    return Count(name, read + written, flops, rate, launches=LAUNCHES.get(name, 1))
+        table, rows = operands[:2]
+        return Count(name, size([*operands, results[0]]), cached=len(rows) * size([table]) / len(table))
+    rate = "float32" if flops and results[0].dtype == torch.float32 else "product"
+    return Count(name, operator.moved_bytes, flops or 0, rate, launches=LAUNCHES.get(name, 1))
 
 
 def _count_triton_layer(
@@ -128,11 +112,10 @@ def _count_triton_layer(
     def record(kernel: Any, programs: tuple[int, ...], arguments: dict[str, Any], **options: int) -> None:
         launches.append((kernel.__name__, arguments | options))
 
-    counts: list[Count] = []
     with mock.patch.object(launch, "launch", record):
         launch.attend_heads(q, k, v, out, patterns, Grid(*grid), None)  # builds the tables, which are cached
         launches.clear()
-        with _Operators(counts):
+        with counting() as counts:
             launch.attend_heads(q, k, v, out, patterns, Grid(*grid), None)
     return counts + [count_kernel(name, arguments) for name, arguments in launches]
 

@@ -27,13 +27,13 @@ from phases import cpu_section_clock, device_section_clock
 from profile_model import Clip, build_with_random_weights, case_name, fastest_dense_backend, upscaling_call
 from profiler import Profile, run_profiler
 from torch import Tensor, nn
-from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
 from oasis.cli.options import parse_sizes
 from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
 from oasis.networks.published.dove import Dove
+from oasis.profiling.flops import FlopCounter
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.sections import section
 from oasis.runs.timing import Clock
@@ -149,8 +149,8 @@ def build_routed(config: OasisConfig) -> Oasis:
 def time_peers(timings: Profile, chosen: Mapping[str, Callable[[], nn.Module]], clip: Clip) -> Profile:
     """Time the networks in turns on one LQ clip, by step; the first one that fits in memory is the baseline.
 
-    All weights are on the device at once. `about` has the FLOPs by step, 2 per multiply-add as torch's FlopCounterMode
-    counts them, the parameters, and why a network was not timed. ValueError if none fits.
+    All weights are on the device at once. `about` has the FLOPs by step, at 2 per multiply-add, the parameters,
+    and why a network was not timed. ValueError if none fits.
     """
     setting = timings.setting
     calls = _calls_that_fit(chosen, clip, setting, timings.about)
@@ -181,12 +181,9 @@ def peer_call(build: Callable[[], nn.Module], clip: Clip, setting: TimingSetting
 
 def flops_by_step(call: Callable[[], Any]) -> dict[str, int]:
     """Return the FLOPs of a call by step, counted while it runs."""
-    # torch 2.11 leaves out the CPU's attention.
-    attention = {
-        torch.ops.aten._scaled_dot_product_flash_attention_for_cpu: lambda q, k, v, *_, **__: sdpa_flop_count(q, k, v)
-    }
-    with FlopCounterMode(display=False, custom_mapping=attention) as counter:
-        counted = _clock_by_step(cpu_section_clock(names=STEPS, now=counter.get_total_flops))(call)
+    counter = FlopCounter(nn.Module())
+    with counter.recording():
+        counted = _clock_by_step(cpu_section_clock(names=STEPS, now=lambda: counter.result().total))(call)
     return {name: int(number) for name, number in counted.items()}
 
 

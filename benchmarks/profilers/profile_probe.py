@@ -1,102 +1,156 @@
-"""Measure what the probe of `oasis flops` and `oasis profile` costs a script, in time and in memory.
+"""Check the times that `oasis flops` gives for scripts against a stopwatch, and the memory that it needs.
 
-The script runs a small video transformer on random clips, and keeps a stopwatch around its model. It runs in turns
-without the probe and with the probe's timer. Then each job of the probe runs it on few clips and on ten times as many.
+Three scripts are measured: docs/infer.py, the same with a compiled transformer, and one around the trained autoencoder
+of Stable Diffusion, which is downloaded (335 MB). The stopwatch is around the model's lines, in runs without the probe
+that take turns with the others. Its first clip does not count.
 
 Arguments:
-    --clips N=20   clips of a timed run
-    --rounds N=5   pairs of timed runs
+    --clips N=4     clips of a timed run
+    --rounds N=5    runs of each kind
+    --only NAMES=example,compiled,autoencoder,memory  what to measure
 """
 
+import contextlib
 import json
+import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
+from collections import defaultdict
+from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
 
+import torch
 from scripts import run_script
 
-from oasis.scripts.costs import ScriptTimes
-from oasis.scripts.jobs import Job
+from oasis import video
+from oasis.routing import GLOBAL, RoutingTable
+from oasis.scripts.costs import ScriptCount
+from oasis.scripts.jobs import Job, Reports
+from oasis.scripts.kinds import measure_kinds
 from oasis.scripts.programs import CommandLine
+from oasis.scripts.rounds import PLAIN, time_rounds, with_interval
 
-SCRIPT = """
-import json, pathlib, re, sys, time
-import torch
-from torch import nn
+EXAMPLE = Path(__file__).resolve().parents[2] / "docs" / "infer.py"
+STOPWATCH = """
+import atexit, json, pathlib, re, time
 
-torch.set_num_threads(1)
+laps = []
 
+def stopwatch(function):
+    def call(*args):
+        start = time.perf_counter()
+        result = function(*args)
+        laps.append(time.perf_counter() - start)
+        return result
+    return call
 
-class Transformer(nn.Module):
-    def __init__(self):
-        super().__init__()
-        self.embed = nn.Conv3d(3, 128, (1, 4, 4), (1, 4, 4))
-        self.layers = nn.Sequential(*(nn.TransformerEncoderLayer(128, 4, 512, batch_first=True) for _ in range(4)))
-
-    def forward(self, clip):
-        return self.layers(self.embed(clip).flatten(2).mT)
-
-
-model, stopwatch = Transformer().eval(), 0.0
-for _ in range(int(sys.argv[1])):
-    clip = torch.rand(1, 3, 5, 64, 80)
-    start = time.perf_counter()
-    with torch.no_grad():
-        model(clip)
-    stopwatch += time.perf_counter() - start
-peak = re.search(r"VmHWM:\\s*(\\d+)", pathlib.Path("/proc/self/status").read_text())[1]
-pathlib.Path(sys.argv[2]).write_text(json.dumps([stopwatch, int(peak) / 1024]))
+@atexit.register
+def save():
+    pathlib.Path("laps.json").write_text(json.dumps(laps))
+    with open("peaks.txt", "a") as file:
+        print(re.search(r"VmHWM:\\s*(\\d+)", pathlib.Path("/proc/self/status").read_text())[1], file=file)
 """
-JOBS = (
-    Job(name="time"),
-    Job(name="count"),
-    Job(name="statistics", options={"patterns": ["frame"], "queries": 48, "detail": 1.0}),
-)
-FEW_CLIPS = 2
+AUTOENCODER = """
+import torch
+from diffusers import AutoencoderKL
+
+vae = AutoencoderKL.from_pretrained("stabilityai/sd-vae-ft-mse")
+
+@stopwatch
+@torch.no_grad()
+def round_trip(frame):
+    return vae.decode(vae.encode(frame).latent_dist.mode()).sample
+
+for clip in pathlib.Path("clips").iterdir():
+    round_trip(torch.rand(1, 3, 64, 96)).numpy()
+"""
+MANY_CALLS = """
+import sys, torch
+
+layers = torch.nn.Sequential(*(torch.nn.Conv2d(3, 3, 1) for _ in range(10))).requires_grad_(False)
+for _ in range(int(sys.argv[1]) // len(layers)):
+    frame = torch.rand(1, 3, 16, 16)
+    for layer in layers:
+        frame = layer(frame).tanh()
+"""
+CALLS = 500
 
 
-class Run(NamedTuple):
-    """The seconds of the whole command and of the script's stopwatch, its peak MiB, and the probe's seconds."""
-
-    whole: float
-    stopwatch: float
-    mebibytes: float
-    reported: float
-
-
-def run(clips: int, job: Job | None) -> Run:
-    """Run the script with a job of the probe, or without the probe."""
-    with tempfile.TemporaryDirectory() as folder:
-        script, result = Path(folder, "script.py"), Path(folder, "result.json")
-        script.write_text(SCRIPT, encoding="utf-8")
-        command = [sys.executable, str(script), str(clips), str(result)]
-        start, reported = time.perf_counter(), 0.0
-        if job is None:
-            subprocess.run(command, check=True)
-        else:
-            reported = ScriptTimes.of(CommandLine(command).run(job)).modules
-        whole = time.perf_counter() - start
-        stopwatch, mebibytes = json.loads(result.read_text(encoding="utf-8"))
-    return Run(whole, stopwatch, mebibytes, reported)
+def source_of(name: str) -> str:
+    """Return a script that keeps a stopwatch."""
+    if name == "autoencoder":
+        return STOPWATCH + AUTOENCODER
+    source = EXAMPLE.read_text(encoding="utf-8").replace("\ndef predict(", "\n@stopwatch\ndef predict(")
+    if name == "compiled":
+        source = source.replace("Transformer().eval()", "torch.compile(Transformer().eval())")
+    return STOPWATCH + source
 
 
-def show_ratios(name: str, ratios: list[float]) -> None:
-    print(f"{name}: {statistics.median(ratios):.3f} (from {min(ratios):.3f} to {max(ratios):.3f})", flush=True)
+def unrestricted_routing(program: CommandLine, part: str) -> RoutingTable:
+    """Return a routing in which every head of a part is global."""
+    options = {"patterns": ["frame"], "queries": 4, "detail": 0, "part": part}
+    reports = program.run(Job(name="statistics", options=options))
+    watched = reports.of("watched")[0]
+    layers = {entry["layer"]: "G" * len(entry["heads"]) for entry in reports.of("layer")}
+    return RoutingTable(
+        model=watched["model"],
+        weights_sha256=watched["weights_sha256"],
+        patterns={"G": GLOBAL},
+        layers=tuple(layers.values()),
+    )
 
 
-def profile_probe(clips: int, rounds: int) -> None:
-    pairs = [(run(clips, None), run(clips, JOBS[0])) for _ in range(rounds)]
-    print(f"without the probe: {pairs[0][0].whole:.1f} s, of which the model takes {pairs[0][0].stopwatch:.1f} s")
-    show_ratios("whole command, timed / plain", [timed.whole / plain.whole for plain, timed in pairs])
-    show_ratios("stopwatch, timed / plain", [timed.stopwatch / plain.stopwatch for plain, timed in pairs])
-    show_ratios("reported time / stopwatch", [timed.reported / timed.stopwatch for _, timed in pairs])
-    for job in JOBS:
-        few, many = (run(count, job).mebibytes for count in (FEW_CLIPS, 10 * FEW_CLIPS))
-        print(f"job {job.name}: {few:.0f} MiB for {FEW_CLIPS} clips, {many:.0f} MiB for {10 * FEW_CLIPS}", flush=True)
+def check_times(name: str, clips: int, rounds: int) -> None:
+    Path("script.py").write_text(source_of(name), encoding="utf-8")
+    program = CommandLine([sys.executable, "script.py", "clips", "output"])
+
+    def run(job: Job, purpose: str) -> Reports:
+        return program.run(job)
+
+    routed = Job(routing=unrestricted_routing(program, "decoder" if name == "autoencoder" else "transformer"))
+    counted = program.run(replace(routed, name="count"))
+    routed = replace(routed, positions=counted.positions)
+    plan = ScriptCount.of(counted).plan
+    calls = program.run(Job())
+    ratios = defaultdict[str, list[float]](list)
+    for _ in range(rounds):
+        subprocess.run(program.arguments, check=True, capture_output=True)
+        stopwatch = clips * statistics.fmean(json.loads(Path("laps.json").read_text(encoding="utf-8"))[1:])
+        kinds = measure_kinds(run, Job(), plan, calls, trace=False)
+        timed = time_rounds(run, routed, plan)
+        assert timed.is_warm(PLAIN)
+        (seconds,) = timed.seconds(PLAIN)
+        ratios["warm time / stopwatch"].append(seconds / stopwatch)
+        ratios["sum of kinds / warm time"].append(sum(sum(x[""].values()) for x in kinds.parts.values()) / seconds)
+        ratios["speed-up credited to a routing that restricts nothing"] += timed.speed_ups()
+        ratios["the same over the script as it is"] += timed.speed_ups(PLAIN)
+    for what, values in ratios.items():
+        print(f"{name}: {what}: {with_interval(values, '{:.2f}')}", flush=True)
+
+
+def check_memory() -> None:
+    Path("script.py").write_text(STOPWATCH + MANY_CALLS, encoding="utf-8")
+    command = [sys.executable, "-c", f"{STOPWATCH}\nfrom oasis.cli import main\nmain()", "flops", "--time", "--"]
+    for calls in (CALLS, 10 * CALLS):
+        Path("peaks.txt").unlink(missing_ok=True)
+        subprocess.run([*command, sys.executable, "script.py", str(calls)], check=True, capture_output=True)
+        peaks = (int(line) // 1024 for line in Path("peaks.txt").read_text(encoding="utf-8").split())
+        print("{} calls: peak MiB when counted {}, timed {}, split by kind {}; OASIS {}".format(calls, *peaks))
+
+
+def profile_probe(clips: int, rounds: int, only: str) -> None:
+    with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
+        Path("clips").mkdir()
+        video.write_clip(Path("clips", "0"), torch.randint(0, 256, (17, 3, 48, 80), dtype=torch.uint8), video.FPS)
+        for number in range(1, clips):
+            shutil.copytree("clips/0", f"clips/{number}")
+        for name in only.split(","):
+            if name == "memory":
+                check_memory()
+            else:
+                check_times(name, clips, rounds)
 
 
 if __name__ == "__main__":

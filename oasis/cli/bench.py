@@ -111,6 +111,9 @@ def add(commands: Commands) -> None:
     for flag, metavar, description in (
         ("--clone", "FOLDER", "the method's code, in which its command or recipe runs"),
         ("--python", "PATH", "the Python of the method's environment"),
+        ("--exclude", "PART", "leave this part out of its parameters, FLOPs and time, as in `oasis flops`; repeatable"),
+        ("--include", "PART", "count this part although it was taken for a metric; repeatable"),
+        ("--formulas", "FILE", "Python file with FLOP formulas for its own operators"),
         ("--names", "PAIR", "OUTPUT=CLIP or a template such as '{clip}_x4'; repeatable; before any --method, for all"),
     ):
         scripts.add_argument(flag, action=_PerMethod, metavar=metavar, help=description)
@@ -194,6 +197,8 @@ def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[s
     """Return each --method with its name."""
     if "" in dict(args.clone or ()) | dict(args.python or ()):
         raise UserError("--clone and --python must follow a command or a recipe, as in --method dove --clone DOVE")
+    if "" in dict(args.exclude or ()) | dict(args.include or ()) | dict(args.formulas or ()):
+        raise UserError("--exclude, --include and --formulas must follow the --method of a command or a recipe")
     if model_options(args) and (not texts or len(texts) > max(len(args.method), 1)):
         raise UserError("--weights and the calling convention must follow a model, as in --method mine=net.py:Net")
     return tuple(
@@ -208,7 +213,10 @@ def _with_options(source: str, args: argparse.Namespace, number: int) -> "Method
     from oasis.networks.spec import ModelSpec
 
     options = model_options(args, number)
-    setup = {name: value for name in ("clone", "python") for key, value in getattr(args, name) or () if key == number}
+    setup: dict[str, Any] = {}
+    for name in ("clone", "python", "formulas", "exclude", "include"):
+        if values := tuple(value for key, value in getattr(args, name) or () if key == number):
+            setup[name] = values if name in ("exclude", "include") else values[-1]
     if setup:
         return ScriptSpec.from_options(source, **setup, **options)
     return ModelSpec(source, **options) if options else source

@@ -1,14 +1,14 @@
 """The command `oasis flops`."""
 
 import argparse
-import os
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import __version__, files
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import scripts
+from oasis.cli.cost_files import CostFiles
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec, print_assumed
 from oasis.cli.options import (
     BACKEND_HELP,
@@ -27,8 +27,8 @@ from oasis.model.tiling import Tiling
 from oasis.routing import GLOBAL, RoutingTable, parse_pattern
 
 if TYPE_CHECKING:
+    from oasis.profiling.api import ModelProfile
     from oasis.profiling.clips import Size
-    from oasis.profiling.latency import Latency
 
 UNMEASURED_RULES = ("uniform", "random")
 """Routing rules that need no measured heads."""
@@ -48,8 +48,12 @@ def add(commands: Commands) -> None:
         --size TxHxW=33x180x320  frames, height and width of the low-quality input
         --per-layer         list every module, not only the top-level ones
         --csv OUT.csv       also write all modules to this file
-        --time              also measure latency, throughput, time to first frame and peak memory
-        --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 6)
+        --time              also measure the warm time by part and by kind of operator, and the peak memory
+        --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 6), or
+                            of timed runs of a script (default: 1; 6 give a confidence interval)
+        --plot PLACE        PNG file for the figure of --time (default: runs/flops-NAME.png)
+        --trace OUT.json    with --time, also write a trace with the names of the parts, for Perfetto
+        --formulas FILE     Python file with FLOP formulas for your own operators: FORMULAS = {{"name": function}}
         --dtype DTYPE       float32, bfloat16 or float16 (default: the model's; bfloat16 for the bytes of OASIS models)
         {DEVICE_OPTION}
         [only for OASIS models]
@@ -65,7 +69,9 @@ def add(commands: Commands) -> None:
     parser.add_usage(f"""
         {scripts.OPTIONS}
         --data FOLDER       count the first clip of this folder, or this clip (default: noise of --size)
-        --plot PLACE        PNG file for the shares of --time (default: runs/flops-NAME.png)
+        --frames N          frames that a command after -- processes (default: those of the first clip that it names)
+        --exclude PART...   leave this part or module out of all figures, by its name or class; repeat it for several
+        --include PART...   count this part although it was taken for a metric, for loading or for a warm-up
     """)
     add_model_options(parser)
 
@@ -82,14 +88,16 @@ def _flops(args: argparse.Namespace) -> None:
 
     A script runs as it is, and is counted by part: oasis flops --time -- python infer.py input output
     """
+    if not args.time and (option := next((name for name in ("rounds", "plot", "trace") if getattr(args, name)), None)):
+        raise UserError(f"--{option} {getattr(args, option)} needs --time")
     if scripts.is_requested(args):
         scripts.count_script(args)
         return
     size = parse_sizes("--size", args.size, 3)
-    if args.rounds and not args.time:
-        raise UserError(f"--rounds {args.rounds} needs --time")
-    if args.time:  # torch's profiler, which finds the peak memory, would log to stderr
-        os.environ.setdefault("KINETO_LOG_LEVEL", "6")
+    if args.formulas:
+        from oasis.profiling.formulas import load_formulas
+
+        load_formulas(args.formulas)
     if config := _oasis_config(args.model):
         _profile_oasis(args, config, size)
     else:
@@ -105,7 +113,8 @@ def _oasis_config(source: str) -> OasisConfig | None:
 
 def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     from oasis.networks import loader
-    from oasis.profiling.api import is_profile_file, profile_loaded
+    from oasis.profiling.api import profile_loaded
+    from oasis.profiling.table import is_profile_file
 
     if option := next((name for name in _OASIS_OPTIONS if getattr(args, name)), None):
         raise UserError(f"--{option.replace('_', '-')} applies to OASIS models, not to {args.model}; leave it out")
@@ -113,14 +122,23 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
         files.check_overwrite([args.csv], may_replace=is_profile_file)
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
     print_assumed(loaded.assumed)
+    outputs = CostFiles(args, loaded.name)
     profile = profile_loaded(loaded, size, time=args.time, rounds=args.rounds)
+    _write(outputs, profile)
     print(profile.table(per_layer=args.per_layer))
     if args.csv:
         print(profile.save(args.csv))
 
 
+def _write(outputs: CostFiles, profile: "ModelProfile") -> None:
+    from oasis.profiling.breakdown import trace_events
+
+    assert profile.costs is not None
+    outputs.write(profile.costs, trace_events(profile.trace))
+
+
 def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") -> None:
-    """Count an OASIS model from its configuration, with dense, useful and executed FLOPs for every group of heads."""
+    """Print the FLOPs of an OASIS model for every group of heads, by formula, and then the table of any model."""
     from oasis.model import cost
 
     _check_oasis_options(args)
@@ -129,12 +147,15 @@ def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") 
     tiling = Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None
     args.backend = args.backend or "folded"
     operations = cost.operations(config, size, table, backend=args.backend, tile=kernel_tile, tiling=tiling)
-    latency = _time_oasis(args, size, table) if args.time else None
+    outputs = CostFiles(args, config.name)
+    profile = _record_oasis(args, config, size, table, tiling)
+    _write(outputs, profile)
+    latency = profile.latency
     args.dtype = args.dtype or "bfloat16"
     itemsize = cost.ITEMSIZE[args.dtype]
     print(_heading(args, config, table))
     print(cost.format_table(operations, itemsize=itemsize, per_layer=args.per_layer))
-    print(f"\n{_explain_counts(args, config)}", *([latency] if latency else []), sep="\n\n")
+    print(f"\n{_explain_counts(args, config)}", profile.table(per_layer=args.per_layer), sep="\n\n")
     if args.csv:
         name = Path(args.routing).stem if args.routing else args.rule
         subject = f"{args.model}/{name}" if name else args.model
@@ -154,20 +175,33 @@ def _check_oasis_options(args: argparse.Namespace) -> None:
         check_result_file(args.csv, lambda path: tables.read_rows(path, tables.Cost))
 
 
-def _time_oasis(args: argparse.Namespace, size: "Size", table: RoutingTable | None) -> "Latency":
-    """Time an OASIS model; a preset without trained weights gets random ones."""
+def _record_oasis(
+    args: argparse.Namespace, config: OasisConfig, size: "Size", table: RoutingTable | None, tiling: Tiling | None
+) -> "ModelProfile":
+    """Profile an OASIS model like any other. Only timing needs weights, which are random for an untrained preset."""
     import torch
 
     from oasis.model.loading import load_model
-    from oasis.profiling.latency import measure_latency
+    from oasis.networks.loader import LoadedModel
+    from oasis.profiling.api import profile_counted
+    from oasis.profiling.presets import count_preset, preset_without_values
 
-    device = choose_device(args.device)
-    has_no_weights = args.model in PRESETS and args.model not in MODELS
-    model = load_model(f"random-{args.model}" if has_no_weights else args.model, dense=True).model
-    if table is not None:
-        model.dit.route(table)
-    model.dit.backend = args.backend
-    return measure_latency(model.to(device, getattr(torch, args.dtype or "float32")), size, rounds=args.rounds)
+    dtype = getattr(torch, args.dtype or ("float32" if args.time else "bfloat16"))
+    model = preset_without_values(config, table, dtype)
+    counted = count_preset(model, size, tiling)
+    if table and args.backend != "folded":
+        counted = replace(counted, notes=("The FLOPs and bytes of this table are those of the backend 'folded'.",))
+    if args.time:
+        device = choose_device(args.device)
+        has_no_weights = args.model in PRESETS and args.model not in MODELS
+        model = load_model(f"random-{args.model}" if has_no_weights else args.model, dense=True).model
+        if table is not None:
+            model.dit.route(table)
+        model.dit.backend = args.backend
+        model.to(device, dtype)
+    loaded = LoadedModel(model=model, name=config.name, weights_sha256="")
+    profile = profile_counted(loaded, size, counted, time=args.time, rounds=args.rounds)
+    return replace(profile, costs=profile.costs.as_routed()) if table and profile.costs else profile
 
 
 def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> RoutingTable | None:
@@ -209,8 +243,7 @@ def _explain_counts(args: argparse.Namespace, config: OasisConfig) -> str:
     padded = config.dit.text_len - prompt
     padding_note = f", and one for all {padded} identical padding tokens" if padded else ""
     lines = [
-        "Counted: convolutions, matrix products and attention, at 2 FLOPs per multiply-add (MAC).",
-        "Not counted: norms, activations, softmax, rotary embeddings, modulation, biases, interpolation.",
+        "This table is by formula, and has only convolutions, matrix products and attention.",
         "dense: with global attention in every head. useful: query-key pairs inside the patterns. "
         f"executed: what the backend {args.backend!r} computes{padding}.",
         f"Memory traffic is for {args.dtype}: weights once per call, inputs and outputs once per operation.",

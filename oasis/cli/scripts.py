@@ -2,7 +2,6 @@
 
 import argparse
 import contextlib
-import re
 import sys
 import tempfile
 import warnings
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
+from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
 from oasis.cli.options import check_result_folder, choose_device, parse_sizes
 from oasis.errors import UserError
@@ -31,12 +31,15 @@ OPTIONS = """
     --python PROGRAM    the Python of its environment
 """
 _OF_MODEL = ("--model", "--clone", "--python", "--weights", "--frame-multiple", "--size-multiple", "--data")
-_FLOPS = ("--per-layer", "--csv", "--time", "--plot", "--device", "--routing")
+_FLOPS = (
+    *("--per-layer", "--csv", "--time", "--rounds", "--plot", "--trace", "--device", "--routing"),
+    *("--exclude", "--include", "--formulas"),
+)
 _PROFILE = (
     *("--out", "--patterns", "--rule", "--statistic", "--summaries", "--explorer-detail", "--queries", "--device"),
     *("--part", "--data"),
 )
-_ONLY_FOR_SCRIPTS = ("clone", "python", "part", "plot")
+_ONLY_FOR_SCRIPTS = ("clone", "python", "part", "exclude", "include")
 
 
 def is_requested(args: argparse.Namespace) -> bool:
@@ -45,7 +48,7 @@ def is_requested(args: argparse.Namespace) -> bool:
 
     if getattr(args, "script", None) is not None or is_script(args.model):
         return True
-    names = _ONLY_FOR_SCRIPTS + (("data",) if hasattr(args, "plot") else ())
+    names = _ONLY_FOR_SCRIPTS + (("data", "frames") if hasattr(args, "plot") else ())
     if option := next((name for name in names if getattr(args, name, None)), None):
         raise UserError(f"--{option} applies to scripts, not to the model {args.model}; leave it out")
     return False
@@ -64,41 +67,41 @@ def _check_options(args: argparse.Namespace, always: Collection[str], with_model
 
 def count_script(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a script."""
-    _check_options(args, _FLOPS, ["--size"])
-    from oasis.profiling.api import is_profile_file
+    _check_options(args, (*_FLOPS, *["--frames"] * (args.script is not None)), ["--size"])
+    from oasis.profiling.table import is_profile_file
     from oasis.scripts.cost_table import measure_cost
     from oasis.scripts.jobs import Job
+    from oasis.scripts.part_names import PartChoice
 
     if args.csv:
         files.check_overwrite([args.csv], may_replace=is_profile_file)
-    routing = RoutingTable.load(args.routing) if isinstance(args.routing, Path) else None
+    job = Job(
+        on_cpu=args.device == "cpu",
+        routing=RoutingTable.load(args.routing) if isinstance(args.routing, Path) else None,
+        parts=PartChoice(args.exclude, args.include),
+        formulas=args.formulas,
+    )
     with _programs(args, _clip_to_count(args)) as (program,):
-        plot = _plot_path(args, program)
-        cost = measure_cost(program, Job(on_cpu=args.device == "cpu", routing=routing), time=args.time)
+        outputs = CostFiles(args, program.title)
+        program.length = program.length or args.frames or _frames_of_command(args)
+        cost = measure_cost(program, job, time=args.time, rounds=args.rounds or 1, trace=bool(args.trace))
     if args.csv:
         cost.save(args.csv)
-    if plot:
-        from oasis.scripts.cost_figure import save_shares
-
-        save_shares(cost, plot)
-    for path in filter(None, (args.csv, plot)):
-        print(f"wrote {path}", file=sys.stderr)
+        print(f"wrote {args.csv}", file=sys.stderr)
+    outputs.write(cost.costs, cost.kinds.trace)
     print(cost.table(per_layer=args.per_layer))
 
 
-def _plot_path(args: argparse.Namespace, program: "Program") -> Path | None:
-    if not args.time:
-        if args.plot:
-            raise UserError(f"--plot {args.plot} needs --time")
-        return None
-    from oasis.report.charts import is_oasis_figure
+def _frames_of_command(args: argparse.Namespace) -> int | None:
+    """Return the length of the first clip among the arguments of a command."""
+    from oasis import video
 
-    path = args.plot or Path("runs", f"flops-{_short_name(program)}.png")
-    if path.suffix.lower() != ".png":
-        raise UserError(f"--plot is {path}; pass the name of a .png file")
-    files.check_file_or_folder(path, folder=False)
-    files.check_overwrite([path], may_replace=is_oasis_figure)
-    return path
+    with contextlib.suppress(ValueError, OSError):
+        if clip := _input_of_command(args):
+            length = sum(1 for _ in video.frame_arrays(clip))
+            print(f"costs per frame are for the {length} frames of {clip}; --frames changes that", file=sys.stderr)
+            return length
+    return None
 
 
 def _clip_to_count(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
@@ -139,7 +142,7 @@ def profile_script(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
         if args.script is not None and args.explorer_detail:
             programs[0].frames = _input_of_command(args)
         inputs = args.script or [args.model, args.data]
-        out = args.out or default_folder(f"profile-{_short_name(programs[0])}", inputs)
+        out = args.out or default_folder(f"profile-{short_name(programs[0].title)}", inputs)
         check_folder_command(out, "profile")
         check_result_folder(out, "profiles.csv")
         return head_profile.profile_script(programs, request, out), out
@@ -206,7 +209,3 @@ def _on_clips(
         size = "x".join(map(str, program.padded[:3]))
         print(f"input {name}: {size} (frames x height x width), padding included", file=sys.stderr)
         yield program
-
-
-def _short_name(program: "Program") -> str:
-    return re.sub(r"[^\w-]+", "-", program.title.removesuffix(".py").removesuffix(".sh")).lower()

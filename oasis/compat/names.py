@@ -172,6 +172,7 @@ MODULES = {
     "peers.dove": "networks.published.dove",
     "pixels": "video.pixels",
     "profiling.library": "profiling.api",
+    "scripts.cost_figure": "compat._scripts",
     "publish": "train.publish",
     "records": "files.records",
     "redundancy.aggregation": "redundancy.executing.aggregation",
@@ -595,6 +596,8 @@ NAMES = {
         "is_animated_picture": "is_animated_image",
         "read_packets": "video.decoding:read_packets",
     },
+    "model.memory": {"peak_bytes": "profiling.memory:peak_bytes"},
+    "scripts.costs": {"ScriptTimes": "scripts.times:ScriptTimes"},
     "video.cuts": {"Picture": "Thumbnail"},
     "video.folders": {
         "decode_pictures": "decode_images",

@@ -1,7 +1,6 @@
 """`oasis.profile_model`: the parameters, FLOPs, latency and memory of any model."""
 
-import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from numbers import Integral
 from pathlib import Path
@@ -10,23 +9,18 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-import oasis
 from oasis import files
 from oasis.errors import UserError
-from oasis.files import cells, tables
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.profiling.clips import Size, count_clip, format_size
+from oasis.profiling import breakdown
+from oasis.profiling.clips import ClipCount, Size, count_clip, format_size
 from oasis.profiling.flops import FlopCount
-from oasis.profiling.latency import Latency, measure_latency
+from oasis.profiling.kinds import expensive_operators
+from oasis.profiling.latency import Latency, measure_latency, profile_call
+from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
 from oasis.runs.user_code import reporting_errors
 from oasis.score.devices import choose_device
-
-_EXPENSIVE = re.compile(
-    r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$"
-    r"|(?<!prelu_)kernel"
-)
-"""Names of operators that may be a large part of the work if they are not counted."""
 
 
 class ModuleCost(NamedTuple):
@@ -57,6 +51,8 @@ class ModelProfile:
         notes: What a reader of the numbers should know.
         assumed: What the loader detected or assumed about the model.
         latency: The measured speed and memory; None unless `time=True`.
+        costs: The whole table, with calls, bytes, memory and times by module and by kind of operator.
+        trace: The events of torch.profiler in one call; empty unless `time=True`.
     """
 
     name: str
@@ -72,6 +68,8 @@ class ModelProfile:
     assumed: tuple[str, ...] = ()
     latency: Latency | None = None
     reads_values: bool = False
+    costs: CostTable | None = None
+    trace: Sequence[breakdown.Event] = ()
 
     @property
     def macs(self) -> int:
@@ -92,27 +90,11 @@ class ModelProfile:
         Returns:
             The text that `print` shows.
         """
-        frames, height, width = self.size
-        unit, prefix = (1e9, "G") if self.flops >= 1e9 else (1e6, "M")
-        lines: list[tuple[str, ...]] = [("module", "type", "parameters", f"{prefix}FLOPs", f"{prefix}MACs", "share")]
-        for row in (*(cost for cost in self.modules if per_layer or "." not in cost.module), self._total()):
-            counts = (f"{count / unit:,.3f}" for count in (row.flops, row.macs))
-            lines.append((row.module, row.type, f"{row.parameters:,}", *counts, f"{row.flops / (self.flops or 1):.1%}"))
-        per_frame = f"{self.flops / frames / unit:,.3f} {prefix}FLOPs = {self.macs / frames / unit:,.3f} {prefix}MACs"
-        parts = [
-            f"{self.name}: x{self.scale}, input {frames}x{height}x{width} (frames x height x width)\n",
-            *tables.align_columns(lines, right=True),
-            f"\nPer frame: {per_frame}. Many papers report MACs under the name FLOPs.",
-            "Counted: convolutions, matrix products and attention, at 2 FLOPs per multiply-add (MAC).",
-            f"Not counted: {', '.join(['biases', *self.uncounted])}.",
-            *self.notes,
-        ]
-        if missing := ", ".join(self.missing_operators):
-            parts.append(f"Warning: the total lacks {missing}, which may be a large part of the work.")
-        return "\n".join([*parts, f"\n{self.latency}"] if self.latency else parts)
+        costs = self._costs()
+        return (costs.with_notes(f"\n{self.latency}\n") if self.latency else costs).text(depth_for(per_layer))
 
     def save(self, path: Path | str) -> Path:
-        """Write the total and every module as rows of a CSV file; times and memory are in the row of the total.
+        """Write the total and every module as rows of a CSV file. The row of the total also has the latency.
 
         Args:
             path: The file. An existing one is replaced only if it is such a table.
@@ -126,30 +108,20 @@ class ModelProfile:
         path = Path(path).expanduser()
         files.check_overwrite([path], may_replace=is_profile_file)
         measured = asdict(self.latency) if self.latency else {}
-        rows = [(*self._total(), *measured.values()), *((*row, *[None] * len(measured)) for row in self.modules)]
-        metadata = {"oasis": oasis.__version__, "model": self.name, "size": self.size, "estimated": self.estimated}
-        metadata |= {"uncounted": self.uncounted, "notes": self.notes}
-        path.parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(path, cells.csv_of_rows((*ModuleCost._fields, *measured), rows, metadata))
+        self._costs().save(path, {"size": self.size, "estimated": self.estimated}, measured)
         return path
 
-    def _total(self) -> ModuleCost:
-        return ModuleCost("total", "", self.parameters, self.flops, self.macs)
+    def _costs(self) -> CostTable:
+        """Return the table. A profile that was not made by `profile_model` has only parameters and FLOPs."""
+        rows = [CostRow(*row[:4], depth=row.module.count(".")) for row in self.modules]
+        costs = self.costs or CostTable(rows=rows, total=CostRow("total", "", self.parameters, self.flops))
+        heading = f"x{self.scale}, input {format_size(self.size)} (frames x height x width)"
+        return replace(
+            costs, title=self.name, heading=heading, frames=self.size[0], uncounted=self.uncounted, notes=self.notes
+        )
 
     def __repr__(self) -> str:
         return self.table()
-
-
-def expensive_operators(uncounted: Iterable[str]) -> list[str]:
-    """Return those of some uncounted operators that may be a large part of the work."""
-    return [name for name in uncounted if _EXPENSIVE.search(name)]
-
-
-def is_profile_file(path: Path) -> bool:
-    """Return whether `ModelProfile.save` wrote a file."""
-    with path.open(encoding="utf-8", errors="replace") as file:
-        header = file.readline(1000).strip()
-    return header.startswith(",".join(ModuleCost._fields)) and header.endswith(cells.FINGERPRINT)
 
 
 def profile_model(
@@ -198,26 +170,48 @@ def profile_loaded(
     loaded: loader.LoadedModel, size: Size, *, time: bool = False, rounds: int | None = None
 ) -> ModelProfile:
     """Return the profile of a model that is already loaded; the arguments are those of `profile_model`."""
-    model: Any = loaded.model
     with reporting_errors(f"{loaded.name} cannot be profiled at {format_size(size)}"):
-        counted = count_clip(model, size)
-        latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes) if time else None
+        counted = count_clip(loaded.model, size)
+        return profile_counted(loaded, size, counted, time=time, rounds=rounds)
+
+
+def profile_counted(
+    loaded: loader.LoadedModel, size: Size, counted: ClipCount, *, time: bool = False, rounds: int | None = None
+) -> ModelProfile:
+    """Return the profile of a model that is already counted."""
+    model: Any = loaded.model
     count = _with_folded_weights(counted.count, model) if loaded.capabilities.is_oasis else counted.count
-    return ModelProfile(
+    prefix = _prefix_of_network(model)
+    types = {name: type(module).__name__ for name, module in model.named_modules(remove_duplicate=False)}
+    costs = replace(CostTable.of_count(count, types, prefix), title=loaded.name)
+    modules = (row for row in costs.rows if row.type != ATTENTION and (row.flops or row.parameters))
+    profile = ModelProfile(
         name=loaded.name,
         size=size,
         scale=model.scale,
         parameters=count.parameters,
         stored_parameters=count.stored_parameters,
         flops=count.total,
-        modules=tuple(_module_rows(model, count)),
+        modules=tuple(ModuleCost._make((*row[:4], row.macs)) for row in modules),
         uncounted=count.uncounted,
         estimated=counted.estimated,
         reads_values=counted.reads_values,
         notes=(*counted.notes, *_notes(count, size, model.padded(size))),
         assumed=loaded.assumed,
-        latency=latency,
+        costs=costs,
     )
+    if not time:
+        return profile
+    latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes)
+    trace = profile_call(model, size)
+    return replace(profile, latency=latency, trace=trace, costs=_with_times(costs, latency, trace, prefix))
+
+
+def _with_times(costs: CostTable, latency: Latency, trace: Sequence[breakdown.Event], prefix: str) -> CostTable:
+    kinds = breakdown.seconds_by_kind(breakdown.split_time(trace))
+    total = costs.total._replace(seconds=latency.seconds, first_seconds=latency.first_call_seconds, kinds=kinds.get(""))
+    rows = [row._replace(kinds=kinds.get(prefix + row.module)).with_share_of(total) for row in costs.rows]
+    return replace(costs, rows=rows, total=total)
 
 
 def _with_folded_weights(count: FlopCount, model: Oasis) -> FlopCount:
@@ -226,16 +220,10 @@ def _with_folded_weights(count: FlopCount, model: Oasis) -> FlopCount:
     return replace(count, parameters=sizes[""], stored_parameters=sizes[""], parameters_by_module=sizes)
 
 
-def _module_rows(model: nn.Module, count: FlopCount) -> Iterator[ModuleCost]:
-    """Yield the modules that have a cost, named as in the user's network rather than in our wrappers around it."""
-    modules, prefix, root = dict(model.named_modules(remove_duplicate=False)), "", model
-    while type(root).__module__.startswith("oasis.") and [name for name, _ in root.named_children()] == ["network"]:
-        prefix, root = f"{prefix}network.", root.get_submodule("network")
-    for name, flops in count.by_module.items():
-        parameters = count.parameters_by_module.get(name, 0)
-        if name and name.startswith(prefix) and (flops or parameters):
-            kind = type(modules[name]).__name__ if name in modules else ""
-            yield ModuleCost(name.removeprefix(prefix), kind, parameters, flops, flops // 2)
+def _prefix_of_network(model: nn.Module) -> str:
+    """Return what our wrappers around the user's network add to the names of its modules."""
+    is_wrapper = type(model).__module__.startswith("oasis.") and list(dict(model.named_children())) == ["network"]
+    return f"network.{_prefix_of_network(model.get_submodule('network'))}" if is_wrapper else ""
 
 
 def _notes(count: FlopCount, size: Size, padded: Size) -> Iterator[str]:

@@ -2,13 +2,14 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Literal
 
 import torch
 from torch import Tensor
 
 from oasis.attention.capture.fused.calls import KernelCall
 from oasis.attention.kernels.biased import MASKED
+from oasis.attention.tensors import is_capturing
 
 _FOLLOWED = "{name}: counted for the {share:.0%} of query-key pairs that its masks keep."
 _UNKNOWN = "{name}: counted as dense, because its sparse mask is not known from shapes alone."
@@ -17,39 +18,59 @@ _DENSE_UNKNOWN = "{name}: counted as dense, as the kernel runs with a mask tenso
 _CAUSAL = "{name}: causal attention is counted as dense, as by torch's counter."
 
 
+AttentionKind = Literal["routable", "sparse", "other keys", "explicit", "text"]
+"""A routing makes only the first kind cheaper: self-attention over video tokens in a dense, fused kernel."""
+NOT_ROUTABLE: dict[str, str] = {
+    "sparse": "runs in a sparse kernel already",
+    "other keys": "reads other keys than its own tokens (a prompt, a cache or other frames)",
+    "explicit": "computes all its scores itself",
+    "text": "does not depend on the frames",
+}
+"""Why each other kind gains nothing, as the end of a sentence about attention."""
+
+
+def kind_of_lengths(query: Tensor, key: Tensor) -> AttentionKind:
+    """Return the kind of a dense kernel, whose operands are "... tokens channels"."""
+    return "routable" if query.shape[-2] == key.shape[-2] else "other keys"
+
+
+def kind_of_kernel(call: KernelCall) -> AttentionKind:
+    """Return the kind of a fused kernel of another package."""
+    segments = call.segments()
+    if any(segment.as_torch is None for segment in segments):
+        return "sparse" if any(segment.masks for segment in segments) else "explicit"
+    kinds = {kind_of_lengths(segment.query, segment.key) for segment in segments}
+    return "other keys" if "other keys" in kinds else "routable"
+
+
 class AttentionFlops:
-    """The FLOPs of attention without its projections: fused kernels, and a softmax between two matrix products.
+    """Finds attention, without its projections: fused kernels, and a softmax between two matrix products.
 
     Attributes:
-        flops: All of them.
-        sparse_flops: Those of kernels with a sparse mask of their own, which routing does not make cheaper.
+        flops: The FLOPs of all attention so far.
     """
 
     def __init__(self) -> None:
         self.flops = 0
-        self.sparse_flops = 0
         self._product = (0, 0)
         """The elements and the FLOPs of the last matrix product."""
         self._scores: tuple[int, int] | None = None
         """The same, once a softmax has been applied to it."""
 
-    def add_kernel(self, call: KernelCall, flops: int) -> None:
-        """Add a fused kernel of another package."""
-        self.flops += flops
-        if any(segment.masks and segment.as_torch is None for segment in call.segments()):
-            self.sparse_flops += flops
-
-    def add_operator(self, name: str, flops: int, operands: Sequence[Tensor], result: Any) -> None:
-        """Follow one of torch's operators."""
+    def add_operator(self, name: str, flops: int, operands: Sequence[Tensor], result: Any) -> int:
+        """Follow an operator, and return the FLOPs of the attention that it completes."""
+        found = 0
         if "attention" in name:
-            self.flops += flops
+            found = flops
         elif name in ("_softmax", "_safe_softmax") and result.numel() == self._product[0]:
             self._scores = self._product
         elif name in ("bmm", "baddbmm", "mm"):
             if self._scores and any(operand.numel() == self._scores[0] for operand in operands):
-                self.flops += self._scores[1] + flops
+                found = self._scores[1] + flops
             self._product = (result.numel(), flops)
             self._scores = None
+        self.flops += found
+        return found
 
 
 class MaskedAttention:
@@ -100,7 +121,7 @@ class MaskedAttention:
         return tuple(text.format(name=name, share=share) for (text, name), share in shares.items())
 
     def _note_tensor(self, name: str, mask: Tensor, pairs: int) -> None:
-        if mask.is_meta:
+        if mask.is_meta or is_capturing():
             self._note(_DENSE_UNKNOWN, name)
         else:
             visible = mask if mask.dtype == torch.bool else mask > MASKED / 2

@@ -23,6 +23,10 @@ OPERATOR_BUDGET = 20_000
 """Operator calls that take a few seconds to trace. Longer clips are extrapolated if their cost is linear in frames."""
 TRIAL: Size = (2, 64, 64)
 """The size of real passes, for models that cannot run on shapes alone."""
+_SUMMED = (
+    *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module", "peak_by_module"),
+    *("attention_by_module", "attention_by_kind"),
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -92,7 +96,7 @@ def count_pass(model: Any, clip: Tensor) -> FlopCount:
 def _count_shapes(model: Any, size: Size, answers: Answers) -> ClipCount:
     tracer = _Tracer(model, size, answers)
     if capabilities_of(model).gives_single_frames:
-        count, note = _weighted_sum((size[0], tracer.count(1))), ""
+        count, note = repeated([(size[0], tracer.count(1))]), ""
     else:
         count, note = tracer.extrapolated() or (tracer.count(size[0]), "")
     return ClipCount(count=count, notes=(note,) if note else (), largest_bytes=tracer.largest_bytes)
@@ -180,14 +184,20 @@ def _at_most(size: Size, limit: Size) -> Size:
     return min(size[0], limit[0]), min(size[1], limit[1]), min(size[2], limit[2])
 
 
+def repeated(calls: Sequence[tuple[int, FlopCount]]) -> FlopCount:
+    """Return the count of calls that run one after the other, each some number of times."""
+    peaks = max((count.peak_by_module for _, count in calls), key=lambda peaks: peaks.get("", 0))
+    return replace(_weighted_sum(*calls), peak_by_module=peaks)
+
+
 def _weighted_sum(*terms: tuple[float, FlopCount]) -> FlopCount:
-    """Return the weighted sum of FLOPs and calls, with the parameters of the last count."""
+    """Return the weighted sum of FLOPs, calls and bytes, with the parameters of the last count."""
     last = terms[-1][1]
     sums: dict[str, Any] = {
         field: {
             name: max(0, round(sum(weight * getattr(count, field).get(name, 0) for weight, count in terms)))
             for name in getattr(last, field)
         }
-        for field in ("by_module", "by_operator", "uncounted")
+        for field in _SUMMED
     }
     return replace(last, total=sums["by_module"][""], **sums)

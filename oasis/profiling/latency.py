@@ -1,5 +1,6 @@
 """Latency, throughput, time to first frame and peak memory of a video model, on CPU and CUDA."""
 
+import contextlib
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,13 +8,14 @@ from typing import Any
 
 import torch
 from torch import Tensor
-from torch.profiler import ProfilerActivity
 
 from oasis.errors import UserError
+from oasis.profiling import breakdown
 from oasis.profiling.clips import Size, format_size, random_clip
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
+from oasis.runs.sections import report_sections_to
 from oasis.runs.timing import TOTAL, StoppingRule, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
 from oasis.stack.capabilities import capabilities_of
@@ -39,6 +41,7 @@ class Latency:
         hardware: The processor, with the number of threads for a CPU.
         dtype: The precision.
         tf32: Whether float32 operands could be rounded to TF32. OASIS turns that off.
+        first_call_seconds: The time of the warm-up call.
     """
 
     seconds: float
@@ -51,6 +54,7 @@ class Latency:
     hardware: str
     dtype: str
     tf32: bool = False
+    first_call_seconds: float | None = None
 
     def __str__(self) -> str:
         spread = f"{1e3 * self.seconds_p20:,.1f} to {1e3 * self.seconds_p80:,.1f} ms"
@@ -96,11 +100,13 @@ def measure_latency(model: Any, size: Size, *, rounds: int | None = None, larges
 def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
     calls = {"clip": lambda: model(clip)}
     held = {tensor.data_ptr(): tensor.nbytes for tensor in (clip, *model.parameters(), *model.buffers())}
-    peak = sum(held.values()) + _peak_allocation(calls["clip"], clip.device)
+    clock = wall_clock(clip.device)
+    first_call: dict[str, float] = {}
+    peak = sum(held.values()) + _peak_allocation(lambda: first_call.update(clock(calls["clip"])), clip.device)
     if first_frame := _first_frame_call(model, clip):
         first_frame()
         calls["first"] = first_frame
-    times = measure(calls, rounds, warm_up=0, clock=wall_clock(clip.device))
+    times = measure(calls, rounds, warm_up=0, clock=clock)
     total = times["clip"][TOTAL]
     threads = f" ({torch.get_num_threads()} threads)" if clip.device.type == "cpu" else ""
     return Latency(
@@ -114,7 +120,20 @@ def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
         hardware=processor_name(clip.device) + threads,
         dtype=str(clip.dtype).removeprefix("torch."),
         tf32=tf32_enabled(),
+        first_call_seconds=first_call[TOTAL],
     )
+
+
+def profile_call(model: Any, size: Size) -> list[breakdown.Event]:
+    """Return the profiler's events for one call of a model that `measure_latency` has warmed up."""
+
+    def label_section(name: str) -> contextlib.AbstractContextManager[None]:
+        is_decoder = name == "decoder" and hasattr(model, "vae")  # it is run through `decode`, and never called
+        return breakdown.label("vae") if is_decoder else contextlib.nullcontext()
+
+    clip = random_clip(model, size)
+    with torch.no_grad(), exact_float32(), report_sections_to(label_section):
+        return breakdown.profile_module(lambda: model(clip), model)
 
 
 def _first_frame_call(model: Any, clip: Tensor) -> Callable[[], Any] | None:
@@ -132,7 +151,7 @@ def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
         before = torch.cuda.memory_allocated(device)
         call()
         return torch.cuda.max_memory_allocated(device) - before
-    with torch.profiler.profile(activities=[ProfilerActivity.CPU], profile_memory=True) as profile:
+    with breakdown.profiling(profile_memory=True) as profile:
         call()
     results: Any = profile.profiler
     events = [event for event in results.kineto_results.events() if event.name() == "[memory]"]

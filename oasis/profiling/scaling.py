@@ -69,4 +69,17 @@ def scale(passes: Sequence[tuple[float, SiteCounter]], count: FlopCount) -> Flop
             flops = sum(weight * counter.flops[site] for weight, counter in passes)
         by_module.update(dict.fromkeys(site.modules, max(0, round(flops))))
         by_operator[site.operator] += max(0, round(flops))
-    return replace(count, total=by_module[""], by_module=dict(by_module), by_operator=dict(by_operator.most_common()))
+    # What grows faster than the linear `count` is attention. Memory cannot be scaled in this way.
+    attention = {
+        name: flops + by_module[name] - count.by_module[name] for name, flops in count.attention_by_module.items()
+    }
+    growth = attention.get("", 0) / (count.attention_by_module.get("") or 1)
+    return replace(
+        count,
+        total=by_module[""],
+        by_module=dict(by_module),
+        by_operator=dict(by_operator.most_common()),
+        attention_by_module=attention,
+        attention_by_kind={kind: round(growth * flops) for kind, flops in count.attention_by_kind.items()},
+        peak_by_module={},
+    )

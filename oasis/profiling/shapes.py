@@ -13,7 +13,6 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 import torch
-import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
@@ -23,6 +22,7 @@ from oasis.attention.tensors import tensors_in
 from oasis.networks.loading.custom import FunctionModule
 from oasis.profiling.flops import FlopCount, FlopCounter
 from oasis.profiling.known_values import MAX_ELEMENTS, KnownValues
+from oasis.profiling.operators import OperatorRecorder
 from oasis.runs.patching import patched
 
 Answers: TypeAlias = dict[tuple[str, int], bool | float | None]
@@ -165,7 +165,7 @@ class ShapeCounter(_StateRestoringCounter):
                 raise NeedsValues(f"line {line[1]} of {line[0]} reads the value of a tensor")
             return self._answers[line]
         schema = getattr(func, "_schema", None)
-        if schema is None or func is _INDEX or func.is_view or torch.Tag.inplace_view in func.tags or "out" in kwargs:
+        if schema is None or func is _INDEX or _is_view(func) or "out" in kwargs:
             return _call_on_meta(func, args, kwargs)
         if _is_in_place(func):
             return args[0]
@@ -186,10 +186,6 @@ class _MixedDevices(TorchFunctionMode):
     def __torch_function__(
         self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        # Attention checks devices before any operator runs.
-        is_attention = func is F.scaled_dot_product_attention or func is F.multi_head_attention_forward
-        if is_attention and _holds_meta([*args, *(kwargs or {}).values()]):
-            args, kwargs = tree_map_only(Tensor, lambda tensor: tensor.to("meta"), (args, kwargs))
         if func in _FROM_DATA and args and not _holds_meta(args[-1]) and _targets_meta(func, args, kwargs or {}):
             return func(*args, **{**(kwargs or {}), "device": "cpu"}).to("meta")  # so that its values stay known
         if func in (Tensor.numpy, Tensor.tolist, Tensor.__array__) and args[0].is_meta:
@@ -229,6 +225,10 @@ def copy_sharing_weights(model: nn.Module) -> nn.Module:
     return model
 
 
+def _is_view(func: Any) -> bool:
+    return func.is_view or torch.Tag.inplace_view in func.tags or func is torch.ops.aten._unsafe_view.default
+
+
 def _is_in_place(func: Any) -> bool:
     return hasattr(func, "_schema") and func._schema.name.endswith("_")
 
@@ -266,7 +266,7 @@ def _signature(value: Any) -> Hashable:
 def _calling_line() -> tuple[str, int]:
     """Return the file and line of the model's code that is running."""
     frame = sys._getframe()
-    internal = (__name__, FlopCounter.__module__)
+    internal = (__name__, OperatorRecorder.__module__)
     while frame.f_back and ((name := frame.f_globals.get("__name__", "")) in internal or name.startswith("torch.")):
         frame = frame.f_back
     return frame.f_code.co_filename, frame.f_lineno

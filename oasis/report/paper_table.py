@@ -31,7 +31,7 @@ CSV_COLUMNS = (
     *("set", "input", "method", "measure", "protocol", "value"),
     *("clips", "clips_of", "frames", "status", "reason", "sampling_error"),
 )
-TIME_COLUMNS = ("model_seconds_per_frame", "file_to_file_seconds_per_frame")
+TIME_COLUMNS = ("model_seconds_per_frame", "file_to_file_seconds_per_frame", "model_time_is_warm")
 """They follow `CSV_COLUMNS` if the modules of a script were timed."""
 _COSTS = (
     (COST_COLUMNS["params_m"], 1e6),
@@ -113,7 +113,7 @@ def _column_rank(column: Column) -> int:
 def _in_unit(cell: TableCell, unit: float) -> TableCell:
     """Return a cell with three significant digits and no exponent."""
     if math.isnan(cell.value):
-        return cell
+        return cell._replace(text=cell.text.removesuffix(" s"))
     value = cell.value / unit
     decimals = max(0, 2 - math.floor(math.log10(float(f"{value:.3g}")))) if value else 0
     return cell._replace(text=f"{value:.{decimals}f}")
@@ -200,7 +200,8 @@ def value_rows(rows: Rows) -> list[dict[str, Any]]:
 def _times(stated: Conditions, dataset: str) -> dict[str, float | None]:
     """Return the `TIME_COLUMNS`. A model that computed only a sample has no time from file to file."""
     is_sampled = dataset.endswith(datasets.ESTIMATES) and stated.model_seconds is not None and not stated.is_script
-    return dict(zip(TIME_COLUMNS, (stated.model_seconds, None if is_sampled else stated.seconds), strict=True))
+    is_warm = None if stated.model_seconds is None else stated.is_warm
+    return dict(zip(TIME_COLUMNS, (stated.model_seconds, None if is_sampled else stated.seconds, is_warm), strict=True))
 
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
 from oasis.files.tables import align_columns
-from oasis.report.board.cells import BUSY, NOT_SIGNIFICANT, UNDECIDED, BoardTable, Column, TableCell
+from oasis.report.board.cells import BUSY, COLD, NOT_SIGNIFICANT, UNDECIDED, BoardTable, Column, TableCell
 from oasis.report.board.columns import family, metric_label
 
 DEFAULT_WIDTH = 120
@@ -110,7 +110,7 @@ def _shortened(label: str) -> str:
 
 
 def _notes(table: BoardTable, names: Sequence[str]) -> Iterator[str]:
-    """Yield which method is best in which columns, which were timed on a busy machine, and what ± and ≈ mean."""
+    """Yield which method is best in which columns, which times are in doubt, and what ± and ≈ mean."""
     cells: list[tuple[str, str, TableCell]] = [
         (_shortened(line.title), name, cell)
         for line in table.lines
@@ -125,6 +125,8 @@ def _notes(table: BoardTable, names: Sequence[str]) -> Iterator[str]:
             yield f"{start}: " + "; ".join(f"{title} in {', '.join(won)}" for title, won in columns.items())
     if busy := dict.fromkeys(title for title, _, cell in cells if BUSY in cell.sign):
         yield f"Timed on a busy machine: {', '.join(busy)}"
+    if cold := dict.fromkeys(title for title, _, cell in cells if COLD in cell.sign):
+        yield f"Timed with warm-up, and so not comparable with warm times: {', '.join(cold)}"
     yield from (meaning for sign, meaning in _NUMBERS.items() if any(sign in cell.text for _, _, cell in cells))
 
 

@@ -35,11 +35,15 @@ class OutputRecord(ResultRecord):
         edited: The files of the method that changed while it ran. Only earlier versions stored such an output.
         files: The state of each file that a command used or was given, by its path from the command's folder.
         is_observed: Whether the command's use of files could be observed.
-        module_seconds: A command's time in its torch modules, for the whole clip.
+        module_seconds: The time of a command's model, for the whole clip.
+        is_warm: Whether that time, or `frame_seconds`, is free of warm-up.
+        time_remark: Why the former is missing, or how it compares with a control, as the end of a sentence.
+        timer: A hash of what it covers, and of how it was taken.
         flops: A command's FLOPs for the whole clip.
         attention_flops: The part of them that is attention, without its projections.
+        fixed_flops: The part that does not depend on the frames, such as a text encoder.
         parameters: The parameters that a command used.
-        counter: A hash of the code that counted these three.
+        counter: A hash of the code and the options that counted these.
         remarks: What limits its costs, as the ends of sentences about the method.
     """
 
@@ -62,8 +66,12 @@ class OutputRecord(ResultRecord):
     files: Mapping[str, str] = field(default_factory=dict)
     is_observed: bool = True
     module_seconds: float | None = None
+    is_warm: bool = False
+    time_remark: str = ""
+    timer: str = ""
     flops: int | None = None
     attention_flops: int = 0
+    fixed_flops: int = 0
     parameters: int | None = None
     counter: str = ""
     remarks: Sequence[str] = ()

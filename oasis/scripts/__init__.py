@@ -2,9 +2,11 @@
 
     jobs          what the probe is asked to do, and what it reported
     programs      run a command with a job; `processes` waits for it, and leaves none behind
-    costs         parameters, FLOPs and times by part; `cost_table` presents them for `oasis flops`
+    model_rule    which calls of a script are its model
+    costs         its parameters and FLOPs by part; `cost_table` presents all costs for `oasis flops`
+    times         its warm time; `rounds` repeats that beside a control, and `kinds` splits it
     head_tables   the statistics and maps of heads; `head_profile` writes them for `oasis profile`
     inside/       the other side, which `oasis.probe.models` loads into the script's process
 
-Only JSON passes between the two sides.
+Only JSON and the rows of `call_log` pass between the two sides.
 """

@@ -1,25 +1,31 @@
-"""Add up what the processes of a script reported: parameters, FLOPs and times by part."""
+"""Add up the counting run of a script: the parameters, FLOPs, bytes and memory of its model, by part."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass, field
 
+from oasis.errors import UserError
+from oasis.profiling.flops import lineage
 from oasis.scripts.jobs import Entry, Reports
-
-LOOSE = "outside modules"
-"""The part for products that the script computes between the calls of its modules."""
+from oasis.scripts.model_rule import EXCLUDED, LOADING, ScriptModel
+from oasis.scripts.part_names import LOOSE, PartChoice
+from oasis.scripts.times import TimingPlan
+from oasis.scripts.weights import identify_weights
 
 
 @dataclass
 class PartCount:
-    """The work of a part, summed over all calls and processes.
+    """The work of a part, summed over all calls and processes. Modules are named within the part, which is "".
 
     Attributes:
         type: Its class.
-        flops_by_module: FLOPs by name within the part, children included. The part itself is "".
+        flops_by_module: FLOPs, children included.
         own_parameters: The used parameters of each module, without its children's.
         attention: The FLOPs of attention, without its projections.
         sparse_attention: Those of kernels with a sparse mask of their own.
+        calls_by_module: How often each module was called.
+        bytes_by_module: The bytes that operators read and wrote, children included.
+        peak_bytes: The most memory in tensors while it ran.
     """
 
     type: str
@@ -27,6 +33,9 @@ class PartCount:
     own_parameters: Counter[str] = field(default_factory=Counter)
     attention: int = 0
     sparse_attention: int = 0
+    calls_by_module: Counter[str] = field(default_factory=Counter)
+    bytes_by_module: Counter[str] = field(default_factory=Counter)
+    peak_bytes: int = 0
 
     @property
     def flops(self) -> int:
@@ -38,67 +47,83 @@ class PartCount:
         """All the parameters that it used."""
         return self.own_parameters.total()
 
+    @property
+    def calls(self) -> int | None:
+        """How often it was called, or else the least called of its layers."""
+        return self.calls_by_module[""] or min((+self.calls_by_module).values(), default=None)
+
     def parameters_by_module(self) -> Counter[str]:
         """Return the used parameters of each module, children included."""
         sums = Counter[str]()
         for name, count in self.own_parameters.items():
-            sums.update(dict.fromkeys((name, *_ancestors(name)), count))
+            sums.update(dict.fromkeys(lineage(name), count))
         return sums
 
-    def add(self, entry: Entry) -> None:
-        """Add one call."""
-        path = entry["path"]
-        self.flops_by_module.update(_below(path, entry["flops"]))
-        self.flops_by_module.update(dict.fromkeys(_ancestors(path), entry["flops"].get("", 0)))
-        self.own_parameters |= _below(path, entry["parameters"])
-        self.attention += entry["attention"]
-        self.sparse_attention += entry["sparse_attention"]
-
-
-def _below(path: str, counts: Mapping[str, int]) -> Counter[str]:
-    return Counter({".".join(filter(None, (path, name))): int(count) for name, count in counts.items()})
-
-
-def _ancestors(name: str) -> Iterator[str]:
-    while name:
-        name = name.rpartition(".")[0]
-        yield name
+    def add(self, entry: Entry, times: int = 1) -> None:
+        """Add equal calls, without their parameters."""
+        for name, (flops, calls, moved) in entry["modules"].items():
+            module = _joined(entry["path"], name)
+            self.calls_by_module[module] += times * calls
+            for charged in [module] if name else lineage(module)[::-1]:
+                self.flops_by_module[charged] += times * flops
+                self.bytes_by_module[charged] += times * moved
+        self.attention += times * sum(entry["attention"].values())
+        self.sparse_attention += times * entry["attention"].get("sparse", 0)
 
 
 @dataclass(frozen=True, kw_only=True)
 class ScriptCount:
-    """The work of one run of a script.
+    """The work of a script's model in one run.
 
     Attributes:
         parts: In the order of their first calls.
         uncounted: The calls of each operator without a FLOP formula.
         notes: What a reader of the numbers should know.
+        attention: The FLOPs of attention, by `oasis.profiling.attention.AttentionKind`.
+        fixed_flops: The FLOPs that do not depend on the frames, such as those of a text encoder.
+        left_out: The parts that are not the model, each with its reason.
+        plan: Tells a timed run what the model is.
     """
 
     parts: Mapping[str, PartCount]
     uncounted: Mapping[str, int]
     notes: tuple[str, ...]
+    attention: Mapping[str, int] = field(default_factory=dict)
+    fixed_flops: int = 0
+    left_out: tuple[str, ...] = ()
+    plan: TimingPlan = field(default_factory=TimingPlan)
 
     @classmethod
-    def of(cls, reports: Reports) -> "ScriptCount":
-        """Add up the reports of a "count"."""
+    def of(cls, reports: Reports, choice: PartChoice | None = None) -> "ScriptCount":
+        """Add up the reports of a "count". Raises UserError if the `choice` names no part, or nothing is left."""
+        model = ScriptModel(reports, choice or PartChoice())
         parts: dict[str, PartCount] = {}
-        uncounted = Counter[str]()
-        notes_by_process = {}
-        early = 0
-        for entry in reports.of("count"):
-            if entry.get("early"):
-                early += entry["flops"].get("", 0)
-                continue
-            parts.setdefault(entry["part"] or LOOSE, PartCount(entry["type"])).add(entry)
-            uncounted.update(entry["uncounted"])
-            notes_by_process[entry["process"]] = entry["notes"]  # each covers all calls so far
-        notes = list(dict.fromkeys(note for notes in notes_by_process.values() for note in notes))
-        if len(notes_by_process) > 1:
-            notes.append(f"The FLOPs are the sum over {len(notes_by_process)} processes.")
-        if early:
-            notes.append(f"{early:,} FLOPs before the first call of a module count as loading, and are left out.")
-        return cls(parts=parts, uncounted=dict(uncounted.most_common()), notes=tuple(notes))
+        members = [(entry, calls) for entry, calls in reports.calls_by_entry() if entry["site"] in model.members]
+        for entry, calls in members:
+            part = parts.setdefault(model.sites[entry["site"]].part, PartCount(entry["type"]))
+            part.add(entry, len(calls))
+            part.peak_bytes = max(part.peak_bytes, int(calls["peak"].max()))
+        left_out = tuple(_describe_left_out(model))
+        if not parts and choice and choice.exclude:
+            raise UserError(f"no part of the script is left besides {', '.join(left_out)}; exclude fewer parts")
+        _add_parameters(parts, reports, model)
+        uncounted = _summed(members, "uncounted") + Counter(f"a kernel after {line}" for line in model.leaving_torch())
+        attention = _summed(members, "attention")
+        fixed_flops = sum(len(calls) * entry["fixed_flops"] for entry, calls in members)
+        if fixed_flops == sum(part.flops for part in parts.values()):  # no tensor was recognised as video
+            fixed_flops = 0
+        else:
+            text = _summed(members, "fixed_attention")
+            attention = attention - text + Counter(text=text.total())
+        return cls(
+            parts=parts,
+            uncounted=dict(uncounted.most_common()),
+            notes=tuple(_notes(reports, model)),
+            attention=dict(+attention),
+            fixed_flops=fixed_flops,
+            left_out=left_out,
+            plan=TimingPlan.of(reports, model),
+        )
 
     @property
     def flops(self) -> int:
@@ -112,67 +137,52 @@ class ScriptCount:
 
     @property
     def working_parts(self) -> list[str]:
-        """The modules with FLOPs. A timed run that lacks one has not seen all of the model."""
+        """The parts with FLOPs, except for the work outside modules."""
         return [name for name, part in self.parts.items() if part.flops and name != LOOSE]
 
-
-@dataclass(frozen=True, kw_only=True)
-class ScriptTimes:
-    """The wall-clock times of one run of a script. Of processes that ran at the same time, the slowest counts.
-
-    Attributes:
-        seconds: The time of each part.
-        peak_bytes: The most GPU memory that torch held in one process while each part ran, weights included.
-        loading: The seconds before the first call of a module.
-        total: The seconds of the whole command.
-    """
-
-    seconds: Mapping[str, float]
-    peak_bytes: Mapping[str, int]
-    loading: float
-    total: float
-
-    @classmethod
-    def of(cls, reports: Reports) -> "ScriptTimes":
-        """Add up the reports of a "time"."""
-        by_process = defaultdict[int, Counter[str]](Counter)
-        spans = {}
-        peaks = Counter[str]()
-        for entry in reports.of("time"):
-            by_process[entry["process"]].update(entry["seconds"])
-            spans[entry["process"]] = entry["span"]
-            peaks |= Counter(entry["peaks"])
-        seconds = Counter[str]()
-        for group in _overlapping(spans):
-            slowest = max(group, key=lambda process: by_process[process].total())
-            seconds.update(by_process[slowest])
-        first = min((start for start, _ in spans.values()), default=reports.ended)
-        return cls(
-            seconds=seconds, peak_bytes=peaks, loading=first - reports.started, total=reports.ended - reports.started
-        )
-
-    @property
-    def modules(self) -> float:
-        """The seconds of all parts."""
-        return sum(self.seconds.values())
-
-    @property
-    def rest(self) -> float:
-        """The seconds that are neither loading nor modules, such as those of reading and writing frames."""
-        return max(self.total - self.loading - self.modules, 0.0)
-
-    def missing(self, parts: list[str]) -> list[str]:
-        """Return the parts that have no time, although they or their submodules were counted."""
-        return [name for name in parts if not any(f"{timed}.".startswith(f"{name}.") for timed in self.seconds)]
+    def describe_parts(self) -> str:
+        """Name the parts that the figures cover, and those that they leave out."""
+        names = ", ".join(f"the work {name}" if name == LOOSE else name for name in self.parts) or "nothing"
+        return f"{names}, but not {', '.join(self.left_out)}" if self.left_out else names
 
 
-def _overlapping(spans: Mapping[int, list[float]]) -> list[list[int]]:
-    """Return groups of the processes whose spans overlap."""
-    groups: list[list[int]] = []
-    end = 0.0
-    for process in sorted(spans, key=spans.__getitem__):
-        if spans[process][0] >= end:
-            groups.append([])
-        groups[-1].append(process)
-        end = max(end, spans[process][1])
-    return groups
+def _summed(members: Sequence[tuple[Entry, Sized]], name: str) -> Counter[str]:
+    """Add up a field of entries, each as often as it has calls."""
+    total = Counter[str]()
+    for entry, calls in members:
+        total.update({key: len(calls) * value for key, value in entry[name].items()})
+    return total
+
+
+def _add_parameters(parts: Mapping[str, PartCount], reports: Reports, model: ScriptModel) -> None:
+    """Count each weight once, in the first part that used it."""
+    identities = identify_weights(reports.of("weight"))
+    seen: set[frozenset[Hashable]] = set()
+    for entry, _ in reports.calls_by_entry():
+        for keys, module, size in entry["weights"] if entry["site"] in model.members else ():
+            if (identity := frozenset(identities[key] for key in keys)) not in seen:
+                seen.add(identity)
+                parts[model.sites[entry["site"]].part].own_parameters[_joined(entry["path"], module)] += size
+
+
+def _describe_left_out(model: ScriptModel) -> Iterator[str]:
+    kept = {model.sites[key].part for key in model.members}
+    names = defaultdict[str, dict[str, None]](dict)
+    for key, reason in model.left_out.items():
+        site = model.sites[key]
+        if site.has_cost or (site.has_weights and reason != LOADING):
+            is_layer = site.part in kept and (site.entry["is_nested"] or reason == EXCLUDED)
+            names[reason][site.name if is_layer else site.part] = None
+    yield from (f"{' and '.join(parts)} ({reason})" for reason, parts in names.items())
+
+
+def _notes(reports: Reports, model: ScriptModel) -> Iterator[str]:
+    latest = {entry["process"]: entry["notes"] for entry in reports.of("notes")}  # each covers all calls so far
+    yield from dict.fromkeys(note for notes in latest.values() for note in notes)
+    processes = {entry["process"] for entry in reports.of("call") if entry["site"] in model.members}
+    if len(processes) > 1:
+        yield f"The FLOPs are the sum over {len(processes)} processes."
+
+
+def _joined(path: str, name: str) -> str:
+    return ".".join(filter(None, (path, name)))

@@ -1,23 +1,29 @@
 """What the probe is asked to do with the modules of a script, and what it reported."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal
+
+import numpy as np
 
 from oasis import files
 from oasis.errors import UserError
 from oasis.probe import launch, models
 from oasis.probe.private_imports import BROUGHT
 from oasis.routing import RoutingTable
+from oasis.scripts import call_log
+from oasis.scripts.part_names import PartChoice
 
 Entry = dict[str, Any]
 NOT_STARTED = (
-    "the probe did not start in it, as in another language, under `python -I` or `-E`, or if a shell script replaces "
-    "PYTHONPATH"
+    "the probe did not start in it, as in another language, under `python -I` or `-E`, if a shell script replaces "
+    "PYTHONPATH, or on a machine that does not share this installation and the folder for reports"
 )
+_CALL = np.dtype(list(call_log.FIELDS.items()))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,24 +36,48 @@ class Job:
         routing: The routing to apply.
         positions: The token positions that a "count" with this routing has traced.
         options: Further settings of the task.
+        inputs: Settings that are too large for an environment variable.
+        parts: The parts that the user excludes or includes.
+        formulas: The file with the user's FLOP formulas.
+        is_control: Whether the routing is applied in every way, except that no head is restricted.
+        warm_up: Whether the script gets its first clip twice, so that the first pass need not be timed.
     """
 
-    name: Literal["time", "count", "statistics", "summaries"] = "time"
+    name: Literal["time", "count", "kinds", "statistics", "summaries"] = "time"
     on_cpu: bool = False
     routing: RoutingTable | None = None
     positions: Mapping[str, Any] = field(default_factory=dict)
     options: Mapping[str, Any] = field(default_factory=dict)
+    inputs: Mapping[str, Any] = field(default_factory=dict)
+    parts: PartChoice = field(default_factory=PartChoice)
+    formulas: Path | None = None
+    is_control: bool = False
+    warm_up: bool = False
 
     def environment(self, base: Mapping[str, str], out: Path, *observers: str, **more: Any) -> dict[str, str]:
         """Return the environment of the script, whose reports go to `out`; see `oasis.probe.launch.environment`."""
         out = out.absolute()
         variables = dict(base)
-        settings = {"job": self.name, "on_cpu": self.on_cpu, "routing": None, "brought": _brought(), **self.options}
+        settings = {
+            "job": self.name,
+            "on_cpu": self.on_cpu,
+            "routing": self.routing and str(out / "routing.json"),
+            "is_control": self.is_control,
+            "replays": bool(self.positions),
+            "compiles": not self.routing and self.name in ("time", "kinds"),
+            "parts": self.parts._asdict(),
+            "formulas": self.formulas and str(out / "formulas.py"),
+            "brought": _brought(),
+            **self.options,
+        }
+        out.mkdir(parents=True, exist_ok=True)
         if self.routing:
-            settings |= {"routing": str(out / "routing.json"), "positions": str(out / "positions.json")}
             self.routing.save(out / "routing.json")
-            files.write_text(out / "positions.json", json.dumps(self.positions))
-        if self.routing or self.name != "time":
+        if self.formulas:  # a copy, so that the outputs do not seem to depend on that file
+            files.write_bytes(out / "formulas.py", self.formulas.read_bytes())
+        for name, value in {"positions": self.positions, **self.inputs}.items():
+            files.write_text(out / f"{name}.json", json.dumps(value))
+        if not settings["compiles"]:
             variables["TORCHDYNAMO_DISABLE"] = "1"  # compiled code hides its modules and its attention
         if self.on_cpu:
             variables["CUDA_VISIBLE_DEVICES"] = ""
@@ -61,16 +91,42 @@ def _brought() -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Reports:
-    """The entries of all processes of a run, and the `time.time()` of its start and end."""
+    """The entries of all processes of a run, and the `time.time()` of its start and end.
+
+    `calls` has a row of `call_log.FIELDS` for each call, sorted by start. Its "entry" indexes `of("call")`.
+    """
 
     entries: Sequence[Entry]
     started: float = 0.0
     ended: float = 0.0
+    calls: np.ndarray = field(default_factory=lambda: np.empty(0, _CALL))
 
     @classmethod
     def read(cls, out: Path, started: float = 0.0, ended: float = 0.0) -> "Reports":
         """Read the reports of a job."""
-        return cls(launch.read_reports(out, models.TOPIC), started, ended)
+        entries = launch.read_reports(out, models.TOPIC)
+        indices = defaultdict[str, list[int]](list)
+        for index, entry in enumerate(entry for entry in entries if entry["kind"] == "call"):
+            indices[entry["process"]].append(index)
+        logs = [np.empty(0, _CALL)]
+        for process in (process for process in indices if (out / call_log.FILE.format(process)).exists()):
+            logs.append(np.fromfile(out / call_log.FILE.format(process), _CALL))
+            logs[-1]["entry"] = np.take(indices[process], logs[-1]["entry"])
+        calls = np.concatenate(logs)
+        return cls(entries, started, ended, calls[np.argsort(calls["start"], kind="stable")])
+
+    def calls_by_entry(self) -> Iterator[tuple[Entry, np.ndarray]]:
+        """Yield each entry with its rows of `calls`, in the order of their first calls."""
+        entries = self.of("call")
+        order = np.argsort(self.calls["entry"], kind="stable")
+        groups = np.split(order, np.flatnonzero(np.diff(self.calls["entry"][order])) + 1)
+        for rows in sorted(filter(len, groups), key=lambda rows: rows[0]):
+            yield entries[self.calls["entry"][rows[0]]], self.calls[rows]
+
+    @property
+    def gpus(self) -> str:
+        """The names of the GPUs that a timed run used."""
+        return " and ".join(sorted({entry["name"] for entry in self.of("gpu")}))
 
     def of(self, kind: str) -> list[Entry]:
         """Return the entries of one kind."""
@@ -85,8 +141,8 @@ class Reports:
             return NOT_STARTED
         if not self.of("torch"):
             return "no Python process with the probe imported torch"
-        has_called = self.of("time") or self.of("part") or any(entry["part"] for entry in self.of("count"))
-        return "" if has_called else "it called no torch module"
+        has_work = any(entry["span"] != "function" or entry.get("flops") for entry in self.of("call"))
+        return "" if has_work or self.of("part") else "it called no torch module"
 
     def raise_errors(self, title: str) -> None:
         """Raise the first UserError that our code raised within the script."""
@@ -109,7 +165,12 @@ class Reports:
     @property
     def positions(self) -> dict[str, Any]:
         """The traced token positions, for `Job.positions`."""
-        return {entry["key"]: entry["record"] for entry in self.of("positions")}
+        sequences = defaultdict[tuple[int, str], list[str]](list)
+        for entry in self.of("located"):
+            sequences[entry["process"], entry["call"]].append(entry["location"])
+        locations = {entry["key"]: entry["location"] for entry in self.of("location")}
+        calls = {call: keys for (_, call), keys in sequences.items()}
+        return {"locations": locations, "calls": calls} if calls else {}
 
     @property
     def saves_nothing(self) -> str:

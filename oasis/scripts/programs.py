@@ -1,5 +1,6 @@
 """Run a program with a job for `oasis flops` and `oasis profile`, and turn what goes wrong into a UserError."""
 
+import contextlib
 import os
 import shlex
 import shutil
@@ -16,6 +17,8 @@ from oasis.scripts.logs import describe_log, lines_in_log
 from oasis.scripts.processes import run_to_end
 
 UNCHANGED_CLONE = {"PYTHONDONTWRITEBYTECODE": "1"}
+NOT_SHARED = "^the probe of OASIS runs on a machine"
+"""Matches what the probe prints if it cannot report."""
 _NEEDS_CUDA = r"(?i)Error.*(cuda|nvidia|nccl|No module named .(flash_attn|block_sparse_attn|sageatt|xformers))"
 
 
@@ -26,11 +29,15 @@ class Program(ABC):
         title: Its name in messages.
         clip: The name of its input in tables, if known.
         frames: The file or folder of that input, if known.
+        length: The number of its frames, if known.
+        takes_many_clips: Whether it can be given a warm-up clip.
     """
 
     title: str
     clip: str = ""
     frames: Path | None = None
+    length: int | None = None
+    takes_many_clips = False
 
     @abstractmethod
     def start(self, job: Job, scratch: Path, log: Path) -> int:
@@ -42,10 +49,11 @@ class Program(ABC):
             log = Path(file.name)
         status = 0
         try:
-            with tempfile.TemporaryDirectory(prefix="oasis-script-") as scratch:
+            with tempfile.TemporaryDirectory(prefix="oasis-script-", dir=_shared_folder()) as scratch:
                 started = time.time()
                 status = self.start(job, Path(scratch), log)
                 reports = Reports.read(Path(scratch, "probe"), started, time.time())
+            not_shared = next(lines_in_log(log, NOT_SHARED), "")
         finally:
             if not status:
                 log.unlink()
@@ -54,11 +62,23 @@ class Program(ABC):
             needs_cuda = not job.on_cpu and any(lines_in_log(log, _NEEDS_CUDA))
             advice = ". To run it without a GPU, pass --device cpu" if needs_cuda else ""
             raise UserError(f"{self.title} exited with status {status}. It printed: {describe_log(log)}{advice}")
-        if reports.obstacle:
+        if not_shared:
+            raise UserError(f"{self.title}: {not_shared}; set XDG_CACHE_HOME to a folder that both machines share")
+        if reports.obstacle and not (job.name in ("time", "kinds") and reports.of("torch")):
             raise UserError(f"{self.title} cannot be measured, because {reports.obstacle}; see docs/scripts.md")
         if job.routing:
             reports.check_routed(self.title, job.routing)
         return reports
+
+
+def _shared_folder() -> Path | None:
+    """Return the folder for reports. A job of `srun` on another machine sees the user's cache, but not /tmp."""
+    with contextlib.suppress(OSError, RuntimeError):  # there is no home folder, or it is read-only
+        folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "oasis", "scripts").absolute()
+        folder.mkdir(parents=True, exist_ok=True)
+        if os.access(folder, os.W_OK):
+            return folder
+    return None
 
 
 class CommandLine(Program):

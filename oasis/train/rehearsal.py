@@ -10,8 +10,8 @@ from torch.utils._python_dispatch import _disable_current_modes
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import DiT
 from oasis.model.layers import rotary_table
-from oasis.model.memory import _TensorMemory
 from oasis.model.oasis import Oasis, network_without_values
+from oasis.profiling.memory import MemoryRecorder
 from oasis.routing import RoutingTable
 from oasis.train import memory_estimate
 from oasis.train.dataset import Batch
@@ -128,7 +128,9 @@ def _peak_beyond_gradients(objective: Objective, batch: Batch, shards: int, *, b
 
     trained = [parameter for parameter in objective.parameters() if parameter.requires_grad]
     hooks = [parameter.register_post_accumulate_grad_hook(keep_shard) for parameter in trained]
-    with _TensorMemory() as memory:
+    recorder = MemoryRecorder()
+    memory = recorder.memory
+    with recorder:
         objective.state_dict()  # its views register the weights, which would otherwise count when they are transposed
         weights = memory.now
         with torch.autocast(batch.lq.device.type, torch.bfloat16, enabled=bf16):

@@ -7,9 +7,10 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.keyframes import stream
-from oasis.model.memory import free_bytes, peak_bytes
+from oasis.model.memory import free_bytes
 from oasis.model.tiling import Tiling
 from oasis.networks.spilling import memory_budget
+from oasis.profiling.memory import peak_bytes
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.interface import numbered
 from oasis.stack.network import network

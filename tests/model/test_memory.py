@@ -3,7 +3,7 @@
 import torch
 from torch import nn
 
-from oasis.model.memory import peak_bytes
+from oasis.profiling.memory import peak_bytes
 
 PIXELS = 4 * 40 * 50  # bytes of one channel in float32
 

@@ -211,14 +211,17 @@ def test_the_command_counts_and_times_a_file_with_a_checkpoint(tmp_path, monkeyp
     assert "body.0" in capsys.readouterr().out
     rows = list(csv.DictReader(Path("cost.csv").read_text().splitlines()))
     assert [(row["module"], int(row["macs"])) for row in rows] == [
-        (name, 4200 * UPSAMPLER) for name in ("total", "body", "body.0")
+        *((name, 4200 * UPSAMPLER) for name in ("total", "body", "body.0")),
+        ("body.1", 0),
     ]
     assert float(rows[0]["seconds"]) == float(rows[0]["first_frame_seconds"]) > 0
+    assert float(rows[0]["seconds"]) > float(rows[2]["seconds"]) > 0 < float(rows[2]["convolution_seconds"])
     Path("mine.csv").write_text("module,notes\n")
     assert main([*command.split(), "mine.csv"]) == 2 and Path("mine.csv").read_text() == "module,notes\n"
 
 
-def test_the_command_times_an_oasis_model_with_its_own_routing(capsys):
+def test_the_command_times_an_oasis_model_with_its_own_routing(capsys, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     assert main(["flops", "--model", "tiny-routed", "--size", "5x16x16", "--time", "--rounds", "1"]) == 0
     lines = capsys.readouterr().out.splitlines()
     dense, useful = next(line for line in lines if line.startswith("total")).split()[1:3]

@@ -40,7 +40,10 @@ def test_of_two_blocks_with_equal_flops_the_slow_one_goes_although_it_matters_mo
         function()
         return CLOCK[0] - start
 
-    monkeypatch.setattr(module_times, "perf_counter", lambda: CLOCK[0])
+    def self_seconds(network, lq):
+        return {name: getattr(module, "seconds", 0) for name, module in network.root.named_modules()}
+
+    monkeypatch.setattr(module_times, "self_seconds", self_seconds)
     monkeypatch.setattr(execution, "seconds_of", seconds_of)
     monkeypatch.setattr("oasis.redundancy.reducing.verification.GENERATED_SIZE", (20, 28))
     blocks = Block(0.006, 1e-5), Block(0.007, 9e-5), Block(-0.2, 1e-5)

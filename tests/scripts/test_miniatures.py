@@ -9,7 +9,8 @@ import torch
 from PIL import Image
 
 from oasis.errors import UserError
-from oasis.scripts.costs import ScriptCount, ScriptTimes
+from oasis.scripts.cost_table import measure_cost
+from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.programs import CommandLine
 
@@ -79,8 +80,10 @@ def test_a_stream_is_measured_by_chunk_and_gains_nothing() -> None:
     assert all(layer["saves_nothing"] for layer in layers)
 
 
-def test_a_pause_is_the_models_time_only_within_its_pipeline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PAUSE", "0.3")
-    times = ScriptTimes.of(run("time", "stream_script.py"))
-    assert times.modules >= 2 * 0.3
-    assert times.rest >= 2 * 0.6
+def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PAUSE", "0.1")
+    command = CommandLine([sys.executable, str(MINIATURES / "stream_script.py")])
+    cost = measure_cost(command, Job(on_cpu=True), time=True)
+    assert cost.times.is_warm and cost.times.seconds.keys() == cost.count.parts.keys()
+    assert cost.times.rest >= 2 * 0.2
+    assert cost.kinds.parts["pipe.dit.projection"][""]["convolution"] > 0

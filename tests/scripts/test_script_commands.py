@@ -9,6 +9,7 @@ import sys
 import time
 from pathlib import Path
 
+import numpy as np
 import pandas as pd
 import psutil
 import pytest
@@ -18,19 +19,16 @@ from messages import assert_mentions
 from torch import nn
 
 from oasis import video
-from oasis.benchmark.methods.script_costs import SizeCount, with_costs
 from oasis.cli import main
 from oasis.probe.models import _version_problem
 from oasis.profiling.flops import FlopCounter
-from oasis.results.records import OutputRecord
+from oasis.profiling.table import CostRow, CostTable
 from oasis.routing import RoutingTable
 from oasis.routing.candidates import Candidates
-from oasis.scripts.cost_table import ScriptCost
-from oasis.scripts.costs import PartCount, ScriptCount, ScriptTimes
 from oasis.scripts.jobs import Reports
+from oasis.scripts.times import ScriptTimes
 
 SCRIPT = str(Path(__file__).with_name("miniatures") / "pipeline_script.py")
-COMMAND = ["--device", "cpu", "--", sys.executable, SCRIPT, "data/lq/a", "output"]
 TOKENS = 3 * 8 * 12
 ATTENTION = 4 * 16 * (TOKENS + 3) ** 2
 FLOPS = {
@@ -39,6 +37,10 @@ FLOPS = {
     "vae.decoder": 2 * TOKENS * 16 * 3 * 64,
 }
 PARAMETERS = 16 + 17 * 16 + 17 * 48 + 16 * 192 + 3
+
+
+def command() -> list[str]:
+    return ["--device", "cpu", "--", sys.executable, SCRIPT, "data/lq/a", "output"]
 
 
 @pytest.fixture(autouse=True)
@@ -52,8 +54,9 @@ def beside_two_clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_flops_and_times_are_listed_by_part() -> None:
-    assert main(["flops", "--time", "--csv", "cost.csv", "--plot", "shares.png", *COMMAND]) == 0
+    assert main(["flops", "--time", "--csv", "cost.csv", "--plot", "shares.png", *command()]) == 0
     rows = pd.read_csv("cost.csv", index_col="module")
     assert rows["flops"][list(FLOPS)].to_dict() == FLOPS
     assert tuple(rows.loc["total", ["flops", "parameters"]]) == (sum(FLOPS.values()), PARAMETERS)
@@ -65,9 +68,11 @@ def test_flops_and_times_are_listed_by_part() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("undrawn")
+@pytest.mark.usefixtures("undrawn", "warm_processes")
 def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
-    assert main(["profile", "--patterns", "frame", "--rule", "uniform:pattern=frame", "--out", "heads", *COMMAND]) == 0
+    assert (
+        main(["profile", "--patterns", "frame", "--rule", "uniform:pattern=frame", "--out", "heads", *command()]) == 0
+    )
     (recording,) = json.loads(Path("heads/explorer/maps.json").read_text())["recordings"]
     assert recording["layers"]["0"]["placement"]["frames"] == [0, 1, 2]
     with monkeypatch.context() as patch:
@@ -78,14 +83,14 @@ def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest
     bench += ["--method", "masked=masked", "--method", f"routed={SCRIPT} {{input}} {{output}}"]
     assert main([*bench, "--routing", "heads/routing.json"]) == 0
     printed = capsys.readouterr()
-    assert printed.err.count("counting routed") == 1 and "1 more run" in printed.out
+    assert printed.err.count("counting routed") == 1 and "4 more runs" in printed.out
     table = pd.read_csv("out/table.csv", index_col="method")
     assert table["value"]["routed"] == pytest.approx(table["value"]["masked"], abs=1e-3)
     assert 0 < table["model_seconds_per_frame"]["routed"] < table["file_to_file_seconds_per_frame"]["routed"]
     (scores,) = Path("out/results/measured").glob("routed-*.csv")
     stated = json.loads(pd.read_csv(scores)["fingerprint"].dropna().sum())["bench"]
     assert sum(FLOPS.values()) - ATTENTION < stated["flops"] * 3 * 16 * 24 / (180 * 320) < sum(FLOPS.values())
-    assert not any("tracing" in caveat for caveat in stated["caveats"])
+    assert_mentions(printed.out, "control speed-up warm-up")
     assert any("attention is global" in caveat for caveat in stated["caveats"])
     assert f"parameters: {PARAMETERS}" in Path("out/methods/routed.yaml").read_text()
 
@@ -144,29 +149,23 @@ def test_an_interrupt_ends_even_the_processes_that_have_left_their_parent() -> N
     assert [process for process in started if process.is_running() and process.status() != psutil.STATUS_ZOMBIE] == []
 
 
-def timed(process: int, start: float, end: float, **seconds: float) -> dict:
-    return {"kind": "time", "process": process, "span": [start, end], "seconds": seconds, "peaks": {"a": process}}
-
-
-def test_the_slowest_of_simultaneous_processes_counts_and_consecutive_ones_add_up() -> None:
-    entries = [timed(1, 2, 3, a=1), timed(1, 2, 6, a=1, b=1), timed(2, 3, 5, a=2), timed(3, 8, 9, a=1)]
-    times = ScriptTimes.of(Reports(entries, 0, 10))
-    assert (times.seconds, times.loading, times.rest, times.peak_bytes) == ({"a": 3, "b": 1}, 2, 4, {"a": 3})
-
-
-@pytest.mark.parametrize(("parts", "seconds"), [(["a"], 1.0), (["a", "compiled"], None)])
-def test_a_time_that_lacks_a_counted_part_is_not_reported(parts: list[str], seconds: float | None) -> None:
-    count = SizeCount(flops=1, parameters=1, parts=parts)
-    assert with_costs(OutputRecord(), Reports([timed(1, 0, 4, a=4)]), 0.25, count).module_seconds == seconds
+@pytest.mark.parametrize(
+    ("spans", "seconds"),
+    [([(2, 6), (2, 5)], 4), ([(2, 3), (8, 9)], 2), ([(2, 4), (3, 6), (5, 8), (7, 9)], 7)],
+    ids=["ranks", "one after the other", "rolling pool"],
+)
+def test_processes_are_timed_for_as_long_as_any_runs_the_model(spans, seconds) -> None:
+    entry = {"kind": "call", "site": "", "span": "module", "callee": "a", "part": "a", "signature": ""}
+    entries = [entry | {"process": process} for process in range(len(spans))]
+    calls = np.array([(n, *span, 0, 0, False) for n, span in enumerate(spans)], Reports([]).calls.dtype)
+    times = ScriptTimes.of(Reports(entries, 0, 10, calls))
+    assert (times.modules, times.loading, times.rest) == (seconds, 2, 8 - seconds)
 
 
 @pytest.mark.parametrize(("sparse", "facts"), [(0, "75.0% 4.00x"), (25, "50.0% 2.00x sparse"), (75, "nothing")])
 def test_the_bound_of_routing_leaves_out_sparse_kernels(sparse: int, facts: str) -> None:
-    part = PartCount("Net", attention=75, sparse_attention=sparse)
-    part.flops_by_module[""] = 100
-    assert_mentions(
-        ScriptCost("", ScriptCount(parts={"net": part}, uncounted={}, notes=()), None).routing_bound(), facts
-    )
+    table = CostTable(rows=[], total=CostRow("total", flops=100), attention={"routable": 75 - sparse, "sparse": sparse})
+    assert_mentions(table.routing_bound(), facts)
 
 
 @pytest.mark.slow

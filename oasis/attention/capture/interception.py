@@ -238,7 +238,7 @@ class AttentionMode(TorchFunctionMode):
     def project_and_attend(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Run the function behind `nn.MultiheadAttention` so that its inner calls are intercepted."""
         with self:
-            return _without_override(function)(*args, **kwargs)
+            return without_override(function)(*args, **kwargs)
 
 
 HANDLERS: Mapping[str, Callable[..., Any]] = {
@@ -313,7 +313,7 @@ def _product_of_sides(first: tuple[str, Tensor], second: tuple[str, Tensor], out
 
 
 @functools.cache
-def _without_override(function: FunctionType) -> FunctionType:
+def without_override(function: FunctionType) -> FunctionType:
     """Return a copy of a torch function that bypasses `__torch_function__` dispatch."""
     names = {**function.__globals__, "has_torch_function": lambda _: False}
     return FunctionType(function.__code__, names, function.__name__, function.__defaults__, function.__closure__)

@@ -57,6 +57,11 @@ class Tracer(TorchDispatchMode):
     def _should_skip_dynamo(cls) -> bool:
         return False  # it would import the compiler, which takes seconds
 
+    @property
+    def is_between_passes(self) -> bool:
+        """Whether no module of its model is running."""
+        return not self.starts_grids
+
     def switch(self, on: bool) -> bool:
         """Put this mode below those that began later, so that they can end first, or remove it. Say if it was on."""
         with self._inner_modes_lifted() as modes:

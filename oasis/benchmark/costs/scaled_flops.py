@@ -2,6 +2,7 @@
 
 Attention in windows or tiles grows in proportion to the pixels, and global attention grows with their square. A run at
 one size does not show which kind a script has. The tables assume the first kind, and state the value for the second.
+Work that does not depend on the frames, such as that of a text encoder, is not scaled.
 """
 
 import math
@@ -26,8 +27,8 @@ def per_table_frame(record: OutputRecord, size: InputSize, *, global_attention: 
         return None
     growth = TABLE_PIXELS / (size.height * size.width)
     attention = record.attention_flops * (growth**2 if global_attention else growth)
-    other = (record.flops - record.attention_flops) * growth
-    return (attention + other) / size.frames
+    other = (record.flops - record.attention_flops - record.fixed_flops) * growth
+    return (attention + other + record.fixed_flops) / size.frames
 
 
 def caveats(title: str, shown: float | None, if_global: float | None) -> list[str]:

@@ -232,6 +232,10 @@ class Method(ABC):
         """Return whether it will run once more for clips of this size, to be counted."""
         return False
 
+    def measuring_runs(self, clip: BenchClip, *, is_first: bool) -> int:
+        """Return how many more clips of this size it will process to be measured. `is_first` is for its first size."""
+        return int(self.needs_counting_run(clip))
+
     def has_outdated_count(self, output: MethodOutput) -> bool:
         """Return whether the record of an output has FLOPs from another version of the counter."""
         return False

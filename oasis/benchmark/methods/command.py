@@ -23,10 +23,11 @@ from oasis.benchmark.methods import routing_notes
 from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.network import release_models
-from oasis.benchmark.methods.script_costs import PROBE, SizeCount, hash_of_counter, with_costs, with_count
+from oasis.benchmark.methods.script_costs import PROBE, SizeCount, with_count
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_inputs import write_input
-from oasis.benchmark.methods.script_process import INPUTS, Script
+from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
+from oasis.benchmark.methods.script_profiler import ScriptFailed, ScriptProfiler
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
@@ -53,7 +54,7 @@ class CommandMethod(Method):
     """A command that gets copies of the clips under neutral names, because it might give a name to a shell.
 
     One process runs at a time and sees all GPUs, because scripts choose devices and temporary files themselves.
-    The call that makes the outputs is timed. A script with torch modules is counted in one more call per input size.
+    `ScriptProfiler` measures the model of a script that has torch modules.
     """
 
     runs_in_caller = True
@@ -70,11 +71,10 @@ class CommandMethod(Method):
         self.script = Script(spec)
         super().__init__(name or file_name(title or self.script.title), title or self.script.title)
         self.padding = self.script.padding
-        self.takes_many_clips = "{}" in INPUTS[self.script.input]
+        self.takes_many_clips = self.script.takes_many_clips
         self._expected: list[BenchClip] = []
         self._results = results or ResultStore(Path())
         self._files = ScriptFiles(self.script, self._results, self._command_key())
-        self._counts: dict[str, SizeCount] = {}
         self._called: set[str] = set()
         """The functions of OASIS that have written its inputs and converted its outputs."""
         self._has_matched = False
@@ -86,6 +86,8 @@ class CommandMethod(Method):
         options = [self.padding.declared(), recipe.output_multiple, recipe.untagged_bt601]
         if recipe.workdir or recipe.links or recipe.emptied:  # other commands keep their hash
             options += [recipe.workdir, recipe.links, recipe.emptied]
+        if recipe.weights and self.script.weights != self.script.folder / recipe.weights:  # they are linked there
+            options.append(recipe.weights)
         command = [self.script.arguments, self.script.python, recipe.copies, recipe.replacements]
         weights = self.script.weights and os.path.relpath(self.script.weights, self.script.folder)
         clone = os.path.relpath(self.script.folder)
@@ -97,7 +99,7 @@ class CommandMethod(Method):
         parts: dict[str, object] = {"command": self._command_key(), "rules": list(self.rules)}
         if self.routing:
             parts["routing"] = [self._routing_key, self.routing.probe.get("layers")]
-        if self.on_cpu and torch.cuda.is_available():
+        if self.on_cpu:  # also without a GPU, because it turns on the autocast that a script asks of CUDA
             parts["device"] = "cpu"
         return runs.hash_of_values(**parts)
 
@@ -122,7 +124,7 @@ class CommandMethod(Method):
 
     @property
     def hardware(self) -> str:
-        """The fastest device that the command can choose."""
+        """The fastest device that this process sees. A script with torch modules reports the one that it used."""
         return processor_name("cuda" if not self.on_cpu and torch.cuda.is_available() else "cpu")
 
     def _settings_for(self, clip: BenchClip) -> object:
@@ -171,7 +173,7 @@ class CommandMethod(Method):
             kind = (clip.dataset, self._values(clip))
             batch = [other for other in self._expected if (other.dataset, self._values(other)) == kind]
             self._expected = [other for other in self._expected if other not in batch]
-            for other, written in self._run(batch):
+            for other, written in self._run(batch, warm_up=not self._has_no_modules):
                 self.store_output(other, written)
         return super().output(clip, log)
 
@@ -190,7 +192,8 @@ class CommandMethod(Method):
         """Run the command on clips that have the same `_values`, and return its exit status and time."""
         shutil.rmtree(scratch, ignore_errors=True)
         (scratch / "output").mkdir(parents=True)
-        for name, clip in named.items():
+        copy = {WARM_UP_CLIP: next(iter(named.values()))} if job.warm_up else {}
+        for name, clip in (named | copy).items():
             path = scratch / INPUTS[self.script.input].format(name)
             with code_use.recording_calls(self._called):
                 write_input(clip.lq, clip.size, self._padded(clip.size), path)
@@ -205,7 +208,7 @@ class CommandMethod(Method):
         finally:
             vars(self).pop("version", None)
 
-    def _run(self, batch: Sequence[BenchClip]) -> Iterator[tuple[BenchClip, Written]]:
+    def _run(self, batch: Sequence[BenchClip], *, warm_up: bool = False) -> Iterator[tuple[BenchClip, Written]]:
         """Call the command once, and yield its outputs. The clips share its time in proportion to their pixels."""
         scratch = (batch[0].work / f".oasis-script-{files.node_name()}").absolute()
         named = {f"clip{number:04d}" if self.takes_many_clips else "input": clip for number, clip in enumerate(batch)}
@@ -214,102 +217,111 @@ class CommandMethod(Method):
             self._is_warm = True
             size = batch[0].size._replace(frames=min(WARM_UP_FRAMES, batch[0].size.frames))
             self._call({"input": replace(batch[0], size=size)}, scratch, log, Job(on_cpu=self.on_cpu))
-        counts = [self._count(clip) for clip in batch if self.routing]  # they trace the positions of the tokens
-        positions = {key: record for count in counts for key, record in count.positions.items()}
-        job = Job(on_cpu=self.on_cpu, routing=self.routing, positions=positions)
+        job = replace(self._profiler.job, warm_up=warm_up)
+        if job.routing or any(job.parts):  # one that does not fit the script fails before the long run
+            self._profiler.count(batch[0])
         status, elapsed = self._call(named, scratch, log, job)
-        reports = self._checked_reports(scratch, status)
-        outputs = self._outputs(scratch / "output", named, status, log)
-        used = OutputRecord(files=self._files.of_last_call, is_observed=self._files.is_observed)
+        reports = self._checked_reports(scratch, status, job)
+        outputs = self._outputs(scratch / "output", named, status, log, warm_up)
+        used = OutputRecord(files=self._files.of_last_call, is_observed=self._files.is_observed, hardware=reports.gpus)
         self._results.note(["has no modules", self.definition], bool(reports.obstacle))
+        is_measured = not reports.obstacle and not self._files.edited
+        is_complete = len(outputs) == len(batch) and not (status and warm_up)
+        times = self._profiler.times_in(reports, batch, warmed_up=warm_up) if is_measured and is_complete else {}
+        pixels = sum(math.prod(named[name].size) for name in outputs) + warm_up * math.prod(batch[0].size)
         for name, path in outputs.items():
             clip = named[name]
-            if not self._has_matched:
-                self._has_matched = True
-                tqdm.write(f"{self.title}: matched {clip.name} to {path.relative_to(scratch)}", file=sys.stderr)
-            share = math.prod(clip.size) / sum(math.prod(named[other].size) for other in outputs)
-            time = Elapsed(*(share * seconds for seconds in elapsed))
-            is_short = self.may_lack_frames and _readable_frames(path) < clip.size.frames
-            count = None if reports.obstacle or self._files.edited else self._count(clip)
-            record = with_costs(replace(used, is_short=is_short), reports, share, count)
+            self._tell_match(clip, path.relative_to(scratch))
+            record = replace(used, is_short=self.may_lack_frames and _readable_frames(path) < clip.size.frames)
+            if is_measured:
+                record = self._profiler.with_costs(record, clip, times.get(clip.name))
+            else:
+                record = with_count(record, SizeCount.failed(reports.obstacle))
+            time = elapsed.scaled(math.prod(clip.size) / pixels)
             yield clip, Written(self._keep(clip, path), time, record, frozenset(self._called))
         shutil.rmtree(scratch)
+
+    def _tell_match(self, clip: BenchClip, path: Path) -> None:
+        if not self._has_matched:
+            self._has_matched = True
+            tqdm.write(f"{self.title}: matched {clip.name} to {path}", file=sys.stderr)
 
     def _code_of(self, written: Written) -> dict[str, str]:
         """Add the code in the script's process, if that does more than observe the script."""
         intervenes = (self.routing or self.on_cpu) and written.record.counter
         return super()._code_of(written) | (code_graph.code_of_module(PROBE) if intervenes else {})
 
-    def _checked_reports(self, scratch: Path, status: int) -> Reports:
+    def _checked_reports(self, scratch: Path, status: int, job: Job) -> Reports:
         """Return the reports of a call. Raises UserError if its routing was not applied."""
         reports = self.script.reports(scratch)
-        if self.routing:
-            reports.raise_errors(self.title)
-            if not status:
-                reports.check_routed(self.title, self.routing)
+        reports.raise_errors(self.title)
+        if job.routing and not status:
+            reports.check_routed(self.title, job.routing)
         return reports
 
+    @cached_property
+    def _profiler(self) -> ScriptProfiler:
+        return ScriptProfiler(
+            title=self.title,
+            script=self.script,
+            job=Job(on_cpu=self.on_cpu, routing=self.routing, parts=self.script.parts, formulas=self.script.formulas),
+            definition=self.definition,
+            results=self._results,
+            used_files=self._files,
+            uses_cache=self.uses_cache,
+            run=self._measure,
+        )
+
+    @property
+    def _has_no_modules(self) -> bool:
+        """Until it has run, a command is assumed to have torch modules."""
+        return bool(self._results.recall(["has no modules", self.definition]))
+
     def needs_counting_run(self, clip: BenchClip) -> bool:
-        """Return whether a size has no count yet. Until it has run, a command is assumed to have torch modules."""
-        has_no_modules = self._results.recall(["has no modules", self.definition])
-        return not has_no_modules and not (self._files.has_run and self._stored_count(clip))
+        """Return whether a size has no count yet."""
+        return not self._has_no_modules and not (self._files.has_run and self._profiler.stored_count(clip))
+
+    def measuring_runs(self, clip: BenchClip, *, is_first: bool) -> int:
+        """Return the runs that count a size, warm the script up, and time a routing beside its two baselines."""
+        has_warm_up = self.takes_many_clips and not self._has_no_modules
+        timed = (3 if is_first else 1) * (1 + has_warm_up) if self.routing else 0
+        return self.needs_counting_run(clip) + (has_warm_up and is_first) + timed
 
     def has_outdated_count(self, output: MethodOutput) -> bool:
-        """Return whether the counter has changed since it counted an output."""
-        return output.record.flops is not None and output.record.counter != hash_of_counter()
+        """Return whether the counter, the formulas or the choice of parts have changed since an output was measured."""
+        return bool(output.record.counter) and output.record.counter != self._profiler.counter
 
     def with_current_count(self, clip: BenchClip, output: MethodOutput) -> MethodOutput:
-        """Count a stored output again. That takes one run for all clips of its size."""
-        record = with_count(output.record, self._count(clip))
+        """Measure a stored output again. That takes a few runs for all clips of its size."""
+        record = self._profiler.with_costs(output.record, clip)
         if refusal := self._refusal():
             return refusal
         clip.store.add(self.output_key(clip), record)
         return output._replace(record=record)
 
-    def _count_key(self, clip: BenchClip) -> str:
-        inputs = [self._padded(clip.size), self._values(clip)]
-        return runs.hash_of_values(count_of=self.definition, inputs=inputs, code=hash_of_counter())
-
-    def _stored_count(self, clip: BenchClip) -> SizeCount | None:
-        key = self._count_key(clip)
-        stored = self._results.recall(key) if self.uses_cache and key not in self._counts else None
-        if stored and self._files.are_unchanged(stored["files"], is_observed=stored["is_observed"]):
-            self._counts[key] = SizeCount(**stored["count"])
-        return self._counts.get(key)
-
-    def _count(self, clip: BenchClip) -> SizeCount:
-        """Return the count for the size of a clip. It is stored for as long as the command's files stay the same."""
-        if count := self._stored_count(clip):
-            return count
-        key = self._count_key(clip)
-        count = self._counts[key] = self._run_counter(clip)
-        if count.flops is not None and not self._files.edited:
-            used = {"files": self._files.of_last_call, "is_observed": self._files.is_observed}
-            self._results.note(key, {"count": vars(count), **used})
-        return count
-
-    def _run_counter(self, clip: BenchClip) -> SizeCount:
-        size = "x".join(map(str, clip.size[:3]))
-        tqdm.write(f"counting {self.title} on {clip.name}, for all clips of {size}", file=sys.stderr)
+    def _measure(self, clip: BenchClip, job: Job) -> Reports:
+        """Run a job on a clip, and discard the output. The log remains only if the script fails."""
         scratch = (clip.work / f".oasis-script-count-{files.node_name()}").absolute()
-        log = clip.output_path(self.name, ".count.log")
-        job = Job(name="count", on_cpu=self.on_cpu, routing=self.routing)
+        log = clip.output_path(self.name, f".{job.name}.log")
         status, _ = self._call({"clip0000" if self.takes_many_clips else "input": clip}, scratch, log, job)
         status = 0 if self.script.is_harmless(log) else status
-        reports = self._checked_reports(scratch, status)
+        reports = self._checked_reports(scratch, status, job)
         shutil.rmtree(scratch)
         if status or any(lines_in_log(log, self.script.recipe.swallowed_error)):
-            warnings.warn(f"{self.title} failed while it was counted. It printed: {describe_log(log)}", stacklevel=2)
-            return SizeCount.failed("it failed while it was counted")
-        return SizeCount.of(reports)
+            raise ScriptFailed(describe_log(log))
+        log.unlink()
+        return reports
 
-    def _outputs(self, folder: Path, named: dict[str, BenchClip], status: int, log: Path) -> dict[str, Path]:
+    def _outputs(
+        self, folder: Path, named: dict[str, BenchClip], status: int, log: Path, warm_up: bool
+    ) -> dict[str, Path]:
         """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""
+        is_alone = len(named) == 1 and not warm_up
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
             raise UserError(f"{self.title} went on after an error, so its output is wrong: {error} (full log: {log})")
         outputs = {}
-        if not status or len(named) > 1 or self.script.is_harmless(log):
-            outputs = self._match(folder, named)
+        if not status or not is_alone or self.script.is_harmless(log):
+            outputs = self._match(folder, named, is_alone)
         counts = {name: _readable_frames(path) for name, path in outputs.items()}
         accepts_short = self.may_lack_frames and not status
         short = [name for name, count in counts.items() if count < (1 if accepts_short else named[name].size.frames)]
@@ -320,15 +332,15 @@ class CommandMethod(Method):
                 written = f"{counts[short[0]]} of {named[short[0]].size.frames} frames"
                 problem = f", but wrote only {written} (if it always drops some, pass --align common)"
             message = f"{self.title} exited with status {status} on {missing}{problem}. It printed: {describe_log(log)}"
-            if len(named) == 1:
+            if is_alone:
                 raise UserError(message)
             warnings.warn(f"{message}. These clips now run one at a time", stacklevel=2)
         return outputs
 
-    def _match(self, folder: Path, named: dict[str, BenchClip]) -> dict[str, Path]:
+    def _match(self, folder: Path, named: dict[str, BenchClip], is_alone: bool) -> dict[str, Path]:
         paths = list(find_outputs(folder))
-        matched = match_outputs(folder, paths, named, self.rules) if self.takes_many_clips else {}
-        if not matched and len(named) == 1:
+        matched = match_outputs(folder, paths, named, self.rules, [WARM_UP_CLIP]) if self.takes_many_clips else {}
+        if not matched and is_alone:
             return match_only_output(folder, paths, next(iter(named)), self.rules)
         return matched
 

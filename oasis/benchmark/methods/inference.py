@@ -5,6 +5,7 @@ import heapq
 import itertools
 import tempfile
 import time
+import weakref
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -37,6 +38,8 @@ BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
+_has_run = weakref.WeakSet[object]()
+"""The models that have upscaled a clip in this process, and so are warm."""
 
 
 class StoredFrames(NamedTuple):
@@ -183,9 +186,11 @@ def write_output(
         frames=None if is_whole else list(shares),
         shares=list(shares.values()),
         frame_seconds=clock.frame_seconds(),
+        is_warm=clock.is_warm(loaded.model),
         computed=fmean(shares.values()) if loaded.capabilities.key_frames else None,
         drift=record_drift(loaded.model, clip, out) if frames is None else None,
     )
+    _has_run.add(loaded.model)
     copied_seconds = sum(clock.earlier[: max(0, len(shares) - len(clock.seconds))])
     return Written(out, elapsed._replace(seconds=elapsed.seconds + copied_seconds), record)
 
@@ -212,6 +217,10 @@ class _ModelClock:
             self._start += time.perf_counter() - start
             yield frame
             start = time.perf_counter()
+
+    def is_warm(self, model: object) -> bool:
+        """Return whether `frame_seconds` is without the model's first call."""
+        return model in _has_run or (self.is_frame_wise and len(self.earlier + self.seconds) > 1)
 
     def frame_seconds(self) -> float:
         """Return the mean time. A frame-wise model starts up during its first frame, which therefore does not count."""

@@ -1,20 +1,23 @@
-"""The parameters, FLOPs and module time of a command on one clip, and what a caption says about them."""
+"""The parameters, FLOPs and time of a command's model on one clip, and what a caption says about them."""
 
 import functools
-from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from oasis import runs
-from oasis.profiling.api import expensive_operators
+from oasis.profiling.kinds import expensive_operators
 from oasis.results.code_graph import code_of_module
 from oasis.results.records import OutputRecord
-from oasis.scripts.costs import ScriptCount, ScriptTimes
+from oasis.runs.timing.machine import processor_name
+from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Reports
+from oasis.scripts.part_names import PartChoice
+from oasis.scripts.times import ScriptTimes
 
 PROBE = "oasis.scripts.inside.start"
 """The module that starts all code of OASIS that runs in the process of a script."""
-_UNCOUNTED = "has FLOPs that do not include"
+_ON_COSTS = ("has ", "saves ")
+"""How the remarks on a count begin."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,40 +26,73 @@ class SizeCount:
 
     Attributes:
         flops: Those of the whole clip, or None if it could not be counted.
-        attention_flops: The part of them that is attention.
+        attention_flops: The part of them that is self-attention over the frames.
+        fixed_flops: The part that does not depend on the frames.
         parameters: Those that it used.
-        parts: The modules with FLOPs.
+        parts: The parts with FLOPs.
         remarks: Ends of sentences about the method, for the caption.
         positions: For `Job.positions`.
+        plan: The fields of a `TimingPlan`.
     """
 
     flops: int | None = None
     attention_flops: int = 0
+    fixed_flops: int = 0
     parameters: int | None = None
     parts: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
     positions: dict[str, Any] = field(default_factory=dict)
+    plan: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, reports: Reports) -> "SizeCount":
-        """Summarise the reports of a counting run."""
+    def of(cls, reports: Reports, choice: PartChoice | None = None) -> "SizeCount":
+        """Summarise the reports of a counting run. Raises UserError if the `choice` names no part."""
         if reports.obstacle:
             return cls.failed(reports.obstacle)
-        count = ScriptCount.of(reports)
-        missing = ", ".join(expensive_operators(count.uncounted))
+        count = ScriptCount.of(reports, choice)
+        if not count.parts:
+            return cls.failed(f"it ran only {', '.join(count.left_out)}")
+        remarks = [f"has the parameters, FLOPs and time of {count.describe_parts()}"]
+        if missing := ", ".join(expensive_operators(count.uncounted)):
+            remarks.append(f"has FLOPs that do not include {missing}")
+        if reports.saves_nothing:
+            remarks.append(f"saves nothing by its routing, because {reports.saves_nothing}")
         return cls(
             flops=count.flops,
-            attention_flops=sum(part.attention for part in count.parts.values()),
+            attention_flops=sum(flops for kind, flops in count.attention.items() if kind != "text"),
+            fixed_flops=count.fixed_flops,
             parameters=count.parameters,
             parts=count.working_parts,
-            remarks=[f"{_UNCOUNTED} {missing}"] if missing else [],
+            remarks=remarks,
             positions=reports.positions,
+            plan=asdict(count.plan),
         )
 
     @classmethod
     def failed(cls, reason: str) -> "SizeCount":
         """Return the count of a run that failed."""
-        return cls(remarks=[f"has no parameters or FLOPs, because {reason}"])
+        return cls(remarks=[f"has no parameters, FLOPs or time of its modules, because {reason}"])
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClipTime:
+    """The time of a command's model on one clip; see `OutputRecord` for the fields."""
+
+    module_seconds: float | None = None
+    is_warm: bool = False
+    hardware: str = ""
+    time_remark: str = ""
+
+    @classmethod
+    def of(cls, times: ScriptTimes, reports: Reports, share: float = 1.0) -> "ClipTime":
+        """Return a clip's share of a timed run."""
+        hardware = reports.gpus or processor_name("cpu")
+        return cls(module_seconds=share * times.modules, is_warm=times.is_warm, hardware=hardware)
+
+    @classmethod
+    def withheld(cls, reason: object) -> "ClipTime":
+        """Return no time, with the reason."""
+        return cls(time_remark=f"has a model that was not timed, because {reason}")
 
 
 @functools.cache
@@ -67,38 +103,16 @@ def hash_of_counter() -> str:
 
 def with_count(record: OutputRecord, count: SizeCount) -> OutputRecord:
     """Return a record with the FLOPs and parameters of a count, in place of any that it had."""
-    remarks = [*count.remarks, *(remark for remark in record.remarks if not remark.startswith(_UNCOUNTED))]
     return replace(
         record,
         flops=count.flops,
         attention_flops=count.attention_flops,
+        fixed_flops=count.fixed_flops,
         parameters=count.parameters,
-        counter=hash_of_counter(),
-        remarks=remarks,
+        remarks=[*count.remarks, *(remark for remark in record.remarks if not remark.startswith(_ON_COSTS))],
     )
 
 
-def with_costs(record: OutputRecord, timed: Reports, share: float, count: SizeCount | None) -> OutputRecord:
-    """Add the costs to the record of a clip.
-
-    Args:
-        record: The record.
-        timed: The reports of the call that made the output.
-        share: The clip's share of that call.
-        count: That of the clip's size, or None if the call showed no module.
-    """
-    if count is None:
-        return replace(record, remarks=[f"has no parameters, FLOPs or time of its modules, because {timed.obstacle}"])
-    times = ScriptTimes.of(timed)
-    hidden = times.missing(count.parts)
-    seconds = None if hidden else share * times.modules
-    return with_count(replace(record, module_seconds=seconds, remarks=list(_remarks_on_time(timed, hidden))), count)
-
-
-def _remarks_on_time(timed: Reports, hidden: list[str]) -> Iterator[str]:
-    if hidden:
-        yield f"has no time of its modules, because a compiled function hides {', '.join(hidden)}"
-    if timed.saves_nothing:
-        yield f"saves nothing by its routing, because {timed.saves_nothing}"
-    if timed.of("traced"):
-        yield "has a time that includes tracing the positions of its tokens for the routing"
+def with_time(record: OutputRecord, time: ClipTime) -> OutputRecord:
+    """Return a record with a time, in place of any that it had."""
+    return replace(record, **asdict(time) | {"hardware": time.hardware or record.hardware})

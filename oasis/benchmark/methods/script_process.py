@@ -7,7 +7,7 @@ import re
 import shlex
 import shutil
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +21,7 @@ from oasis.networks.spec import Convention
 from oasis.probe import file_access, launch
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.logs import describe_log
+from oasis.scripts.part_names import PartChoice
 from oasis.scripts.processes import run_to_end
 from oasis.video import ffmpeg
 
@@ -31,6 +32,8 @@ INPUTS = {
     "{input_clips}": "input/{}",
 }
 """The placeholders for the input, and where each puts a clip."""
+WARM_UP_CLIP = "warmup"
+"""The name of the copy of the first clip. It is sorted last, so that the others keep their random numbers."""
 SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 _PLACEHOLDER = re.compile(r"(?<!\$)\{\w+\}")
 _ADDED = "added arguments"
@@ -56,6 +59,9 @@ class Script:
         program, *arguments = [*_split(recipe.command), *rest] if recipe else [first, *rest]
         self.placeholders = set(_PLACEHOLDER.findall(" ".join([*arguments, *self.recipe.links.values()])))
         self.input = self._input_placeholder()
+        self.takes_many_clips = "{}" in INPUTS[self.input]
+        self.parts = PartChoice(_as_tuple(spec.exclude), _as_tuple(spec.include))
+        self.formulas = _optional_file(spec.formulas)
         self.arguments = [*self._program(program), *arguments]
         self._user_arguments = len(rest)
         if recipe:
@@ -106,7 +112,7 @@ class Script:
         if not self.recipe.weights:
             if bool(given) != ("{weights}" in self.placeholders):
                 raise UserError(f"the command {self.recipe.command!r} needs both --weights and {{weights}}, or neither")
-            return _existing(given) if given else None
+            return _optional_file(given)
         weights = _existing(given) if given else self.folder / self.recipe.weights
         names = self.recipe.weight_files
         for path in [weights / name for name in names] or [weights]:
@@ -243,6 +249,10 @@ class Script:
         return root
 
 
+def _as_tuple(names: Sequence[str]) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names)
+
+
 def _usable_gpus(wanted: int) -> int:
     while wanted > max(1, torch.cuda.device_count()):
         wanted //= 2
@@ -270,6 +280,10 @@ def _vacate(root: Path, name: str) -> Path:
 
 def _existing(path: str | Path) -> Path:
     return files.existing_path(Path(path).expanduser()).absolute()
+
+
+def _optional_file(path: str | Path | None) -> Path | None:
+    return _existing(path) if path else None
 
 
 def _interpreter(python: str | Path) -> str:

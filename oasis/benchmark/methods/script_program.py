@@ -6,7 +6,7 @@ from pathlib import Path
 from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_inputs import write_input
-from oasis.benchmark.methods.script_process import INPUTS, Script
+from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
 from oasis.data.clips import SCALE
 from oasis.errors import UserError
 from oasis.scripts.jobs import Job
@@ -23,7 +23,8 @@ class ScriptOnClip(Program):
         self.clip = clip
         self._source = frames
         info = video.clip_info(frames)
-        length = sum(1 for _ in video.frame_arrays(frames))
+        self.takes_many_clips = script.takes_many_clips
+        self.length = length = sum(1 for _ in video.frame_arrays(frames))
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or SCALE)
         self.padded = script.padded(self.size, script.padding)
         self.frames = frames if self.padded == self.size else None
@@ -31,7 +32,8 @@ class ScriptOnClip(Program):
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the script. Raises UserError if it went on after an error that its recipe knows."""
         (scratch / "output").mkdir()
-        write_input(self._source, self.size, self.padded, scratch / INPUTS[self.script.input].format("clip0000"))
+        for name in ["clip0000"] + [WARM_UP_CLIP] * job.warm_up:
+            write_input(self._source, self.size, self.padded, scratch / INPUTS[self.script.input].format(name))
         values = self.script.values(self.padded)
         status = self.script.run(scratch, values, log, job, echo=sys.stderr.isatty(), variables=UNCHANGED_CLONE)
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):

@@ -5,6 +5,7 @@ import os
 import re
 import shlex
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any
@@ -27,6 +28,9 @@ class ScriptSpec:
         weights: Its checkpoint, or the folder of its checkpoints.
         frame_multiple: Clips are padded to a length such as ``"8n+5"``, and outputs are cut back.
         size_multiple: Height and width of the input are padded to a multiple of this, and outputs are cropped.
+        exclude: Parts or modules that are left out of its parameters, FLOPs and time, by name or by class.
+        include: Parts that count although OASIS would leave them out, as it does with metrics.
+        formulas: A Python file whose dictionary `FORMULAS` has FLOP formulas for its own operators.
     """
 
     source: str
@@ -35,11 +39,17 @@ class ScriptSpec:
     weights: str | Path | None = None
     frame_multiple: int | str | None = None
     size_multiple: int | None = None
+    exclude: Sequence[str] = ()
+    include: Sequence[str] = ()
+    formulas: str | Path | None = None
 
     def __post_init__(self) -> None:
-        for name in ("source", "clone", "python", "weights"):
+        for name in ("source", "clone", "python", "weights", "formulas"):
             if not isinstance(value := getattr(self, name), str | os.PathLike | None):
                 raise UserError(f"{name} is {value!r:.80}; it must be a string or a path")
+        for name in ("exclude", "include"):
+            if not isinstance(value := getattr(self, name), Sequence) or not all(isinstance(x, str) for x in value):
+                raise UserError(f"{name} is {value!r:.80}; it must be a list of the names of parts")
 
     @classmethod
     def from_options(cls, source: str, **options: Any) -> "ScriptSpec":
@@ -180,7 +190,7 @@ def is_script(text: str) -> bool:
 def load_recipe(name: str) -> ScriptRecipe | None:
     """Return the recipe with a published name or in a YAML file, or None if `name` is neither."""
     path = RECIPES.get(name.lower(), Path(name))
-    return parse_file(path.expanduser(), _parse_recipe) if path.suffix in (".yaml", ".yml") else None
+    return parse_file(path.expanduser(), _parse_recipe) if path.suffix.lower() in (".yaml", ".yml") else None
 
 
 def _parse_recipe(content: Field) -> ScriptRecipe:

@@ -17,6 +17,10 @@ class Elapsed(NamedTuple):
     seconds: float
     other_cpu_seconds: float
 
+    def scaled(self, share: float) -> "Elapsed":
+        """Return a share of both times."""
+        return Elapsed(share * self.seconds, share * self.other_cpu_seconds)
+
     @property
     def busy(self) -> bool:
         """Whether other processes may have distorted the measurement."""

@@ -173,17 +173,18 @@ class Planner:
 
 
 def _with_counting_runs(items: Sequence[plan.Item], rows: Sequence[BenchRow]) -> Iterator[plan.Item]:
-    """Add the counting run of a script to the first item of each size."""
+    """Add the runs that measure a script to the first item of each size."""
     by_name = {(row.prepared.dataset, row.method.name): row for row in rows}
-    seen = set()
+    seen: set[tuple[str, object]] = set()
     for item in items:
         row = by_name[item.dataset, item.method]
         if item.inference and (item.method, item.size) not in seen:
+            is_first = all(method != item.method for method, _ in seen)
             seen.add((item.method, item.size))
-            if row.method.needs_counting_run(row.clips[item.clip]):
-                yield replace(item, inference=replace(item.inference, runs=2))
-                continue
-        yield item
+            more = row.method.measuring_runs(row.clips[item.clip], is_first=is_first)
+            yield replace(item, inference=replace(item.inference, runs=1 + more))
+        else:
+            yield item
 
 
 def needs_workers(datasets: Sequence[PreparedDataset]) -> bool:

@@ -192,6 +192,7 @@ class _RowExport:
         times = [output.elapsed for output in self.outputs.values() if output.elapsed]
         computed = self._mean([output.record.computed for output in self.outputs.values()])
         flops = self._flops_of_command()
+        warm = [clip for clip, output in self.outputs.items() if output.record.is_warm]
         return Conditions(
             part=", ".join(filter(None, (prepared.part, sample))),
             warnings=(
@@ -211,7 +212,8 @@ class _RowExport:
             ),
             protocol=str(method.protocol or ""),
             seconds=self._per_mean_frame(self._seconds),
-            model_seconds=self._per_mean_frame(self._model_seconds),
+            model_seconds=self._per_mean_frame(self._model_seconds, warm),
+            is_warm=bool(warm),
             is_script=any(output.record.module_seconds is not None for output in self.outputs.values()),
             busy=bool(times) and Elapsed(*map(sum, zip(*times, strict=True))).busy,
             hardware=" and ".join(sorted({output.record.hardware for output in self.outputs.values()} - {""})),
@@ -240,6 +242,8 @@ class _RowExport:
 
     def _caveats_of_command(self) -> Iterator[str]:
         title = self.row.method.title
+        if on_time := next(filter(None, (output.record.time_remark for output in self.outputs.values())), None):
+            yield f"{title} {on_time}"
         remarks = (remark for output in self.outputs.values() for remark in output.record.remarks)
         yield from (f"{title} {remark}" for remark in dict.fromkeys(remarks))
         records = (output.record for output in self.outputs.values())
@@ -257,18 +261,20 @@ class _RowExport:
         record = output.record
         return record.frame_seconds if record.module_seconds is None else record.module_seconds / frames
 
-    def _per_mean_frame(self, seconds_of: Callable[[MethodOutput, int], float | None]) -> float | None:
-        """Return the time for a frame of the dataset's mean size, from the time per frame of each output."""
+    def _per_mean_frame(
+        self, seconds_of: Callable[[MethodOutput, int], float | None], clips: Sequence[str] = ()
+    ) -> float | None:
+        """Return the time for a frame of the dataset's mean size, from the time per frame of some outputs, or all."""
         rates: list[float | None] = []
-        for clip, output in self.outputs.items():
+        for clip in clips or self.outputs:
             size = self.row.clips[clip].size
-            seconds = seconds_of(output, size.frames)
+            seconds = seconds_of(self.outputs[clip], size.frames)
             rates.append(seconds and seconds / (size.height * size.width))
-        rate = self._mean(rates)
+        rate = self._mean(rates, clips)
         return rate and float(f"{rate * sum(map(self.row.pixels, self.row.clips)) / self.row.prepared.frames:.4g}")
 
-    def _mean(self, values: Sequence[float | None]) -> float | None:
-        """Return the mean of a value of each output, weighted by their pixels; None if any is unknown."""
+    def _mean(self, values: Sequence[float | None], clips: Sequence[str] = ()) -> float | None:
+        """Return the mean of a value of some outputs or all, weighted by their pixels; None if any is unknown."""
         known = [value for value in values if value is not None]
-        pixels = [self.row.pixels(clip, output) for clip, output in self.outputs.items()]
+        pixels = [self.row.pixels(clip, self.outputs[clip]) for clip in clips or self.outputs]
         return fmean(known, pixels) if known and len(known) == len(pixels) else None

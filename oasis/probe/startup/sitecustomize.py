@@ -16,6 +16,9 @@ def _start_probe():  # type: () -> None
     assert spec is not None
     sys.modules[_PACKAGE] = importlib.util.module_from_spec(spec)
     settings = importlib.import_module(_PACKAGE + ".reports").read_settings()
+    if settings and not os.path.isdir(settings["out"]):
+        sys.stderr.write("the probe of OASIS runs on a machine that lacks its folder " + settings["out"] + "\n")
+        return
     for name in settings.get("observers", ()):
         importlib.import_module(_PACKAGE + "." + name).install(settings)
 

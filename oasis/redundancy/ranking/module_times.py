@@ -1,19 +1,16 @@
 """Price removals by the time that their modules take, because FLOPs miss copies, masks and small kernels."""
 
-import contextlib
-import functools
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
-from time import perf_counter
 from typing import Any
 
-import torch
 from torch import Tensor
 
 from oasis.deploy.runtime import kernel_seconds
 from oasis.networks.inference import forward_clip
+from oasis.profiling import breakdown
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axis import Removal
 
@@ -59,24 +56,5 @@ def _seconds_in_graph(network: OriginalModel, lq: Tensor, graph: bytes) -> Mappi
 
 def self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
     """Return the time spent in each module outside its children during one pass."""
-    seconds: Any = Counter()
-    stack, last = [""], perf_counter()
-
-    def switch(name: str | None, *_: Any) -> None:
-        nonlocal last
-        if lq.is_cuda:
-            torch.cuda.synchronize()
-        now = perf_counter()
-        seconds[stack[-1]] += now - last
-        last = now
-        stack[:] = stack[:-1] if name is None else [*stack, name]
-
-    with contextlib.ExitStack() as hooks:
-        for name, module in network.root.named_modules():
-            if not isinstance(module, torch.jit.ScriptModule):  # it takes no hooks
-                hooks.enter_context(module.register_forward_pre_hook(functools.partial(switch, name)))
-                hooks.enter_context(module.register_forward_hook(functools.partial(switch, None)))
-        last = perf_counter()
-        forward_clip(network.model, lq)
-        switch("")
-    return seconds
+    split = breakdown.split_time(breakdown.profile_module(lambda: forward_clip(network.model, lq), network.root))
+    return defaultdict(float, {name: sum(seconds.values()) for name, seconds in split.items()})

@@ -9,6 +9,7 @@ from oasis.score.registry import Metric
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
 NOT_SIGNIFICANT, BUSY = "†", "‡"
+COLD = "¶"
 CAPTION_SENTENCES = 3
 UNDECIDED = "?"
 OTHER_HARDWARE = "other machine"
@@ -18,6 +19,7 @@ SIGNS = {
     UNDECIDED: "lead undecided by the sample",
     NOT_SIGNIFICANT: "lead not significant (paired t-test over clips, 5 %)",
     BUSY: "timed on a busy machine",
+    COLD: "includes warm-up, so it cannot be compared with warm times",
 }
 """The marks in cells, and their meanings."""
 

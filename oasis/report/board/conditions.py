@@ -20,6 +20,7 @@ class Conditions:
         protocol: The chunks, tiles, precision and seed of a model that the benchmark ran.
         seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
         model_seconds: Seconds per frame in the model alone; for a script, in its torch modules.
+        is_warm: Whether that time is free of warm-up.
         is_script: Whether it is a script whose modules were timed.
         busy: Whether other programs were running during the timing.
         hardware: The CPUs or GPUs on which it was timed, if known.
@@ -35,6 +36,7 @@ class Conditions:
     protocol: str = ""
     seconds: float | None = None
     model_seconds: float | None = None
+    is_warm: bool = False
     is_script: bool = False
     busy: bool = False
     hardware: str = ""
@@ -55,6 +57,7 @@ class Conditions:
                 protocol=str(stated.get("protocol", "")),
                 seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
                 model_seconds=None if stated.get("model_seconds") is None else float(stated["model_seconds"]),
+                is_warm=bool(stated.get("is_warm")),
                 is_script=bool(stated.get("is_script")),
                 busy=bool(stated.get("busy")),
                 hardware=str(stated.get("hardware", "")),

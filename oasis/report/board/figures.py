@@ -131,7 +131,7 @@ def _seconds_as_in_table(scored: ScoredDataset) -> tuple[pd.DataFrame, str]:
     timed, label = costs.seconds_per_frame(scored.rows)[["p20", "p50", "p80"]], "seconds per frame"
     if on_dataset := {method: seconds for (method, _), seconds in scored.seconds_on_dataset.items()}:
         timed, label = pd.DataFrame(dict.fromkeys(timed.columns, on_dataset)), scored.time_label
-    return timed.drop(list(scored.timed_elsewhere)).rename_axis("method").reset_index(), label
+    return timed.drop(list(scored.timed_elsewhere | scored.unranked_times)).rename_axis("method").reset_index(), label
 
 
 @matplotlib.rc_context(charts.STYLE)

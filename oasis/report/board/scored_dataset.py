@@ -14,6 +14,7 @@ from oasis.files.tables import KEY_FRAMES_ON
 from oasis.report.board import captions, columns, costs, datasets
 from oasis.report.board.cells import (
     BUSY,
+    COLD,
     NOT_SIGNIFICANT,
     OTHER_HARDWARE,
     BoardTable,
@@ -42,6 +43,8 @@ REDUCED = "-reduced"
 """What the name of a network's reduced copy adds to its name."""
 TUNING_SET = "vid4"
 """The dataset on whose crops their training was tuned; see their model card."""
+CONTROL = " was timed on clip "
+"""Marks the stored caveats that compare a routed script with its control. They come first."""
 _RUNTIME = " runs in "
 """Marks the stored caveats that only name a method's runtime."""
 
@@ -206,6 +209,8 @@ class ScoredDataset:
     @property
     def time_label(self) -> str:
         """What `seconds_on_dataset` are."""
+        if self._cold and not self.unranked_times:
+            return f"{MODEL_TIME_LABEL}, with warm-up"
         return MODEL_TIME_LABEL if self._model_seconds else self.file_time_label
 
     @cached_property
@@ -229,17 +234,29 @@ class ScoredDataset:
         return {entry[0] for entry in self.seconds_on_dataset if self.conditions[entry].hardware != self._hardware}
 
     @cached_property
+    def _cold(self) -> set[Entry]:
+        return {entry for entry in self._model_seconds if not self.conditions[entry].is_warm}
+
+    @cached_property
+    def unranked_times(self) -> set[str]:
+        """The methods whose time includes warm-up, while that of others does not."""
+        return {method for method, _ in self._cold} if len(self._cold) < len(self._model_seconds) else set()
+
+    @cached_property
     def _computed(self) -> dict[Entry, float]:
         return {entry: stated.computed for entry, stated in self.conditions.items() if stated.computed is not None}
 
+    def _time_on_dataset(self, entry: Entry) -> TableCell:
+        cell = _time_cell(self.seconds_on_dataset[entry], "", self.conditions[entry].busy)
+        if entry[0] in self.timed_elsewhere:
+            return TableCell(exact=cell.text, gap=OTHER_HARDWARE)
+        if entry[0] in self.unranked_times:
+            cell = cell._replace(value=math.nan)  # so that no sorting places it among the others
+        return cell._replace(sign=cell.sign + COLD) if entry in self._cold else cell
+
     def _times(self) -> ColumnWithCells:
         if on_dataset := self.seconds_on_dataset:
-            cells = {
-                entry: _time_cell(seconds, "", self.conditions[entry].busy) for entry, seconds in on_dataset.items()
-            }
-            for entry, cell in cells.items():
-                if entry[0] in self.timed_elsewhere:
-                    cells[entry] = TableCell(exact=cell.text, gap=OTHER_HARDWARE)
+            cells = {entry: self._time_on_dataset(entry) for entry in on_dataset}
             note = ", on ".join(filter(None, (self.time_label, self._hardware)))
             return Column("Time", "time", "lower", note), cells
         timed = costs.seconds_per_frame(self.rows)
@@ -294,10 +311,8 @@ class ScoredDataset:
 
     def _caveats(self) -> Iterator[str]:
         yield from self._coverage()
-        if self._model_seconds:
-            yield "The runtime of a script is that of its torch modules"
         stored = (text for stated in self.conditions.values() for text in stated.caveats if _RUNTIME not in text)
-        yield from sorted(dict.fromkeys(stored), key=lambda text: text.startswith("Protocol"))
+        yield from sorted(dict.fromkeys(stored), key=lambda text: (CONTROL not in text, text.startswith("Protocol")))
         if self._has_one_clip and len(self.conditions) > 1:
             yield "With one clip, no difference can be tested for significance"
 

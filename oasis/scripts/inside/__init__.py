@@ -1,10 +1,10 @@
 """The code that runs in a script's process, from Python 3.10 and torch 2.4 on.
 
     start      sets up the job
-    calls      passes every outermost call of a module to the job
-    parts      names the part of the model that such a module belongs to
+    calls      passes every call that the script makes to torch to the job; `spans` names these calls
+    parts      names the part of the model that a module belongs to
     cpu        runs a script that assumes CUDA on the CPU
-    timing, counting, statistics, summaries, routing    the jobs
+    counting, timing, kinds, statistics, summaries, routing    the jobs
     watching   finds the parts that may attend, and watches them
     positions  keeps traced token positions for a timed run
 

@@ -1,23 +1,39 @@
-"""Intercept the outermost calls of modules: those that a script, or a method such as `encode`, makes."""
+"""Intercept everything that a script asks of torch directly, and pass each such call to the job as a `Span`.
+
+Counting and timing see the same spans, so what is counted can be timed. Within a span, the script runs untouched.
+"""
 
 import contextlib
 import functools
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
 import torch
 from torch import nn
+from torch.overrides import TorchFunctionMode
+from torch.utils._python_dispatch import _get_current_dispatch_mode_stack
+from torch.utils.weak import WeakIdKeyDictionary
 
+from oasis.attention.observing import IS_OBSERVING
 from oasis.errors import UserError
+from oasis.profiling.compiling import keep_from_compiler
 from oasis.scripts.inside.parts import Location, PartFinder
 from oasis.scripts.inside.reporting import Settings, report
+from oasis.scripts.inside.spans import Call, Kind, Meter, Span, current_site, signature_of
+from oasis.scripts.part_names import PartChoice, is_metric
 
-Call = Callable[[], Any]
+_METADATA = frozenset(
+    """
+    __get__ __set__ __len__ __hash__ size dim numel stride element_size is_floating_point is_complex is_contiguous
+    device requires_grad_ _set_grad_enabled _parse_to _has_compatible_shallow_copy_type
+    """.split()  # noqa: SIM905
+)
+"""Frequent torch functions that compute nothing."""
 
 
 class Handler(Protocol):
-    """A job's work around one call."""
+    """A job's work around one call of a module. It is neither counted nor timed."""
 
     def __call__(self, location: Location, module: nn.Module, call: Call) -> Any:
         """Make the call, and return its result."""
@@ -25,18 +41,40 @@ class Handler(Protocol):
 
 class _ThreadState(threading.local):
     is_inside = False
+    apart: frozenset[int] = frozenset()
+    """The modules within the running one that are spans of their own, because they are left out."""
+    tracers: Sequence[Any] = ()
 
 
 class OutermostCalls:
-    """Passes each outermost call through its `handlers`, of which the first is the outermost."""
+    """Passes each span to the `meter`. Those of modules first go through the `handlers`."""
 
     def __init__(self, settings: Settings) -> None:
         self.handlers: list[Handler] = []
+        self.meter = Meter()
         self.parts = PartFinder()
         self.thread = _ThreadState()
         self._settings = settings
+        self._choice = PartChoice(**settings["parts"])
+        self._apart: Any = WeakIdKeyDictionary()
+        self._functions = _Functions(self)
 
-    def install(self) -> None:
+    def install(self, undo: contextlib.ExitStack) -> None:
+        """Intercept modules, torch functions, compiled functions and CUDA graphs, in all threads."""
+        self.parts.install()
+        self._intercept_modules()
+        self._intercept_compiled_functions()
+        self._intercept_graphs()
+        undo.enter_context(self._functions)
+        run_thread = threading.Thread._bootstrap_inner  # type: ignore[attr-defined]
+
+        def run_with_mode(thread: threading.Thread) -> None:
+            with self._functions:
+                run_thread(thread)
+
+        threading.Thread._bootstrap_inner = run_with_mode  # type: ignore[attr-defined]
+
+    def _intercept_modules(self) -> None:
         """Replace `nn.Module.__call__`. Hooks would put every inner call on torch's slow path."""
         original = nn.Module.__call__
         thread = self.thread
@@ -44,28 +82,170 @@ class OutermostCalls:
 
         @functools.wraps(original)
         def call(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
-            if is_compiling() or thread.is_inside:
+            if is_compiling() or (thread.is_inside and id(module) not in thread.apart):
                 return original(module, *args, **kwargs)
-            return self._handle(module, functools.partial(original, module, *args, **kwargs))
+            return self._run_module(module, functools.partial(original, module, *args, **kwargs), (args, kwargs))
 
-        self.parts.install()
         nn.Module.__call__ = call  # type: ignore[method-assign]
+
+    def _intercept_compiled_functions(self) -> None:
+        compile_ = torch.compile
+
+        @functools.wraps(compile_)
+        def compile_and_intercept(model: Any = None, **options: Any) -> Any:
+            if model is None:
+                return functools.partial(compile_and_intercept, **options)
+            compiled = compile_(model, **options)
+            wrapper: Any = nn.Module.__call__
+            while hasattr(wrapper, "__wrapped__"):
+                keep_from_compiler(wrapper)
+                wrapper = wrapper.__wrapped__
+            if self.thread.is_inside or isinstance(compiled, nn.Module | type):
+                return compiled
+            return self._as_span("compiled", f"{getattr(model, '__name__', type(model).__name__)}()", compiled)
+
+        torch.compile = compile_and_intercept
+
+    def _intercept_graphs(self) -> None:
+        graphs: Any = torch.cuda.CUDAGraph
+        begin, end = graphs.capture_begin, graphs.capture_end
+        intercepted = set[type]()
+
+        def capture_begin(graph: Any, *args: Any, **kwargs: Any) -> None:
+            if (kind := type(graph)) not in intercepted:
+                intercepted.add(kind)
+                kind.replay = self._as_span("graph", "CUDA graph", kind.replay)
+            self.meter.begin_capture(graph)
+            begin(graph, *args, **kwargs)
+
+        def capture_end(graph: Any, *args: Any, **kwargs: Any) -> None:
+            try:
+                end(graph, *args, **kwargs)
+            finally:
+                self.meter.end_capture()
+
+        graphs.capture_begin, graphs.capture_end = capture_begin, capture_end
+
+    def _as_span(self, kind: Kind, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        thread = self.thread
+        is_compiling = torch.compiler.is_dynamo_compiling
+
+        @functools.wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if is_compiling() or (thread.is_inside and kind == "compiled"):
+                return function(*args, **kwargs)
+            return self.run_function(kind, name, function, args, kwargs)
+
+        keep_from_compiler(call)
+        return call
+
+    def run_function(self, kind: Kind, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        """Make a call of anything but a module."""
+        call = functools.partial(function, *args, **kwargs)
+        is_nested = self.thread.is_inside
+        with self.inside():
+            if not self.meter.is_active or (site := current_site(name)) is None:
+                return call()
+            span = Span(kind, name, site, signature_of((args, kwargs)), args=args, is_nested=is_nested)
+            if kind != "compiled" or self._settings["compiles"]:
+                return self.meter(span, call)
+        with self.meter.uncompiled(span):
+            return call()
+
+    def _run_module(self, module: nn.Module, call: Call, arguments: Any) -> Any:
+        is_nested = self.thread.is_inside
+        with self.inside():
+            location = self.parts.location_of(module)
+            if self.meter.is_active and (site := current_site(location.name)) is not None:
+                self.thread.apart = frozenset() if is_nested else self._apart_from(module, location)
+                span = Span("module", location.name, site, signature_of(arguments), module, location)
+                call = functools.partial(self.meter, span._replace(is_nested=is_nested), call)
+            for handler in () if is_nested else reversed(self.handlers):
+                call = functools.partial(handler, location, module, call)
+            return call()
+
+    def _apart_from(self, module: nn.Module, location: Location) -> frozenset[int]:
+        """Return the submodules that are left out, unless the whole module is."""
+        if module not in self._apart:
+            modules = self.parts.original(module).named_modules(prefix=location.name)
+            verdicts = {id(child): self._is_left_out(name, type(child)) for name, child in modules}
+            is_whole = next(iter(verdicts.values()))
+            self._apart[module] = frozenset(() if is_whole else filter(verdicts.get, verdicts))
+        return self._apart[module]
+
+    def _is_left_out(self, name: str, kind: type) -> bool:
+        if self._choice.excludes(name, kind.__name__):
+            return True
+        return is_metric(kind.__module__, kind.__name__) and not self._choice.includes(name, kind.__name__)
 
     @contextlib.contextmanager
     def inside(self) -> Iterator[None]:
         """Treat a block as one call. Our errors in it are reported, because the script may catch them."""
-        self.thread.is_inside = True
+        thread = self.thread
+        outer = thread.is_inside, thread.apart
+        thread.is_inside = True
         try:
-            yield
+            with _without_mode(self._functions), self._tracing():
+                yield
         except UserError as error:
             report(self._settings, "error", message=str(error))
             raise
         finally:
-            self.thread.is_inside = False
+            thread.is_inside, thread.apart = outer
 
-    def _handle(self, module: nn.Module, call: Call) -> Any:
-        with self.inside():
-            location = self.parts.location_of(module)
-            for handler in reversed(self.handlers):
-                call = functools.partial(handler, location, module, call)
-            return call()
+    @contextlib.contextmanager
+    def _tracing(self) -> Iterator[None]:
+        """Let the tracers that follow tokens from one block of a model to the next run only within spans.
+
+        The end of an `inference_mode` block would otherwise disable all dispatch modes, or crash without them.
+        """
+        for tracer in self.thread.tracers:
+            tracer.switch(True)
+        self.thread.tracers = ()
+        try:
+            yield
+        finally:
+            modes: list[Any] = _get_current_dispatch_mode_stack()
+            self.thread.tracers = [mode for mode in modes if getattr(mode, "is_between_passes", False)]
+            for tracer in self.thread.tracers:
+                tracer.switch(False)
+
+
+class _Functions(TorchFunctionMode):
+    """Sees the torch functions that a script calls outside its modules."""
+
+    def __init__(self, calls: OutermostCalls) -> None:
+        super().__init__()
+        self._calls = calls
+
+    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
+        if torch.compiler.is_dynamo_compiling():
+            return func(*args, **(kwargs or {}))
+        name = getattr(func, "__name__", "")
+        if name in _METADATA or self._calls.thread.is_inside or IS_OBSERVING.get():
+            return func(*args, **(kwargs or {}))
+        return self._calls.run_function("function", name, func, args, kwargs or {})
+
+
+@contextlib.contextmanager
+def _without_mode(mode: TorchFunctionMode) -> Iterator[None]:
+    """Take a mode off this thread's stack for a block. Under any mode, torch's layers leave their fast path."""
+    with _function_modes() as modes:
+        index = modes.index(mode) if mode in modes else None
+        if index is not None:
+            del modes[index]
+    try:
+        yield
+    finally:
+        if index is not None:
+            with _function_modes() as modes:
+                modes.insert(index, mode)
+
+
+@contextlib.contextmanager
+def _function_modes() -> Iterator[list[Any]]:
+    """Yield this thread's function modes, the outermost first, and keep the changes to that list."""
+    modes = [torch._C._pop_torch_function_stack() for _ in range(torch._C._len_torch_function_stack())][::-1]
+    yield modes
+    for mode in modes:
+        torch._C._push_on_torch_function_stack(mode)

@@ -1,96 +1,286 @@
-"""Count the FLOPs and parameters of a script's model, call by call, with `oasis.profiling.flops`."""
+"""Count every span of a script with `oasis.profiling.flops`, and note where its tensors come from and go to."""
 
-import functools
+import contextlib
+import hashlib
 import os
-import re
+import threading
+import weakref
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
-from torch import nn
-from torch.overrides import TorchFunctionMode
+import torch
+from torch import Tensor, nn
+from torch.utils.weak import WeakIdKeyDictionary
 
-from oasis.profiling.attention import MaskedAttention
+from oasis.attention.tensors import is_capturing
+from oasis.profiling.attention import AttentionFlops, MaskedAttention
 from oasis.profiling.flops import FlopCounter
-from oasis.scripts.inside.calls import Call, OutermostCalls
-from oasis.scripts.inside.parts import COMPUTING_METHOD, Location, calling_frames
-from oasis.scripts.inside.reporting import Settings, report
+from oasis.profiling.formulas import load_formulas
+from oasis.profiling.live_memory import LiveMemory, storage_of
+from oasis.profiling.operators import Operator, holds_features
+from oasis.profiling.parameters import Weight, WeightIndex
+from oasis.scripts.inside.parts import PartFinder, module_of, script_frames
+from oasis.scripts.inside.reporting import CallLog, Settings, report
+from oasis.scripts.inside.spans import Call, Meter, Span, site_of
+from oasis.scripts.part_names import LOOSE, is_metric
 
-_PRODUCTS = re.compile(r"(__r?)?matmul|(add|badd)?b?mm$|(add)?mv$|einsum|tensordot|linear|\w*conv\w*\dd|\w+_attention$")
-"""Matches the torch functions that have FLOPs."""
+SAMPLED_VALUES = 64
+"""The values of each weight by which two models of one class are told apart."""
+Entry = dict[str, Any]
 
 
-class PartCounter:
-    """Reports the count of each call. `has_begun` tells whether there has been one."""
+class Origin(NamedTuple):
+    """The site that last wrote to a tensor, and whether its size may depend on the frames."""
 
-    def __init__(self, settings: Settings) -> None:
+    site: str
+    is_visual: bool
+
+
+class _ThreadState(threading.local):
+    def __init__(self) -> None:
+        self.attention = AttentionFlops()
+        self.counter: _SpanCounter | None = None
+        self.compiled = ""
+        """The site of the compiled function that is running as plain Python."""
+
+
+class PartCounter(Meter):
+    """Logs the count of each span. Its attributes are what the counters of all spans share."""
+
+    is_active = True
+
+    def __init__(self, settings: Settings, parts: PartFinder) -> None:
+        self.masks = MaskedAttention()
+        self.memory = LiveMemory(counts_meta=False)
+        self.weights = WeightIndex()
+        self.origins = weakref.WeakKeyDictionary[torch.UntypedStorage, Origin]()
+        self.samples = weakref.WeakKeyDictionary[Weight, str]()
         self._settings = settings
-        self._masks = MaskedAttention()
-        self.has_begun = False
+        self._parts = parts
+        self._log = CallLog(settings)
+        self._thread = _ThreadState()
+        self._no_module = nn.Module()
+        self._sites: dict[str, Entry] = {}
+        self._keys: Any = WeakIdKeyDictionary()
+        self._captured: Any = WeakIdKeyDictionary()
+        self._notes: tuple[str, ...] = ()
+        self._formulas = settings.get("formulas")
 
-    def __call__(self, location: Location, module: nn.Module, call: Call) -> Any:
-        """Count one call of a module."""
-        self.has_begun = True
-        return self.count(module, call, part=location.part, type=location.type, path=location.path)
+    def __call__(self, span: Span, call: Call) -> Any:
+        """Count one span."""
+        if span.kind == "graph":
+            self._replay(span)
+            return call()
+        if self._formulas:
+            load_formulas(self._formulas)
+            self._formulas = None
+        outer = self._thread.counter
+        try:
+            with outer.in_phase("hidden") if outer else contextlib.nullcontext():
+                return self._count(span, call)
+        finally:
+            self._thread.counter = outer
 
-    def count(self, module: nn.Module, call: Call, **fields: Any) -> Any:
-        """Make a call, and report its count with some more fields. Names are relative to `module`."""
-        counter = FlopCounter(module, masks=self._masks)
-        with counter.counting():
+    def _count(self, span: Span, call: Call) -> Any:
+        entry = self._describe(span)
+        model = self._no_module if span.module is None else self._parts.original(span.module)
+        counter = self._thread.counter = _SpanCounter(model, span, self, self._parts)
+        counter.attention = self._thread.attention  # scores and values may be multiplied in different spans
+        start = self._log.now()
+        with counter.recording() if span.module is None else counter.counting():
             result = call()
-        count = counter.result()
-        report(
-            self._settings,
-            "count",
-            process=os.getpid(),
-            flops={name: flops for name, flops in count.by_module.items() if flops},
-            parameters=_without_children(count.parameters_by_module),
-            attention=counter.attention.flops,
-            sparse_attention=counter.attention.sparse_flops,
-            uncounted=count.uncounted,
-            notes=count.notes,
-            **fields,
-        )
+        weights = [[sorted(map(self._key_of, sources)), *rest] for sources, *rest in counter.used_weights()]
+        tally, peak = counter.tally()
+        entry |= tally | {"weights": sorted(weights)}
+        if self.graph is None:
+            self._log.add(entry, start, start, peak=peak)
+        else:
+            self._captured.setdefault(self.graph, []).append((entry, peak))
+        if self._notes != (notes := self.masks.notes()):
+            self._notes = notes
+            report(self._settings, "notes", process=self._log.process, notes=notes)
         return result
 
+    def _replay(self, span: Span) -> None:
+        """Count what a CUDA graph has captured. That is unknown if a module captured it within its own call."""
+        if self._thread.counter:
+            self._thread.counter.record(Operator("the kernels of a CUDA graph", None))
+            return
+        now = self._log.now()
+        self._log.add(self._describe(span), now, now)
+        for entry, peak in self._captured.get(span.args[0], ()):
+            self._log.add(entry | {"within": span.site.key}, now, now, peak=peak)
 
-class LooseProducts(TorchFunctionMode):
-    """Counts the products between the calls of modules, as in a `forward` that the script calls directly."""
+    @contextlib.contextmanager
+    def uncompiled(self, span: Span) -> Iterator[None]:
+        """Note that the spans of a block are hidden in a compiled function when the script is timed."""
+        outer = self._thread.compiled
+        now = self._log.now()
+        self._log.add(self._describe(span), now, now)
+        self._thread.compiled = outer or span.site.key
+        try:
+            yield
+        finally:
+            self._thread.compiled = outer
 
-    def __init__(self, counter: PartCounter, calls: OutermostCalls) -> None:
-        super().__init__()
-        self._counter = counter
-        self._calls = calls
+    def _describe(self, span: Span) -> Entry:
+        if span.site.key not in self._sites:
+            self._sites[span.site.key] = self._describe_site(span)
+        return span.description() | self._sites[span.site.key] | {"within": self._thread.compiled}
 
-    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
-        """Call a function, and count it if no module is running."""
-        is_loose = not self._calls.thread.is_inside and _PRODUCTS.match(getattr(func, "__name__", ""))
-        if not is_loose or _is_importing_torch():
-            return func(*args, **(kwargs or {}))
-        call = functools.partial(func, *args, **(kwargs or {}))
-        with self._calls.inside():
-            if (owner := _computing_module()) is not None:
-                return self._counter(self._calls.parts.location_of(owner), owner, call)
-            return self._counter.count(nn.Module(), call, part="", type="", path="", early=not self._counter.has_begun)
+    def _describe_site(self, span: Span) -> Entry:
+        """Return the part of a site, and what its call stack tells. A function belongs to the module that calls it."""
+        frames = list(script_frames())
+        methods = [(index, owner) for index, owner in enumerate(map(module_of, frames)) if owner is not None]
+        is_loading = any(frames[index].f_code.co_name == "__init__" for index, _ in methods)
+        entry: Entry = {"is_loading": is_loading, "is_nested": span.is_nested, "method": ""}
+        entry["is_metric"] = any(is_metric(str(frame.f_globals.get("__name__"))) for frame in frames)
+        location = span.location
+        if methods and not is_loading:
+            outermost = methods[-1][0]
+            entry["method"] = site_of(frames[outermost].f_code.co_name, frames[outermost + 1 :]).key
+            location = location or self._parts.location_of(methods[0][1])
+            self.weights.register(methods[0][1])
+        if location is not None:
+            entry["is_metric"] |= location.is_metric
+            return entry | {name: getattr(location, name) for name in ("part", "type", "path", "classes")}
+        function = next((frame.f_code.co_name for frame in frames if frame.f_code.co_name[0] != "<"), None)
+        return entry | {"part": f"{function}()" if function else LOOSE, "type": "", "path": "", "classes": ()}
+
+    def _key_of(self, weight: Weight) -> str:
+        """Return a key for a weight. When it is new, report which model holds it, and a sample of its values."""
+        if weight not in self._keys:
+            self._keys[weight] = os.urandom(8).hex()
+            fields = {"model": self._keys[weight], "type": "", "variable": "", "name": ""}
+            if weight.module is not None and (module := weight.module()) is not None:
+                lineage = self._parts.lineage(module)
+                root = lineage[0][1]
+                fields = {
+                    "model": self._keys.setdefault(root, os.urandom(8).hex()),
+                    "type": type(root).__name__,
+                    "variable": self._parts.name_of_root(root),
+                    "name": ".".join([*(name for name, _ in lineage[1:]), weight.name]),
+                }
+            sample = self.samples.get(weight, "")
+            report(self._settings, "weight", key=self._keys[weight], size=weight.size, sample=sample, **fields)
+        return self._keys[weight]
 
 
-def _is_importing_torch() -> bool:
-    """Return whether a part of torch is being imported. Its compiler then tries out every operator."""
-    modules = (frame for frame in calling_frames() if frame.f_code.co_name == "<module>")
-    return any(str(frame.f_globals.get("__name__")).startswith("torch.") for frame in modules)
+class _SpanCounter(FlopCounter):
+    """Counts one span, and notes the sites whose results it reads."""
+
+    def __init__(self, model: nn.Module, span: Span, shared: PartCounter, parts: PartFinder) -> None:
+        super().__init__(model, masks=shared.masks, memory=shared.memory, weights=shared.weights)
+        self._site = span.site.key
+        self._counts_module = span.module is not None
+        self._shared = shared
+        self._parts = parts
+        self._reads: set[str] = set()
+        self._loaded_by: set[str] = set()
+        self._exports: set[str] = set()
+        self._is_visual = False
+        self._fixed_flops = 0
+        self._fixed_attention = Counter[str]()
+
+    def enter_module(self, module: nn.Module, args: Any) -> None:
+        """Note that a module starts. A replica or a wrapper of torch stands for its original."""
+        original = self._parts.original(module)
+        super().enter_module(original, args)
+        if not isinstance(module, type(original)):  # the wrapper will call it
+            self._calls[self._stack[-1]] -= 1
+
+    def record(self, operator: Operator) -> None:
+        """Count an operator, and follow its tensors."""
+        if operator.is_view and operator.name != "lift_fresh":
+            super().record(operator)
+            return
+        visual = [self._follow(x) for x in operator.operands if not self._use.sources(x)]
+        weights = [x for x in operator.operands if self._use.sources(x)]
+        if not self._counts_module and any(isinstance(result, nn.Parameter) for result in operator.results):
+            self._loaded_by.add(self._site)  # it overwrites a weight, which does not count as using it
+            return
+        for weight in weights:
+            self._follow_weight(weight, is_applied=bool(visual))
+        self._is_visual = any(visual) or any(_starts_video(operator, result) for result in operator.results)
+        flops = self._by_module[""]
+        attention = self._attention_by_kind.copy()
+        super().record(operator)
+        if not self._is_visual:
+            self._fixed_flops += self._by_module[""] - flops
+            self._fixed_attention += self._attention_by_kind - attention
+        for result in operator.results:
+            if (storage := storage_of(result)) is not None:
+                self._shared.origins[storage] = Origin(self._site, self._is_visual)
+            if result.dtype == torch.uint8 and _has_shape_of_frames(result):
+                self._exports.add("frames")
+
+    def note_read(self, tensor: Tensor) -> None:
+        """Note that the values of a tensor leave PyTorch."""
+        if not self._use.sources(tensor):
+            self._follow(tensor)
+            self._exports.add("features" if holds_features(tensor) else "numbers")
+            if _has_shape_of_frames(tensor):
+                self._exports.add("frames")
+
+    def _origin_of(self, tensor: Tensor) -> Origin | None:
+        storage = storage_of(tensor)
+        return None if storage is None else self._shared.origins.get(storage)
+
+    def _follow(self, tensor: Tensor) -> bool:
+        """Note the site that made an activation, and return whether the activation may depend on the frames."""
+        if (origin := self._origin_of(tensor)) is None:
+            return tensor.dtype == torch.uint8 or (tensor.ndim > 2 and holds_features(tensor))
+        self._reads.add(origin.site)
+        return origin.is_visual
+
+    def _follow_weight(self, tensor: Tensor, *, is_applied: bool) -> None:
+        """Note the site that loaded a weight, and a sample of its values when it is first applied to an activation."""
+        if origin := self._origin_of(tensor):
+            self._loaded_by.add(origin.site)
+        for weight in self._use.sources(tensor) if is_applied else ():
+            if weight not in self._shared.samples:
+                self._shared.samples[weight] = _sample_of(tensor)
+
+    def tally(self) -> tuple[Entry, int]:
+        """Return what the span has computed, with names relative to its module, and its peak memory."""
+        count = self.result()
+        modules = {}
+        for name, flops in count.by_module.items():
+            figures = [flops, count.calls_by_module.get(name, 0), count.bytes_by_module.get(name, 0)]
+            if any(figures):
+                modules[name] = figures
+        tally = {
+            "flops": count.total,
+            "fixed_flops": self._fixed_flops,
+            "modules": modules,
+            "attention": count.attention_by_kind,
+            "fixed_attention": dict(self._fixed_attention),
+            "uncounted": count.uncounted,
+            "reads": sorted(self._reads - {self._site}),
+            "loaded_by": sorted(self._loaded_by),
+            "exports": sorted(self._exports),
+        }
+        return tally, count.peak_by_module.get("", 0)
 
 
-def _computing_module() -> nn.Module | None:
-    """Return the innermost module that is running a method such as `forward`."""
-    frames = (frame for frame in calling_frames() if COMPUTING_METHOD.match(frame.f_code.co_name))
-    owners = (frame.f_locals.get("self") for frame in frames)
-    return next((owner for owner in owners if isinstance(owner, nn.Module)), None)
+def _starts_video(operator: Operator, result: Tensor) -> bool:
+    """Return whether a tensor may hold video although no operand does: noise, or a buffer that is filled unseen."""
+    if operator.name.startswith(("rand", "conv")):
+        return result.ndim > 3
+    return "empty" in operator.name
 
 
-def _without_children(parameters: Mapping[str, int]) -> dict[str, int]:
-    """Return the parameters of each module itself, so that calls of a module and of its children can be merged."""
-    own = Counter(parameters)
-    for name, count in parameters.items():
-        if name:
-            own[name.rpartition(".")[0]] -= count
-    return dict(+own)
+def _has_shape_of_frames(tensor: Tensor) -> bool:
+    sides: Sequence[int] = () if tensor.is_nested else tensor.shape
+    return 3 in sides and sum(side >= 8 for side in sides) >= 2
+
+
+def _sample_of(tensor: Tensor) -> str:
+    """Return a hash of some values of a weight; "" if they cannot be read, or are all equal and so tell nothing."""
+    if tensor.is_meta or tensor.is_quantized or storage_of(tensor) is None or not tensor.numel() or is_capturing():
+        return ""
+    extent = sum((side - 1) * stride for side, stride in zip(tensor.shape, tensor.stride(), strict=True))
+    stride = extent // SAMPLED_VALUES + 1
+    values = tensor.detach().as_strided([extent // stride + 1], [stride]).cpu().tolist()
+    return hashlib.sha256(repr(values).encode()).hexdigest()[:16] if len(set(values)) > 1 else ""

@@ -1,28 +1,31 @@
 """Find the part of a script's model, such as `vae.encoder`, to which a module belongs.
 
 A module without a parent is a part, named as the script's variable. Scripts often do not call such a root, but its
-children, through `encode` or a pipeline. Each child is then a part; single layers and lists of blocks stay with the
-root. A deeper module is a part if the script calls one of its own methods, such as `stream_forward`.
+children, through `encode` or a pipeline. Each child is then a part; single layers and numbered blocks stay with the
+root. A deeper module is a part if the script calls one of its own methods.
 """
 
 import contextlib
 import functools
 import inspect
 import itertools
-import re
 import sys
+import threading
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from types import CodeType, FrameType, FunctionType, ModuleType
+from types import FrameType, ModuleType
 from typing import Any
 
 from torch import nn
 from torch.nn.modules.module import register_module_module_registration_hook
 from torch.utils.weak import WeakIdKeyDictionary
 
-COMPUTING_METHOD = re.compile(r"__call__$|(\w*_)?(forward|encode|decode)(_|$)")
-"""Matches the methods of a module whose whole time is the model's, also between the calls of its children."""
+from oasis.attention.capture.hooks import unwrap
+from oasis.scripts.part_names import is_metric
+
+_NOT_THE_SCRIPT = ("torch.", "oasis._", "_oasis_probe", "contextlib", "importlib")
+_STARTS_WORKERS = ("threading", "multiprocessing.process")
 _CONTAINERS = (nn.ModuleList, nn.ModuleDict, nn.Sequential)
 Lineage = Sequence[tuple[str, nn.Module]]
 """The modules from a root down to one of its descendants, each with its name in its parent."""
@@ -38,7 +41,8 @@ class Location:
         path: Its name within the part.
         model: The root or its child that holds the part, and whose attention is watched.
         model_name: The name of that module.
-        methods: The code of the computing methods of its ancestors.
+        classes: Its class, and those of its ancestors.
+        is_metric: Whether one of these is a known metric.
     """
 
     part: str
@@ -46,7 +50,13 @@ class Location:
     path: str
     model: "weakref.ref[nn.Module]"
     model_name: str
-    methods: frozenset[CodeType]
+    classes: tuple[str, ...] = ()
+    is_metric: bool = False
+
+    @property
+    def name(self) -> str:
+        """Its full name."""
+        return f"{self.part}.{self.path}" if self.path else self.part
 
 
 class PartFinder:
@@ -55,7 +65,10 @@ class PartFinder:
     def __init__(self) -> None:
         self._parents: Any = WeakIdKeyDictionary()
         self._locations: Any = WeakIdKeyDictionary()
+        self._originals: Any = WeakIdKeyDictionary()
         self._roots = weakref.WeakValueDictionary[str, nn.Module]()
+        self._classes: dict[str, str] = {}
+        self._naming = threading.RLock()
 
     def install(self) -> None:
         """Follow the modules that are built, copied or unpickled from now on."""
@@ -69,25 +82,41 @@ class PartFinder:
                 self._adopt(module, name, child)
 
         nn.Module.__setstate__ = restore_and_adopt  # type: ignore[method-assign]
+        replicate = nn.Module._replicate_for_data_parallel
+
+        def replicate_and_note(module: nn.Module) -> nn.Module:
+            replica = replicate(module)
+            self._originals[replica] = weakref.ref(module)
+            return replica
+
+        nn.Module._replicate_for_data_parallel = replicate_and_note  # type: ignore[method-assign]
+
+    def original(self, module: nn.Module) -> nn.Module:
+        """Return the module behind a wrapper of torch, such as DataParallel, or behind one of its replicas."""
+        original = self._originals[module]() if module in self._originals else None
+        return unwrap(module if original is None else original)
 
     def _adopt(self, parent: nn.Module, name: str, child: nn.Module | None) -> None:
-        if child is not None:
+        if isinstance(child, nn.Module):
             living = [other for other in self._parents.get(child, ()) if other() is not None]
             self._parents[child] = [*living, weakref.ref(parent)]
 
     def location_of(self, module: nn.Module) -> Location:
         """Return the location of a module that is being called."""
+        module = self.original(module)
         if (location := self._locations.get(module)) is None:
-            location = self._locations[module] = self._locate(self._lineage(module))
+            location = self._locations[module] = self._locate(self.lineage(module))
         return location
 
-    def _lineage(self, module: nn.Module) -> Lineage:
+    def lineage(self, module: nn.Module) -> Lineage:
+        """Return a module with its ancestors, without the wrappers of torch."""
         lineage: list[tuple[str, nn.Module]] = []
         while True:
             below = [module, *(other for _, other in lineage)]
             held = (pair for pair in self._holders(module) if all(pair[1] is not other for other in below))
             name, parent = next(held, ("", None))
-            lineage.insert(0, (name, module))
+            is_wrapper = lineage and unwrap(module) is lineage[0][1]
+            lineage.insert(0, (name, lineage.pop(0)[1] if is_wrapper else module))
             if parent is None:
                 return lineage
             module = parent
@@ -99,32 +128,36 @@ class PartFinder:
 
     def _locate(self, lineage: Lineage) -> Location:
         modules = [module for _, module in lineage]
-        names = [self._name_of_root(modules[0]), *(name for name, _ in lineage[1:])]
-        is_child_a_part = len(modules) > 1 and not _is_container(modules[0]) and _is_block(modules[1])
-        top = int(is_child_a_part)
-        running = {frame.f_code for frame in calling_frames()}
-        named = itertools.takewhile(lambda index: not _is_container(modules[index]), range(top, len(modules) - 1))
-        depth = max((index for index in named if running & _methods_of(modules[index])), default=top)
+        names = [self.name_of_root(modules[0]), *(name for name, _ in lineage[1:])]
+        named = list(itertools.takewhile(lambda index: not names[index].isdecimal(), range(1, len(modules))))
+        running = [id(module_of(frame)) for frame in script_frames()]
+        parts = (index for index in named if modules[index]._modules and (index == 1 or id(modules[index]) in running))
+        depth = max(parts, default=0)
+        top = int(len(modules) > 1 and not isinstance(modules[0], _CONTAINERS) and _is_block(modules[1]))
         return Location(
             part=".".join(names[: depth + 1]),
             type=type(modules[depth]).__name__,
             path=".".join(names[depth + 1 :]),
             model=weakref.ref(modules[top]),
             model_name=".".join(names[: top + 1]),
-            methods=frozenset().union(*(_methods_of(module) for module in modules[:-1])),
+            classes=tuple(type(module).__name__ for module in modules),
+            is_metric=any(is_metric(type(module).__module__, type(module).__name__) for module in modules),
         )
 
-    def _name_of_root(self, root: nn.Module) -> str:
-        """Return a name that no other living root has. A model that is loaded again gets the name of the last."""
-        if known := next((name for name, other in self._roots.items() if other is root), None):
-            return known
-        if next(root.parameters(), None) is None:  # such as a transform, of which a script may make any number
-            return type(root).__name__
-        stem = next(_variables_of(root), type(root).__name__)
-        numbered = (f"{stem}#{number}" if number > 1 else stem for number in itertools.count(1))
-        name = next(name for name in numbered if name not in self._roots)
-        self._roots[name] = root
-        return name
+    def name_of_root(self, root: nn.Module) -> str:
+        """Return a name that no other living root has. It may be that of a freed root of the same class."""
+        kind = type(root).__name__
+        with self._naming:
+            if known := next((name for name, other in self._roots.items() if other is root), None):
+                return known
+            if not (root._modules or root._parameters or root._buffers):  # a script may make any number of transforms
+                return kind
+            stem = next(_variables_of(root), kind)
+            numbered = (f"{stem}#{number}" if number > 1 else stem for number in itertools.count(1))
+            name = next(name for name in numbered if name not in self._roots and self._classes.get(name, kind) == kind)
+            self._roots[name] = root
+            self._classes[name] = kind
+            return name
 
 
 def calling_frames() -> Iterator[FrameType]:
@@ -135,35 +168,43 @@ def calling_frames() -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _is_container(module: nn.Module) -> bool:
-    return isinstance(module, _CONTAINERS)
+def script_frames() -> Iterator[FrameType]:
+    """Yield the frames of the script and its libraries, the innermost first, up to the start of a worker."""
+    for frame in calling_frames():
+        name = str(frame.f_globals.get("__name__"))
+        if name in _STARTS_WORKERS:
+            return
+        if not name.startswith(_NOT_THE_SCRIPT):
+            yield frame
+
+
+def module_of(frame: FrameType) -> nn.Module | None:
+    """Return the module whose method a frame runs, whatever that is called."""
+    owner = _locals_of(frame).get("self") if frame.f_code.co_varnames[:1] == ("self",) else None
+    return owner if isinstance(owner, nn.Module) else None
+
+
+def _locals_of(frame: FrameType) -> dict[str, Any]:
+    """Return a frame's variables. Before Python 3.13, the frame keeps a copy, which would defeat a later `del`."""
+    variables = frame.f_locals
+    copied = dict(variables)
+    is_copy = type(variables) is dict and frame.f_code.co_flags & inspect.CO_OPTIMIZED
+    if is_copy and not {"locals", "vars", "exec"} & set(frame.f_code.co_names):
+        variables.clear()
+    return copied
 
 
 def _is_block(module: nn.Module) -> bool:
-    return bool(module._modules) and not _is_container(module)
-
-
-def _methods_of(module: nn.Module) -> frozenset[CodeType]:
-    kind: type = type(module)
-    return _computing_methods(kind)
-
-
-@functools.cache
-def _computing_methods(kind: type) -> frozenset[CodeType]:
-    members = (item for base in kind.__mro__ if base is not nn.Module for item in vars(base).items())
-    functions = (value for name, value in members if isinstance(value, FunctionType) and COMPUTING_METHOD.match(name))
-    unwrapped = map(inspect.unwrap, functions)
-    return frozenset(function.__code__ for function in unwrapped if isinstance(function, FunctionType))
+    return bool(module._modules) and not isinstance(module, _CONTAINERS)
 
 
 def _variables_of(module: nn.Module) -> Iterator[str]:
     """Yield the names under which the running code holds a module: as a variable, or as an attribute of one."""
-    for frame in calling_frames():
-        if str(frame.f_globals.get("__name__")).startswith(("torch.", "oasis._")):
-            continue
-        variables = {**frame.f_globals, **frame.f_locals}
+    for frame in script_frames():
+        variables = {**frame.f_globals, **_locals_of(frame)}
         for names in (variables, *map(_attributes, variables.values())):
-            held = (name for name, value in names.items() if value is module)
+            modules = ((name, value) for name, value in names.items() if issubclass(type(value), nn.Module))
+            held = (name for name, value in modules if unwrap(value) is module)
             yield from (name for name in held if isinstance(name, str) and name not in ("self", "module"))
 
 

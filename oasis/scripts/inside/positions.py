@@ -1,52 +1,94 @@
 """Hand traced token positions from one run of a script to the next, as JSON, so that a timed run need not trace."""
 
+import contextlib
 import dataclasses
 import hashlib
-import json
-from collections.abc import Hashable, Iterator, Mapping, MutableMapping
-from pathlib import Path
+import itertools
+import os
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
-from torch import Tensor
+from torch import Tensor, nn
 
+from oasis.attention.capture.numbering import TIMES
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.locate import Location
-from oasis.attention.positions.records import Record
+from oasis.attention.positions.locator import Locator
 from oasis.attention.positions.tokens import Axes, Cache, Positions, Tokens
-from oasis.scripts.inside.reporting import Settings, report
+from oasis.errors import UserError
+from oasis.scripts.inside.reporting import Settings, read_input, report
 
 _CLASSES: dict[str, Any] = {kind.__name__: kind for kind in (Axes, Cache, Grid, Location, Positions, Tokens)}
 
 
-class StoredPositions(MutableMapping[Hashable, Record]):
-    """The records of a `Locator`. It begins with those of `settings["positions"]`, and reports new ones."""
+class RecordingLocator(Locator):
+    """Traces as usual, and reports the location of every attention call."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, model: nn.Module, settings: Settings) -> None:
+        super().__init__(model, TIMES)
         self._settings = settings
-        stored = json.loads(Path(settings["positions"]).read_text(encoding="utf-8"))
-        self._records: dict[Hashable, Record] = {digest: _decode(record) for digest, record in stored.items()}
+        self._reported: set[str] = set()
+        self._last = deque[tuple[Location, str]](maxlen=1024)
 
-    def __getitem__(self, key: Hashable) -> Record:
-        return self._records[_digest(key)]
+    def locate(self, path: str, query: Tensor, key: Tensor, value: Tensor) -> Location:
+        """Return and report the location of a module's next attention call."""
+        location = super().locate(path, query, key, value)
+        digest = next((digest for other, digest in self._last if other is location), None) or self._report(location)
+        report(self._settings, "located", process=os.getpid(), call=_name_of(path, query, key), location=digest)
+        return location
 
-    def __setitem__(self, key: Hashable, record: Record) -> None:
-        self._records[_digest(key)] = record
-        if self._settings["job"] == "count":
-            report(self._settings, "positions", key=_digest(key), record=_encode(record))
-
-    def __delitem__(self, key: Hashable) -> None:
-        del self._records[_digest(key)]
-
-    def __iter__(self) -> Iterator[Hashable]:
-        return iter(self._records)
-
-    def __len__(self) -> int:
-        return len(self._records)
+    def _report(self, location: Location) -> str:
+        with self.tracer.unobserved():
+            encoded = _encode(location)
+        digest = hashlib.sha256(repr(encoded).encode()).hexdigest()[:16]
+        self._last.append((location, digest))
+        if digest not in self._reported:
+            self._reported.add(digest)
+            report(self._settings, "location", key=digest, location=encoded)
+        return digest
 
 
-def _digest(key: Hashable) -> str:
-    return key if isinstance(key, str) else hashlib.sha256(repr(key).encode()).hexdigest()
+class ReplayingLocator(Locator):
+    """Never traces. Each call gets the locations that it had in the counting run, in their order, clip after clip."""
+
+    def __init__(self, model: nn.Module, settings: Settings) -> None:
+        super().__init__(model, TIMES)
+        stored = read_input(settings, "positions")
+        with torch.inference_mode(False):
+            locations = {key: _decode(encoded) for key, encoded in stored["locations"].items()}
+        self._recorded = {name: itertools.cycle(map(locations.get, keys)) for name, keys in stored["calls"].items()}
+        self._no_clip = torch.empty(0)
+
+    @property
+    def clip(self) -> Tensor:
+        """Nothing, because routing does not look at the input."""
+        return self._no_clip
+
+    @contextlib.contextmanager
+    def visit(self, path: str, module: nn.Module, arguments: Mapping[str, Any]) -> Iterator[list[Any]]:
+        """Run a pass."""
+        yield []
+
+    def before_module(self, module: nn.Module, inputs: Sequence[Tensor]) -> None:
+        """Do nothing."""
+
+    def after_module(self, module: nn.Module, inputs: Sequence[Tensor], output: Any) -> None:
+        """Do nothing."""
+
+    def locate(self, path: str, query: Tensor, key: Tensor, value: Tensor) -> Any:
+        """Return the location of a module's next attention call. Raises UserError if it was not recorded."""
+        if (name := _name_of(path, query, key)) not in self._recorded:
+            raise UserError(
+                f"the attention call {name} did not occur when the script was counted, so it cannot be timed with a "
+                "routing; seed the script, so that it does the same work in every run"
+            )
+        return next(self._recorded[name])
+
+
+def _name_of(path: str, query: Tensor, key: Tensor) -> str:
+    return f"{path} {tuple(query.shape)} {tuple(key.shape)}"
 
 
 def _encode(value: Any) -> Any:

@@ -5,6 +5,7 @@ import contextlib
 
 from oasis.scripts.inside.calls import Handler, OutermostCalls
 from oasis.scripts.inside.reporting import Settings
+from oasis.scripts.inside.spans import Meter
 
 _UNTIL_EXIT = contextlib.ExitStack()
 """Holds what stays in place for the life of the process."""
@@ -18,25 +19,36 @@ def start(settings: Settings) -> None:
 
         _UNTIL_EXIT.enter_context(without_cuda())
     calls = OutermostCalls(settings)
+    if settings["job"] in ("count", "time", "kinds"):
+        calls.meter = _meter_of_job(settings, calls)
+    else:
+        calls.handlers.append(_handler_of_job(settings))
     if settings["routing"]:
         from oasis.scripts.inside.routing import Router
 
-        calls.handlers.append(Router(settings))
-    calls.handlers.append(_handler_of_job(settings, calls))
-    calls.install()
+        calls.handlers.insert(0, Router(settings, calls.meter))
+    if settings["job"] == "count" or settings.get("has_loose_kernels"):
+        from oasis.attention.capture.fused.interception import intercepting_kernels
+
+        _UNTIL_EXIT.enter_context(intercepting_kernels())
+    calls.install(_UNTIL_EXIT)
 
 
-def _handler_of_job(settings: Settings, calls: OutermostCalls) -> Handler:
+def _meter_of_job(settings: Settings, calls: OutermostCalls) -> Meter:
     if settings["job"] == "time":
         from oasis.scripts.inside.timing import PartTimer
 
         return PartTimer(settings)
-    if settings["job"] == "count":
-        from oasis.scripts.inside.counting import LooseProducts, PartCounter
+    if settings["job"] == "kinds":
+        from oasis.scripts.inside.kinds import KindMeter
 
-        counter = PartCounter(settings)
-        _UNTIL_EXIT.enter_context(LooseProducts(counter, calls))
-        return counter
+        return KindMeter(settings, _UNTIL_EXIT)
+    from oasis.scripts.inside.counting import PartCounter
+
+    return PartCounter(settings, calls.parts)
+
+
+def _handler_of_job(settings: Settings) -> Handler:
     if settings["job"] == "summaries":
         from oasis.scripts.inside.summaries import SummaryMeter
 

@@ -1,87 +1,90 @@
-"""Time the parts of a script's model. Inner calls are untouched, and no torch mode is active."""
+"""Time the spans of a script. Which of them are its model is decided afterwards, from the counting run."""
 
-import atexit
-import os
+import contextlib
 import threading
-import time
-from collections import Counter
-from types import FrameType
+from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import nn
 
-from oasis.runs.timing import TOTAL, wall_clock
-from oasis.scripts.inside.calls import Call
-from oasis.scripts.inside.parts import Location, calling_frames
-from oasis.scripts.inside.reporting import Settings, report
-
-REPORT_SHARE = 0.05
-"""Calls are reported once they add this share to the time, which is the most that a killed worker loses."""
+from oasis.profiling.compiling import compilations
+from oasis.scripts.inside.reporting import CallLog, Settings, report
+from oasis.scripts.inside.spans import Call, Meter, Span
 
 
-class _FrameMark:
-    """Marks a running method. A reference to its frame would keep its tensors alive after it has returned."""
-
-    def __call__(self, *_: Any) -> None:
-        """Do nothing as a trace function."""
+class _ThreadState(threading.local):
+    untimed = 0.0
+    """The seconds of all untimed blocks so far."""
 
 
-class PartTimer:
-    """Adds up the time of calls, and that between two calls within one method such as `decode`."""
+class PartTimer(Meter):
+    """Logs the start and the end of every span, once all GPUs that the script uses have finished their work."""
+
+    is_active = True
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._reset()
-        atexit.register(self._report)
-        os.register_at_fork(after_in_child=self._reset)
+        self._log = CallLog(settings)
+        self._thread = _ThreadState()
+        self._gpus: list[int] = []
 
-    def _reset(self) -> None:
-        self._lock = threading.Lock()
-        self._seconds: Any = Counter[str]()
-        self._peaks: dict[str, int] = {}
-        self._first: float | None = None
-        self._last_end = 0.0
-        self._reported = 0.0
-        self._mark = _FrameMark()
+    def __call__(self, span: Span, call: Call) -> Any:
+        """Time one span. While a CUDA graph is captured, nothing runs, and waiting for the GPU is an error."""
+        if self._is_capturing() or (span.is_nested and span.kind == "graph"):
+            return call()
+        with self.untimed() if span.is_nested else contextlib.nullcontext():
+            return self._time(span, call)
 
-    def __call__(self, location: Location, module: nn.Module, call: Call) -> Any:
-        """Time one call."""
-        on_gpu = torch.cuda.is_initialized()
-        measures_memory = on_gpu and self._settings.get("memory")
-        if measures_memory:
-            torch.cuda.reset_peak_memory_stats()
-        self._first = self._first or time.time()
-        results = []
-        seconds = wall_clock("cuda" if on_gpu else "cpu")(lambda: results.append(call()))[TOTAL]
-        with self._lock:
-            end = time.perf_counter()
-            since_last = end - self._last_end  # calls of several threads may overlap
-            self._seconds[location.part] += since_last if self._continues_method(location) else min(seconds, since_last)
-            self._last_end = end
-            if measures_memory:
-                self._peaks[location.part] = max(self._peaks.get(location.part, 0), torch.cuda.max_memory_allocated())
-            if self._seconds.total() > REPORT_SHARE * self._reported:
-                self._report()
-        return results.pop()
+    def _time(self, span: Span, call: Call) -> Any:
+        compiled = compilations() + self.captures
+        untimed = self._thread.untimed
+        self._find_gpus()
+        start = self._now()
+        result = call()
+        end = self._now()
+        if self._find_gpus():
+            end = self._now()
+        entry = span.description() | {"searches": bool(self._gpus and torch.backends.cudnn.benchmark)}
+        has_compiled = compilations() + self.captures != compiled
+        self._log.add(entry, start, end, self._thread.untimed - untimed, self._peak(), has_compiled)
+        return result
 
-    def _continues_method(self, location: Location) -> bool:
-        """Return whether a method of an ancestor has been running since the last call."""
-        frames: list[FrameType] = []
-        if location.methods:
-            frames = [frame for frame in calling_frames() if frame.f_code in location.methods]
-        if any(frame.f_trace is self._mark for frame in frames):
-            return True
-        self._mark = _FrameMark()
-        for frame in frames:
-            if frame.f_trace is None or isinstance(frame.f_trace, _FrameMark):  # otherwise it is a debugger's
-                frame.f_trace = self._mark
-        return False
+    @contextlib.contextmanager
+    def untimed(self) -> Iterator[None]:
+        """Take a block out of the time of the running span."""
+        start = self._now()
+        try:
+            yield
+        finally:
+            self._thread.untimed += self._now() - start
 
-    def _report(self) -> None:
-        if self._seconds:
-            last = time.time() - (time.perf_counter() - self._last_end)
-            span = [self._first, last]
-            report(self._settings, "time", process=os.getpid(), span=span, seconds=self._seconds, peaks=self._peaks)
-            self._reported += self._seconds.total()
-            self._seconds.clear()
+    def _is_capturing(self) -> bool:
+        return self.graph is not None or (torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing())
+
+    def _usable_gpus(self) -> list[int]:
+        """Return the GPUs in use, but none in a forked worker, which must not touch those of its parent."""
+        return self._gpus if torch.cuda.is_initialized() and not self._is_capturing() else []
+
+    def _now(self) -> float:
+        for gpu in self._usable_gpus():
+            torch.cuda.synchronize(gpu)
+        return self._log.now()
+
+    def _find_gpus(self) -> bool:
+        """Return whether the script has begun to use another GPU. Waiting for an unused one would take its memory."""
+        if not torch.cuda.is_initialized():
+            return False
+        unused = (gpu for gpu in range(torch.cuda.device_count()) if gpu not in self._gpus)
+        new = list(filter(torch.cuda.max_memory_allocated, unused))
+        for gpu in new:
+            self._gpus.append(gpu)
+            report(self._settings, "gpu", name=torch.cuda.get_device_name(gpu))
+        return bool(new)
+
+    def _peak(self) -> int:
+        """Return the most memory on one GPU since the end of the last span, so that no moment is missed."""
+        gpus = self._usable_gpus() if self._settings.get("memory") else []
+        peak = max(map(torch.cuda.max_memory_allocated, gpus), default=0)
+        for gpu in gpus:
+            torch.cuda.reset_peak_memory_stats(gpu)
+        return peak

@@ -12,9 +12,10 @@ from torch.utils.weak import WeakIdKeyDictionary
 from oasis.attention.calls import AttentionCall, Observer
 from oasis.attention.capture.hooks import unwrap
 from oasis.attention.capture.watching import Watcher, watcher_of
-from oasis.scripts.inside.calls import Call
+from oasis.attention.positions.locator import Locator
 from oasis.scripts.inside.parts import Location
 from oasis.scripts.inside.reporting import Settings, report
+from oasis.scripts.inside.spans import Call
 
 _SIDE_PART = re.compile(r"vae|autoencoder|text_?encoder", re.IGNORECASE)
 """Parts that are not watched unless they are named. Tracing a VAE would take more memory than running it."""
@@ -61,7 +62,9 @@ class WatchingHandler(ABC):
             module = unwrap(model.get_submodule(path))
             for earlier in filter(None, map(watcher_of, module.modules())):
                 earlier.stop()
-            _PartWatcher(module, self.observer_for(_joined(name, path), module)).start()
+            watcher = _PartWatcher(module, self.observer_for(_joined(name, path), module))
+            watcher.locator = self.locator_for(module) or watcher.locator
+            watcher.start()
             yield path
 
     def choose(self, name: str, model: nn.Module) -> list[str]:
@@ -75,6 +78,10 @@ class WatchingHandler(ABC):
     @abstractmethod
     def observer_for(self, name: str, module: nn.Module) -> Observer:
         """Return the observer of a module that is about to be watched."""
+
+    def locator_for(self, module: nn.Module) -> Locator | None:
+        """Return what finds the token positions of a watched module, if not the usual tracing."""
+        return None
 
     def after_call(self, name: str, watcher: Watcher, *, is_whole: bool) -> None:  # noqa: B027
         """Act after a call of a watched part: of the whole, or of one of its submodules."""

@@ -1,0 +1,53 @@
+"""The figure and the trace that `oasis flops --time` writes, for every kind of model."""
+
+import argparse
+import re
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from oasis import files
+from oasis.errors import UserError, errors_as_warnings
+
+if TYPE_CHECKING:
+    from oasis.profiling.table import CostTable
+
+
+def short_name(title: str) -> str:
+    """Return the name of a model or a script as a part of a file name."""
+    return re.sub(r"[^\w-]+", "-", title.removesuffix(".py").removesuffix(".sh")).lower()[-100:]
+
+
+class CostFiles:
+    """Checks --plot and --trace before any work. Raises UserError if one of them cannot be written."""
+
+    def __init__(self, args: argparse.Namespace, title: str) -> None:
+        self.trace: Path | None = args.trace
+        self.plot: Path | None = None
+        if not args.time:
+            return
+        from oasis.profiling.table import is_trace_file
+        from oasis.report.charts import is_oasis_figure
+
+        self.plot = args.plot or Path("runs", f"flops-{short_name(title)}.png")
+        if self.plot.suffix.lower() != ".png":
+            raise UserError(f"--plot is {self.plot}; pass the name of a .png file")
+        files.check_file_or_folder(self.plot, folder=False)
+        files.check_overwrite([self.plot], may_replace=is_oasis_figure)
+        if self.trace:
+            files.check_overwrite([self.trace], may_replace=is_trace_file)
+
+    def write(self, costs: "CostTable", events: Iterable[Mapping[str, Any]]) -> None:
+        """Write the files of a table, if it has times."""
+        if not (self.plot and costs.total.seconds):
+            return
+        from oasis.profiling.figure import save_figure
+        from oasis.profiling.table import save_trace
+
+        with errors_as_warnings(self.plot.name):
+            save_figure(costs, self.plot)
+            print(f"wrote {self.plot}", file=sys.stderr)
+        if self.trace:
+            save_trace(events, self.trace)
+            print(f"wrote {self.trace}; open it at https://ui.perfetto.dev", file=sys.stderr)

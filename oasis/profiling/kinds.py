@@ -1,0 +1,57 @@
+"""Sort operators and GPU kernels into a few kinds, by their names."""
+
+import functools
+import re
+from collections.abc import Iterable
+
+CONVOLUTION = "convolution"
+PRODUCT = "matrix product"
+ATTENTION = "attention"
+NORMALISATION = "normalisation"
+ELEMENTWISE = "elementwise"
+"""All other arithmetic, including reductions, interpolation and warping."""
+COPIES = "copies"
+"""Operators that only allocate, move or convert data."""
+FUSED = "fused"
+"""The kernels that torch.compile generates."""
+OTHER = "other"
+"""Time in no operator: Python, other libraries, and a GPU that waits."""
+KINDS = (CONVOLUTION, PRODUCT, ATTENTION, NORMALISATION, ELEMENTWISE, COPIES, FUSED, OTHER)
+
+_DATA_MOVEMENT = frozenset(
+    """
+    _local_scalar_dense _reshape_alias _to_copy _unsafe_index _unsafe_view alias arange as_strided cat chunk clone
+    col2im concat constant_pad_nd contiguous copy detach embedding empty empty_like empty_strided expand eye fill
+    flatten flip full full_like gather im2col index index_put _index_put_impl index_select item lift_fresh linspace mT
+    narrow new_empty new_full new_ones new_zeros ones ones_like pad permute pixel_shuffle pixel_unshuffle
+    reflection_pad2d reflection_pad3d repeat repeat_interleave replication_pad2d replication_pad3d reshape resize roll
+    scalar_tensor select set slice split squeeze stack t to transpose type_as unbind unflatten unsqueeze view zero
+    zeros zeros_like
+    """.split()  # noqa: SIM905
+)
+_PATTERNS = {
+    FUSED: r"^(triton|cpp)_\w*fused|compiled",
+    ATTENTION: r"attention|attn|softmax|flash|fmha|attend_tiles",
+    CONVOLUTION: r"conv(?!er)",
+    PRODUCT: r"mm(_v2|_activation|_for_cpu)?$|mv$|dot$|gem[mv]|matmul|einsum|(?<![a-z])linear(?!1d)|rnn|lstm|gru",
+    NORMALISATION: r"norm(?!al)",
+    COPIES: r"^mem(cpy|set)",
+}
+_EXPENSIVE = re.compile(
+    r"::(?!\w*quant)|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$"
+    r"|(?<!prelu_)kernel"
+)
+
+
+@functools.lru_cache(maxsize=4096)
+def kind_of(name: str) -> str:
+    """Return the kind of an operator or a kernel."""
+    name = name.removeprefix("aten::").removesuffix("_")
+    if name in _DATA_MOVEMENT:
+        return COPIES
+    return next((kind for kind, pattern in _PATTERNS.items() if re.search(pattern, name.lower())), ELEMENTWISE)
+
+
+def expensive_operators(uncounted: Iterable[str]) -> list[str]:
+    """Return those of some uncounted operators that may be a large part of the work."""
+    return [name for name in uncounted if _EXPENSIVE.search(name)]

@@ -1,0 +1,271 @@
+"""The table of `oasis flops`, for every kind of model: costs by part, and time by kind of operator."""
+
+import json
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import oasis
+from oasis import files
+from oasis.files import cells, tables
+from oasis.profiling import kinds
+from oasis.profiling.attention import NOT_ROUTABLE
+
+if TYPE_CHECKING:
+    from oasis.profiling.flops import FlopCount
+
+ATTENTION = "attention"
+"""The type of the row that has the attention of the part before it."""
+CSV_START = ("module", "type", "parameters", "flops", "macs")
+_TRACE_START = '{"otherData": {"creator": "OASIS"}'
+
+
+class CostRow(NamedTuple):
+    """A part, or with a `depth` something within the part before it. What is unknown is None.
+
+    Attributes:
+        seconds: The time of all its calls, in the steady state if the table is warm.
+        peak_bytes: The most memory in tensors while it ran.
+        moved_bytes: What its operators read and wrote.
+        first_seconds: The time of its first calls alone.
+        kinds: Its seconds by kind of operator, from the profiler's run.
+    """
+
+    module: str
+    type: str = ""
+    parameters: int | None = None
+    flops: int | None = None
+    seconds: float | None = None
+    peak_bytes: int | None = None
+    depth: int = 0
+    calls: int | None = None
+    moved_bytes: int | None = None
+    first_seconds: float | None = None
+    kinds: Mapping[str, float] | None = None
+
+    @property
+    def macs(self) -> int | None:
+        """Its multiply-adds."""
+        return None if self.flops is None else self.flops // 2
+
+    def with_share_of(self, whole: "CostRow") -> "CostRow":
+        """Return this row with the share of a timed row's seconds that it had in the profiler's run."""
+        if not (self.kinds and whole.kinds and whole.seconds):
+            return self
+        return self._replace(seconds=whole.seconds * sum(self.kinds.values()) / sum(whole.kinds.values()))
+
+
+@dataclass(frozen=True, kw_only=True)
+class CostTable:
+    """What a model costs.
+
+    Attributes:
+        title: The model.
+        heading: What the figures cover.
+        rows: Every part, each followed by its attention and its modules.
+        total: The whole model.
+        frames: The frames that it processed, if known.
+        overheads: The seconds of what is not the model, by name.
+        attention: The FLOPs of attention, by `oasis.profiling.attention.AttentionKind`.
+        uncounted: The calls of each operator without a FLOP formula.
+        notes: What a reader of the figures should know.
+        is_warm: Whether the times are free of warm-up.
+        conclusion: Replaces the last line, which otherwise says what routing could gain.
+    """
+
+    title: str = ""
+    heading: str = ""
+    rows: Sequence[CostRow]
+    total: CostRow
+    frames: int | None = None
+    overheads: Mapping[str, float] = field(default_factory=dict)
+    attention: Mapping[str, int] = field(default_factory=dict)
+    uncounted: Mapping[str, int] = field(default_factory=dict)
+    notes: Sequence[str] = ()
+    is_warm: bool = True
+    conclusion: str = ""
+
+    @classmethod
+    def of_count(cls, count: "FlopCount", types: Mapping[str, str] | None = None, prefix: str = "") -> "CostTable":
+        """Return the table of a module. Its parts are its children, or those below a `prefix` such as "network."."""
+
+        def row_of(name: str, shown: str) -> CostRow:
+            return CostRow(
+                shown,
+                (types or {}).get(name, ""),
+                count.parameters_by_module.get(name, 0),
+                count.by_module[name],
+                peak_bytes=count.peak_by_module.get(name),
+                depth=shown.count("."),
+                calls=count.calls_by_module.get(name),
+                moved_bytes=count.bytes_by_module.get(name),
+            )
+
+        rows = []
+        for name in (name for name in count.by_module if name and name.startswith(prefix)):
+            row = row_of(name, name.removeprefix(prefix))
+            if row.flops or row.parameters or row.moved_bytes:
+                rows += with_attention(row, 0 if row.depth else count.attention_by_module.get(name, 0))
+        total = row_of("", "total")._replace(type="", calls=None)
+        return cls(
+            rows=rows, total=total, attention=count.attention_by_kind, uncounted=count.uncounted, notes=count.notes
+        )
+
+    def with_notes(self, *notes: str) -> "CostTable":
+        """Return the table with further notes."""
+        return replace(self, notes=(*self.notes, *notes))
+
+    def as_routed(self) -> "CostTable":
+        """Return the table of a model that is already routed, which ends with the attention that is left."""
+        share = sum(self.attention.values()) / (self.total.flops or 1)
+        return replace(self, conclusion=f"With this routing, attention has {share:.1%} of the FLOPs.")
+
+    def parts(self) -> list[CostRow]:
+        """Return the rows that do not overlap."""
+        return [row for row in self.rows if not row.depth]
+
+    def text(self, depth: int = 1) -> str:
+        """Return the table down to `depth` levels, then the time by kind, the notes and the conclusion."""
+        rows = [row for row in self.rows if row.depth < depth or row.type == ATTENTION]
+        blocks = [
+            [f"{self.title}: {self.heading}"] if self.title else [],
+            self._costs(rows),
+            self._kinds(rows),
+            [*self._notes(), self.conclusion or self.routing_bound()],
+        ]
+        return "\n\n".join("\n".join(lines) for lines in blocks if lines)
+
+    def __str__(self) -> str:
+        return self.text()
+
+    @property
+    def _unit(self) -> tuple[float, str]:
+        return (1e9, "G") if (self.total.flops or 0) >= 1e9 else (1e6, "M")
+
+    def _costs(self, rows: Sequence[CostRow]) -> list[str]:
+        unit, prefix = self._unit
+        total = self.total
+        columns: list[tuple[str, Callable[[CostRow], str]]] = [
+            ("part", _indented_name),
+            ("type", lambda row: "" if row.type == ATTENTION else row.type),
+            ("parameters", lambda row: _cell(row.parameters, ",.0f")),
+            (f"{prefix}FLOPs", lambda row: _cell(row.flops, ",.3f", unit)),
+            (f"{prefix}MACs", lambda row: _cell(row.macs, ",.3f", unit)),
+            ("share", lambda row: _cell(row.flops, ".1%", total.flops)),
+            ("calls", lambda row: _cell(row.calls, ",.0f")),
+            ("moved MiB", lambda row: _cell(row.moved_bytes, ",.1f", 2**20)),
+            ("peak MiB", lambda row: _cell(row.peak_bytes, ",.1f", 2**20)),
+            ("first calls", lambda row: _cell(row.first_seconds, ",.3f")),
+            ("seconds" if self.is_warm else "seconds*", lambda row: _cell(row.seconds, ",.3f")),
+            ("share", lambda row: "" if row.flops is None else _cell(row.seconds, ".1%", total.seconds)),
+        ]
+        rows = [*rows, total, *self._overheads()]
+        texts = [[name, *map(cell_of, rows)] for name, cell_of in columns]
+        return tables.align_columns(zip(*(column for column in texts if any(column[1:])), strict=True), right=True)
+
+    def _overheads(self) -> list[CostRow]:
+        return [CostRow(name, seconds=seconds) for name, seconds in self.overheads.items()]
+
+    def _kinds(self, rows: Sequence[CostRow]) -> list[str]:
+        if not self.total.kinds:
+            return []
+        shown = [kind for kind in kinds.KINDS if kind != kinds.FUSED or self.total.kinds.get(kind)]
+        lines = [["seconds by kind", *shown, "sum"]]
+        for row in (*rows, self.total._replace(module="whole model")):
+            if row.kinds:
+                seconds = [row.kinds.get(kind, 0.0) for kind in shown]
+                lines.append([_indented_name(row), *(f"{value:,.3f}" for value in (*seconds, sum(seconds)))])
+        return tables.align_columns(lines, right=True)
+
+    def _notes(self) -> Iterator[str]:
+        if self.frames:
+            unit, prefix = self._unit
+            flops = (self.total.flops or 0) / self.frames / unit
+            time = f", {1e3 * self.total.seconds / self.frames:,.2f} ms" if self.total.seconds else ""
+            mark = "*" if time and not self.is_warm else ""
+            yield (
+                f"Per frame: {flops:,.3f} {prefix}FLOPs = {flops / 2:,.3f} {prefix}MACs{time}{mark}. "
+                "Many papers report MACs under the name FLOPs."
+            )
+        yield "Counted: convolutions, matrix products and attention, at 2 FLOPs per multiply-add (MAC)."
+        yield f"Not counted: {', '.join(['biases', *self.uncounted])}."
+        if missing := ", ".join(kinds.expensive_operators(self.uncounted)):
+            yield f"Warning: the total lacks {missing}, which may be a large part of the work; see --formulas."
+        if self.total.kinds:
+            yield "Kinds and layers are timed in a run of their own, with torch.profiler; other is outside operators."
+        yield from self.notes
+
+    def routing_bound(self) -> str:
+        """Return a sentence on what routing could gain if it removed all attention that it can make cheaper."""
+        routable = self.attention.get("routable", 0)
+        others = " or ".join(reason for kind, reason in NOT_ROUTABLE.items() if self.attention.get(kind))
+        if not routable:
+            return f"Routing can gain nothing: {f'all attention {others}' if others else 'no attention was found'}."
+        sentence = f"Routing could save at most {_saving(routable / (self.total.flops or routable), 'FLOPs')}"
+        if self.total.kinds and (seconds := self.total.kinds.get(kinds.ATTENTION)):
+            share = seconds / sum(self.total.kinds.values()) * routable / sum(self.attention.values())
+            sentence += f", and about {_saving(share, 'time')}"
+        return f"{sentence}. The other attention {others}." if others else f"{sentence}."
+
+    def save(self, path: Path, metadata: Mapping[str, Any], of_total: Mapping[str, Any] | None = None) -> None:
+        """Write the total and then every row as CSV. `of_total` has further columns for the first row."""
+        records = [self._record(row) for row in (self.total, *self.rows, *self._overheads())]
+        records[0] |= of_total or {}
+        columns = list(dict.fromkeys([*CSV_START, *(of_total or {}), *records[0]]))
+        fingerprint = {"oasis": oasis.__version__, "model": self.title, "uncounted": self.uncounted}
+        fingerprint |= {"notes": self.notes, **metadata}
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write_text(path, cells.csv_of_rows(columns, [[*map(one.get, columns)] for one in records], fingerprint))
+
+    def _record(self, row: CostRow) -> dict[str, Any]:
+        names = (*CSV_START, "seconds", "peak_bytes", "calls", "moved_bytes", "first_seconds")
+        record = {name: getattr(row, name) for name in names}
+        record["is_warm"] = None if row.seconds is None or row.flops is None else self.is_warm
+        for name in ("flops", "seconds"):
+            record[f"{name}_per_frame"] = record[name] / self.frames if record[name] and self.frames else None
+        return record | {f"{kind.replace(' ', '_')}_seconds": (row.kinds or {}).get(kind) for kind in kinds.KINDS}
+
+
+def with_attention(part: CostRow, flops: int) -> list[CostRow]:
+    """Return the row of a part, and that of its attention if it has any."""
+    return [part, CostRow(f"{part.module}: attention", ATTENTION, flops=flops, depth=1)] if flops else [part]
+
+
+def depth_for(per_layer: bool) -> int:
+    """Return the depth of a table with or without --per-layer."""
+    return sys.maxsize if per_layer else 1
+
+
+def is_profile_file(path: Path) -> bool:
+    """Return whether `CostTable.save` wrote a file."""
+    with path.open(encoding="utf-8", errors="replace") as file:
+        header = file.readline(1000).strip()
+    return header.startswith(",".join(CSV_START)) and header.endswith(cells.FINGERPRINT)
+
+
+def save_trace(events: Iterable[Mapping[str, Any]], path: Path) -> None:
+    """Write `oasis.profiling.breakdown.trace_events` as a file for Perfetto."""
+    lines = ",\n".join(map(json.dumps, events))
+    path.parent.mkdir(parents=True, exist_ok=True)
+    files.write_text(path, f'{_TRACE_START}, "traceEvents": [\n{lines}\n]}}\n')
+
+
+def is_trace_file(path: Path) -> bool:
+    """Return whether `save_trace` wrote a file."""
+    with path.open(encoding="utf-8", errors="replace") as file:
+        return file.read(len(_TRACE_START)) == _TRACE_START
+
+
+def _indented_name(row: CostRow) -> str:
+    return f"  {row.module}" if row.depth else row.module
+
+
+def _cell(value: float | None, form: str, unit: float | None = 1) -> str:
+    return "" if value is None else format(value / (unit or 1), form)
+
+
+def _saving(share: float, of: str) -> str:
+    speed_up = f"{1 / (1 - share):.2f}x" if share < 1 else "unbounded"
+    return f"{share:.1%} of the {of} ({speed_up})"

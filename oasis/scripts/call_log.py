@@ -1,0 +1,10 @@
+"""The format in which a script's processes log their calls: one fixed-size row each, written at once."""
+
+import struct
+
+FIELDS = {"entry": "q", "start": "d", "end": "d", "untimed": "d", "peak": "q", "compiled": "?"}
+"""The entry that describes a call, its start and end in seconds since 1970, the seconds in it that are not the
+model's, its peak memory in bytes, and whether it compiled code or captured a graph."""
+ROW = struct.Struct("=" + "".join(FIELDS.values()))
+FILE = "calls-{}.bin"
+"""The file of a process, by its name."""

@@ -1,0 +1,181 @@
+"""The one rule that says what a script's model is.
+
+The model is every module and every matrix product that the script calls, with the torch functions that run between
+them or in the same method of a module, except for loading, warm-up calls and metrics.
+
+The rule is applied to the call sites of the counting run. The timed runs log the same sites, and so get the same model.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from oasis.errors import UserError
+from oasis.profiling.kinds import expensive_operators
+from oasis.scripts.jobs import Entry, Reports
+from oasis.scripts.part_names import LOOSE, PartChoice, matches
+
+EXCLUDED = "excluded"
+METRIC = "a metric"
+LOADING = "loading"
+UNUSED = "calls that do not lead to the frames"
+
+
+@dataclass
+class CallSite:
+    """All calls that a script made from one call stack.
+
+    Attributes:
+        entry: What the first of them reported.
+        order: The position of that call among the first calls of all sites.
+        part: The row of the table to which it belongs.
+        has_cost: Whether it has FLOPs, or an expensive operator without a formula.
+        reads: The sites whose results it read.
+        loaded_by: The sites that wrote to its weights.
+        exports: What it took out of PyTorch: "numbers", "features" or "frames".
+    """
+
+    entry: Entry
+    order: int
+    part: str
+    has_cost: bool = False
+    has_weights: bool = False
+    reads: set[str] = field(default_factory=set)
+    loaded_by: set[str] = field(default_factory=set)
+    exports: set[str] = field(default_factory=set)
+
+    @property
+    def is_module(self) -> bool:
+        """Whether it calls a module."""
+        return self.entry["span"] == "module"
+
+    @property
+    def name(self) -> str:
+        """The full name of its module, or that of the function that makes the call."""
+        return ".".join(filter(None, (self.entry["part"], self.entry["path"])))
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """All that the user may call it: its full name, its part and its classes."""
+        return (self.name, self.part, *self.entry["classes"])
+
+
+class ScriptModel:
+    """The sites of a counting run, divided into the model and the rest.
+
+    Attributes:
+        sites: All sites by their keys, in the order of their first calls.
+        members: The keys of those that are the model.
+        left_out: Why each other module or product is not.
+    """
+
+    def __init__(self, reports: Reports, choice: PartChoice) -> None:
+        """Apply the rule. Raises UserError if the user's `choice` names no part."""
+        self.sites = _sites_of(reports)
+        _check_names(self.sites, choice)
+        self._sources = {key: site.reads & self.sites.keys() for key, site in self.sites.items()}
+        self._readers = defaultdict[str, set[str]](set)
+        for key, sources in self._sources.items():
+            for source in sources:
+                self._readers[source].add(key)
+        excluded = {key for key, site in self.sites.items() if choice.excludes(*site.names)}
+        included = {key for key, site in self.sites.items() if choice.includes(*site.names)} - excluded
+        work = {key for key, site in self.sites.items() if site.is_module or site.has_cost}
+        reasons = dict.fromkeys(self._loading(), LOADING)
+        reasons |= {key: METRIC for key, site in self.sites.items() if site.entry["is_metric"]}
+        reasons |= dict(self._beside_the_frames(work - reasons.keys()))
+        reasons |= dict.fromkeys(excluded, EXCLUDED)
+        reasons = {key: reason for key, reason in reasons.items() if key not in included}
+        self.left_out = {key: reasons[key] for key in self.sites if key in work and key in reasons}
+        self.members = (self._with_functions(work - reasons.keys()) - reasons.keys()) | included
+
+    def _before(self, keys: Iterable[str]) -> set[str]:
+        """Return some sites, and all whose results lead to them."""
+        return _reachable(keys, self._sources)
+
+    def _after(self, keys: Iterable[str]) -> set[str]:
+        """Return some sites, and all to which their results lead."""
+        return _reachable(keys, self._readers)
+
+    def _loading(self) -> set[str]:
+        """Return the sites that construct a module, or that compute weights, as merging a LoRA does."""
+        writers = {key for site in self.sites.values() for key in site.loaded_by if key in self.sites}
+        inference = self._after(key for key, site in self.sites.items() if site.is_module)
+        constructing = {key for key, site in self.sites.items() if site.entry["is_loading"]}
+        return self._before(writers - inference) | constructing
+
+    def _beside_the_frames(self, work: set[str]) -> Iterator[tuple[str, str]]:
+        """Yield the metrics and warm-up calls of a script that outputs frames, each with its reason."""
+        if not work & self._exporting("frames"):
+            return
+        useful = work & self._exporting("frames", "features")
+        read = self._exporting("numbers")
+        last = max(self.sites[key].order for key in useful)
+        first_uses: dict[str, int] = {}
+        for site in (site for key, site in self.sites.items() if key in useful):
+            first_uses.setdefault(site.entry["callee"], site.order)
+        for key in work - useful:
+            site = self.sites[key]
+            first_use = first_uses.get(site.entry["callee"])
+            if first_use is None and site.order > last and key in read:
+                yield key, METRIC
+            elif first_use is not None and (site.order > last or (site.order < first_use and key not in read)):
+                yield key, UNUSED
+
+    def _exporting(self, *kinds: str) -> set[str]:
+        return self._before(key for key, site in self.sites.items() if site.exports.intersection(kinds))
+
+    def _with_functions(self, work: set[str]) -> set[str]:
+        """Add the functions that apply weights to the same tensors, that lie in between, or that share a method."""
+        work = work | {key for key in self._before(work) | self._after(work) if self.sites[key].has_weights}
+        work -= self.left_out.keys()
+        methods = {self.sites[key].entry["method"] for key in work} - {""}
+        in_methods = {key for key, site in self.sites.items() if site.entry["method"] in methods}
+        return (self._before(work) & self._after(work)) | in_methods
+
+    def leaving_torch(self) -> list[str]:
+        """Return the lines at which the model hands features to other code between its calls."""
+        costly = [site for key, site in self.sites.items() if key in self.members and site.has_cost]
+        last = max((site.order for site in costly), default=0)
+        downstream = self._after(self.members) - self._after(self.left_out)
+        sites = (site for key, site in self.sites.items() if key in downstream and not site.is_module)
+        exits = (site for site in sites if "features" in site.exports and site.order < last)
+        return list(dict.fromkeys(site.entry["callee"] for site in exits if "frames" not in site.exports))
+
+
+def _sites_of(reports: Reports) -> dict[str, CallSite]:
+    sites: dict[str, CallSite] = {}
+    for entry, _ in reports.calls_by_entry():
+        if entry["span"] in ("compiled", "graph"):  # the calls within them are sites of their own
+            continue
+        site = sites.setdefault(entry["site"], CallSite(entry, len(sites), entry["part"]))
+        site.has_cost |= bool(entry["flops"] or expensive_operators(entry["uncounted"]))
+        site.has_weights |= bool(entry["weights"])
+        site.reads.update(entry["reads"])
+        site.loaded_by.update(entry["loaded_by"])
+        site.exports.update(entry["exports"])
+    with_rows = {site.part for site in sites.values() if site.has_cost or site.entry["type"]}
+    for site in sites.values():
+        if site.part not in with_rows:
+            site.part = LOOSE
+    return sites
+
+
+def _check_names(sites: Mapping[str, CallSite], choice: PartChoice) -> None:
+    inner = [f"{site.name}.{name}" for site in sites.values() for name in site.entry["modules"]]
+    for option, names in choice._asdict().items():
+        for wanted in names:
+            is_site = any(matches(wanted, *site.names) for site in sites.values())
+            if not is_site and not (option == "include" and any(matches(wanted, name) for name in inner)):
+                parts = dict.fromkeys(site.part for site in sites.values() if site.is_module or site.has_cost)
+                raise UserError(f"--{option} {wanted}: the script called no such part; choose from {', '.join(parts)}")
+
+
+def _reachable(keys: Iterable[str], neighbours: Mapping[str, set[str]]) -> set[str]:
+    found = set(keys)
+    pending = list(found)
+    while pending:
+        new = neighbours[pending.pop()] - found
+        found |= new
+        pending += new
+    return found

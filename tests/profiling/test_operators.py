@@ -1,0 +1,166 @@
+"""The record of operators: formulas, quantised weights, bytes, memory, and the kinds of attention and of time."""
+
+import pytest
+import torch
+import torch.nn.functional as F
+from messages import assert_mentions
+from test_flop_counter import Call
+from torch import nn
+
+from oasis.errors import UserError
+from oasis.model import cost
+from oasis.model.configs import TINY
+from oasis.model.tiling import Tiling
+from oasis.profiling import breakdown, formulas
+from oasis.profiling.breakdown import Event
+from oasis.profiling.flops import count_flops
+from oasis.profiling.kinds import expensive_operators
+from oasis.profiling.presets import count_preset, preset_without_values
+from oasis.routing.shares import THIRDS, read_or_build_table
+
+aten = torch.ops.aten
+LEFT, RIGHT, PRODUCT = torch.empty(5, 7), torch.empty(7, 3), torch.empty(5, 3)
+IMAGE, KERNEL, STRIDED = torch.empty(1, 4, 8, 8), torch.empty(6, 4, 2, 2), torch.empty(1, 6, 4, 4)
+
+
+@pytest.mark.parametrize(
+    ("operator", "arguments", "result", "macs"),
+    [
+        (aten.addmm_.default, (PRODUCT, LEFT, RIGHT), PRODUCT, 105),
+        (aten.baddbmm_.default, (PRODUCT[None], LEFT[None], RIGHT[None]), PRODUCT[None], 105),
+        (aten.addbmm_.default, (PRODUCT, LEFT.expand(2, 5, 7), RIGHT.expand(2, 7, 3)), PRODUCT, 210),
+        (aten._scaled_mm_v2.default, (LEFT, RIGHT), PRODUCT, 105),
+        (aten._weight_int8pack_mm.default, (LEFT, RIGHT.T), PRODUCT, 105),
+        (aten.cudnn_convolution.default, (IMAGE, KERNEL, [0], [2], [1], 1, True, False, True), STRIDED, 96 * 16),
+        (aten.cudnn_convolution_transpose.default, (STRIDED, KERNEL), IMAGE, 96 * 16),
+    ],
+)
+def test_in_place_scaled_and_vendor_operators_have_formulas(operator, arguments, result, macs):
+    assert formulas.flops_of(operator, arguments, {}, result) == 2 * macs
+
+
+def test_a_registered_formula_counts_until_it_is_removed():
+    model, x = Call(lambda _, x: x.cumsum(0)), torch.ones(6)
+    try:
+        formulas.register_formula("aten::cumsum", lambda inputs, outputs: outputs[0].numel())
+        assert count_flops(model, x).total == 6
+        formulas.register_formula("cumsum", lambda inputs, outputs: None)
+        with pytest.raises(UserError, match="cumsum"):
+            count_flops(model, x)
+    finally:
+        formulas.register_formula("cumsum", None)
+    assert count_flops(model, x).uncounted == {"cumsum": 1}
+
+
+class Nibbles(nn.Linear):
+    """Two weights to a byte, as GGUF stores them."""
+
+    def __init__(self):
+        super().__init__(64, 32)
+        self.weight = nn.Parameter(torch.ones(32, 32, dtype=torch.uint8), requires_grad=False)
+
+    def forward(self, x):
+        return F.linear(x, torch.cat([self.weight & 15, self.weight >> 4], 1).float(), self.bias)
+
+
+class Int8Buffer(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("codes", torch.ones(32, 64, dtype=torch.int8))
+        self.register_buffer("scale", torch.ones(32, 1))
+        self.bias = nn.Parameter(torch.ones(32))
+
+    def forward(self, x):
+        return F.linear(x, self.codes * self.scale, self.bias)
+
+
+def of_bitsandbytes(name, **options):
+    import bitsandbytes
+
+    return getattr(bitsandbytes.nn, name)(64, 32, **options).to("cpu")
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        Nibbles,
+        Int8Buffer,
+        pytest.param(lambda: of_bitsandbytes("LinearNF4"), marks=pytest.mark.slow),
+        pytest.param(lambda: of_bitsandbytes("Linear8bitLt", has_fp16_weights=False), marks=pytest.mark.slow),
+    ],
+)
+def test_a_quantised_layer_counts_as_in_full_precision(build):
+    count = count_flops(nn.Sequential(build()).eval(), torch.rand(5, 64))
+    assert (count.parameters, count.macs, expensive_operators(count.uncounted)) == (32 * 65, 5 * 64 * 32, [])
+
+
+def test_calls_bytes_and_memory_match_a_count_by_hand():
+    layer = nn.Linear(8, 8, bias=False)
+    count = count_flops(Call(lambda self, x: self.layer(self.layer(x)).T, layer=layer), torch.rand(10, 8))
+    assert count.calls_by_module["layer"] == 2
+    assert count.bytes_by_module[""] == 2 * 4 * (80 + 64 + 80)
+    assert count.peak_by_module[""] == 4 * (64 + 3 * 80)
+
+
+@pytest.mark.parametrize(("read", "is_missing"), [(torch.tensor([16, 16]), False), (torch.rand(3, 16, 16), True)])
+def test_only_features_that_leave_torch_hint_at_a_kernel(read, is_missing):
+    assert bool(expensive_operators(count_flops(Call(lambda _, x: x.numpy()), read).uncounted)) == is_missing
+
+
+@pytest.mark.parametrize("device", ["cpu", "meta"])
+@pytest.mark.parametrize(
+    ("attend", "kind", "facts"),
+    [
+        (lambda x: F.scaled_dot_product_attention(x, x, x), "routable", "100.0%"),
+        (lambda x: F.scaled_dot_product_attention(x[0], x[0], x[0]), "routable", "100.0%"),
+        (lambda x: F.scaled_dot_product_attention(x[:, :, :2], x, x), "other keys", "nothing cache"),
+        (lambda x: (x @ x.mT).softmax(-1) @ x, "explicit", "nothing scores"),
+    ],
+)
+def test_the_last_line_counts_only_what_a_routing_makes_cheaper(attend, kind, facts, device):
+    count = count_flops(Call(lambda _, x: attend(x)), torch.ones(1, 2, 6, 4, device=device))
+    assert count.attention_by_kind == {kind: count.total}
+    assert_mentions(count.table().splitlines()[-1], facts)
+
+
+@pytest.mark.parametrize(("shares", "tiling"), [(None, Tiling.of(5, 32, 32)), (THIRDS, None)])
+def test_the_formulas_of_oasis_equal_the_record(shares, tiling):
+    table = shares and read_or_build_table(shares, TINY.name, TINY.dit.layers, TINY.dit.heads)
+    count = count_preset(preset_without_values(TINY, table, torch.float32), (5, 32, 48), tiling).count
+    formula = cost.sums_by_level(cost.operations(TINY, (5, 32, 48), table, tiling=tiling))
+    assert count.total == formula[cost.SumLevel("total")].executed
+    assert count.by_module["dit"] == formula[cost.SumLevel("dit")].executed
+
+
+SECOND = 10**9
+EVENTS = [
+    Event(name, start * SECOND, end * SECOND, number=number)
+    for number, (name, start, end) in enumerate(
+        [
+            ("module: net", 0, 20),
+            ("aten::conv2d", 1, 5),
+            ("aten::addmm", 2, 4),
+            ("norm: net.rms", 5, 8),
+            ("aten::pow", 5, 7),
+            ("aten::_native_multi_head_attention", 8, 14),
+            ("aten::linear", 8, 9),
+            ("aten::bmm", 9, 13),
+            ("aten::cat", 14, 15),
+            ("aten::upsample_bilinear2d", 15, 17),
+            ("module: left out", 17, 19),
+            ("aten::mm", 17, 19),
+        ]
+    )
+]
+
+
+def test_every_moment_of_a_profile_has_one_module_and_one_kind():
+    own = {"convolution": 4, "matrix product": 1, "attention": 5, "copies": 1, "elementwise": 2, "other": 2}
+    assert breakdown.split_time(EVENTS) == {"net": own, "net.rms": {"normalisation": 2, "other": 1}}
+
+
+def test_on_a_gpu_kernels_take_the_kind_of_their_operator_or_of_their_name():
+    launched = {"sm90_gemm": 2, "vectorized_kernel": 4, "flash_fwd": 0}
+    kernels = [Event(name, 0, 3 * SECOND, 0, number, True) for name, number in launched.items()]
+    own = {"convolution": 3, "attention": 3, "other": 11}
+    assert breakdown.split_time([*EVENTS, *kernels]) == {"net": own, "net.rms": {"normalisation": 3}}
