@@ -54,6 +54,7 @@ nav:
       - Attention heads: docs/attention-heads.md
       - Routing: docs/routing.md
       - FLOPs and speed: docs/flops-and-speed.md
+      - GPU estimates: docs/gpu-estimates.md
       - Scripts: docs/scripts.md
       - Costs of scripts: docs/script-costs.md
   - Benchmark:

@@ -67,7 +67,7 @@ class Step(NamedTuple):
 
     def path(self, out: Path) -> Path:
         """Return where the file is."""
-        return (HERE.parent if self.command[0] in ("train", "redundancy") else out) / self.file
+        return (HERE.parent if self.command[0] in ("train", "redundancy", "flops") else out) / self.file
 
     def arguments(self, out: Path) -> list[str]:
         """Return the whole command."""
@@ -80,8 +80,20 @@ class Step(NamedTuple):
             return [sys.executable, "-m", "oasis", name, str(path.parents[1]), "--device", "cuda", *options]
         if name == "redundancy":
             return [sys.executable, "-m", "oasis", name, "--out", str(path.parent), "--device", "cuda", *options]
+        if name == "flops":
+            outputs = ["--csv", str(path), "--plot", str(path.with_suffix(".png"))]
+            return [sys.executable, "-m", "oasis", name, "--device", "cuda", *outputs, *options, *this_gpu()]
         common = ["--device", "cuda", "--rounds", str(ROUNDS), "--csv", str(path)]
         return [sys.executable, str(HERE / "profilers" / f"profile_{name}.py"), *common, *options]
+
+
+def this_gpu() -> list[str]:
+    """Return the option that puts an estimate for this machine's GPU beside a measurement, if it has a data sheet."""
+    import torch
+
+    name = torch.cuda.get_device_name().lower().replace(" ", "") if torch.cuda.is_available() else ""
+    cards = (path.stem for path in (HERE.parent / "oasis" / "profiling" / "gpu" / "cards").glob("*.yaml"))
+    return next((["--gpu", card] for card in cards if card in name), [])
 
 
 def files_with_gpu_tests() -> list[str]:
@@ -107,6 +119,7 @@ STEPS = (
     Step("tests_cuda.xml", 420, ("pytest", "-q", "-m", "gpu", *files_with_gpu_tests())),
     Step("model_cuda.csv", 300, ("model", *FULL, *KERNELS)),
     Step("runs/redundancy-basicvsr-cuda/index.html", 600, ("redundancy", "--model", "basicvsr-reds4")),
+    Step("runs/forecast_cuda.csv", 180, ("flops", "--model", "wan-1.3b", "--dtype", "bfloat16", "--time")),
     Step("key_frames_cuda.csv", 120, ("key_frames", "--model", "realesr-general-x4v3", "--clip", CLIP)),
     Step("decoder_cuda.csv", 300, ("decoder", *DECODER, "--compile", "--graph")),
     Step("model_fast_cuda.csv", 120, ("model", "--model", "random-wan-1.3b-fast", "--clip", CLIP)),

@@ -10,6 +10,7 @@ Profile a model, look at its attention heads, route them to cheaper patterns, an
 
 For an unedited script, put `oasis flops --` or `oasis profile --` before its command. The other functions are:
 
+    forecast         estimate the time and memory of any module on a GPU, without one (`oasis flops --gpu`)
     analyze          prune and quantise any network, and get a faster one (`oasis redundancy`)
     evaluate         score outputs against their ground truth: paths, arrays or tensors (`oasis score`)
     verify           test whether a faster variant is still as good (`oasis verify`)
@@ -38,6 +39,7 @@ __all__ = [
     "analyze",
     "bench",
     "evaluate",
+    "forecast",
     "head_importance",
     "heads",
     "load_model",
@@ -52,6 +54,7 @@ _MODULES_OF_FUNCTIONS = {
     "analyze": "oasis.redundancy.api",
     "bench": "oasis.benchmark.api",
     "evaluate": "oasis.score.evaluation",
+    "forecast": "oasis.profiling.gpu.api",
     "head_importance": "oasis.heads.importance",
     "load_model": "oasis.networks.loader",
     "profile_model": "oasis.profiling.api",

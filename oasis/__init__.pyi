@@ -6,6 +6,7 @@ from oasis.heads.importance import head_importance as head_importance
 from oasis.networks.loader import load
 from oasis.networks.spec import ModelSpec as ModelSpec
 from oasis.profiling.api import profile_model as profile_model
+from oasis.profiling.gpu.api import forecast as forecast
 from oasis.redundancy.api import analyze as analyze
 from oasis.score.evaluation import evaluate as evaluate
 from oasis.upscale.api import upscale_video as upscale_video

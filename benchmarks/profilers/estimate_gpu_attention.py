@@ -1,8 +1,8 @@
 """Estimate the time of a routed attention layer on an A100 and an H100, without a GPU. Nothing is measured.
 
-The layer runs on tensors without values, and the launches, bytes and FLOPs of its operators are counted. Each operator
-takes the longest of its FLOPs, its memory traffic and its cached reads at assumed rates, and a layer takes at least
-8 µs per launch. The Triton kernels multiply at 65 % of the dense kernel's rate. Times may be wrong by 40 %.
+The layer runs on tensors without values, and its kernels get their times from the forecast of `oasis flops --gpu`. The
+Triton kernels are assumed to multiply at 65 % of the dense kernel's rate. No measurement has validated either part for
+such a layer.
 
 Arguments:
     --grid GRID...          token grids TxHxW (default: 9x45x80 and 6x30x50)
@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import pandas as pd
 import torch
-from gpu_counts import GPUS, Count, counting, seconds
+from attention_launches import GPUS, Count, counting, seconds
 from profile_attention import describe_patterns, patterns_of_layer
 from scripts import run_script
 
@@ -27,7 +27,8 @@ from oasis.attention.patterns import GLOBAL, Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli.options import parse_sizes
 from oasis.model.configs import WAN_1_3B
-from oasis.model.oasis import network_without_values
+from oasis.profiling.gpu.api import forecast
+from oasis.profiling.presets import preset_without_values
 from oasis.routing.shares import THIRDS
 
 GRIDS = ("9x45x80", "6x30x50")
@@ -105,12 +106,13 @@ def operator_table(counts: Sequence[Count]) -> pd.DataFrame:
 
 def model_ceilings() -> dict[str, float]:
     """Return how much faster the full-size model would upscale `CLIP` if its self-attention took no time."""
-    model = network_without_values(WAN_1_3B).to(torch.bfloat16)
-    with torch.no_grad(), counting() as counts:
-        model(torch.empty(1, 3, *CLIP, dtype=torch.bfloat16, device="meta"))
+    model = preset_without_values(WAN_1_3B, None, torch.bfloat16)
+    clip = torch.empty(1, 3, *CLIP, dtype=torch.bfloat16, device="meta")
     dit = WAN_1_3B.dit
     attention = Layer((GLOBAL,) * dit.heads, Grid(*parse_sizes("grid", GRIDS[0], 3)), dit.head_dim).operators()
-    return {gpu: 1 / (1 - dit.layers * seconds(attention, gpu) / seconds(counts, gpu)) for gpu in GPUS}
+    return {
+        gpu: 1 / (1 - dit.layers * seconds(attention, gpu) / forecast(model, clip, gpu=gpu).seconds) for gpu in GPUS
+    }
 
 
 def estimate(

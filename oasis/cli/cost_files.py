@@ -1,4 +1,4 @@
-"""The figure and the trace that `oasis flops --time` writes, for every kind of model."""
+"""The figure and the trace that `oasis flops` writes, for every kind of model."""
 
 import argparse
 import re
@@ -25,7 +25,7 @@ class CostFiles:
     def __init__(self, args: argparse.Namespace, title: str) -> None:
         self.trace: Path | None = args.trace
         self.plot: Path | None = None
-        if not args.time:
+        if not (args.time or args.gpu):
             return
         from oasis.profiling.table import is_trace_file
         from oasis.report.charts import is_oasis_figure
@@ -40,7 +40,7 @@ class CostFiles:
 
     def write(self, costs: "CostTable", events: Iterable[Mapping[str, Any]]) -> None:
         """Write the files of a table, if it has times."""
-        if not (self.plot and costs.total.seconds):
+        if not (self.plot and (costs.total.seconds or costs.total.estimated_seconds)):
             return
         from oasis.profiling.figure import save_figure
         from oasis.profiling.table import save_trace

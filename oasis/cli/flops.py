@@ -3,7 +3,7 @@
 import argparse
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from oasis import __version__, files
 from oasis.attention.patterns.grid import Grid
@@ -24,11 +24,12 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.model.configs import BACKENDS, MODELS, PRESETS, OasisConfig
 from oasis.model.tiling import Tiling
+from oasis.profiling.gpu.devices import load_gpu
 from oasis.routing import GLOBAL, RoutingTable, parse_pattern
 
 if TYPE_CHECKING:
     from oasis.profiling.api import ModelProfile
-    from oasis.profiling.clips import Size
+    from oasis.profiling.clips import ClipCount, CounterFactory, Size
 
 UNMEASURED_RULES = ("uniform", "random")
 """Routing rules that need no measured heads."""
@@ -51,7 +52,10 @@ def add(commands: Commands) -> None:
         --time              also measure the warm time by part and by kind of operator, and the peak memory
         --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 6), or
                             of timed runs of a script (default: 1; 6 give a confidence interval)
-        --plot PLACE        PNG file for the figure of --time (default: runs/flops-NAME.png)
+        --gpu NAME          also estimate the time and memory on a100, h100, rtx3090, rtx4090, rtx5090, rtxpro6000, or
+                            the GPU of a YAML file; not for scripts
+        --autocast float16|bfloat16  with --gpu, the model runs under torch.autocast
+        --plot PLACE        PNG file for the figure of --time or --gpu (default: runs/flops-NAME.png)
         --trace OUT.json    with --time, also write a trace with the names of the parts, for Perfetto
         --formulas FILE     Python file with FLOP formulas for your own operators: FORMULAS = {{"name": function}}
         --dtype DTYPE       float32, bfloat16 or float16 (default: the model's; bfloat16 for the bytes of OASIS models)
@@ -88,12 +92,15 @@ def _flops(args: argparse.Namespace) -> None:
 
     A script runs as it is, and is counted by part: oasis flops --time -- python infer.py input output
     """
-    if not args.time and (option := next((name for name in ("rounds", "plot", "trace") if getattr(args, name)), None)):
+    of_timing = ("rounds", "trace") if args.gpu else ("rounds", "plot", "trace")
+    if not args.time and (option := next((name for name in of_timing if getattr(args, name)), None)):
         raise UserError(f"--{option} {getattr(args, option)} needs --time")
     if scripts.is_requested(args):
         scripts.count_script(args)
         return
     size = parse_sizes("--size", args.size, 3)
+    if args.gpu:
+        load_gpu(args.gpu)  # an unknown one fails before any work
     if args.formulas:
         from oasis.profiling.formulas import load_formulas
 
@@ -123,11 +130,18 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
     print_assumed(loaded.assumed)
     outputs = CostFiles(args, loaded.name)
-    profile = profile_loaded(loaded, size, time=args.time, rounds=args.rounds)
+    profile = profile_loaded(loaded, size, **_options(args))
     _write(outputs, profile)
     print(profile.table(per_layer=args.per_layer))
     if args.csv:
         print(profile.save(args.csv))
+
+
+def _options(args: argparse.Namespace) -> dict[str, Any]:
+    import torch
+
+    autocast = args.autocast and getattr(torch, args.autocast)
+    return {"time": args.time, "rounds": args.rounds, "gpu": args.gpu, "autocast": autocast}
 
 
 def _write(outputs: CostFiles, profile: "ModelProfile") -> None:
@@ -162,6 +176,9 @@ def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") 
         rows = cost.cost_rows(operations, subject=subject, case=args.size, itemsize=itemsize)
         settings = {"backend": args.backend, "dtype": args.dtype, "kernel_tile": args.kernel_tile, "tile": args.tile}
         settings |= {"latency": asdict(latency)} if latency else {}
+        if estimate := profile.forecast:
+            figures = {"seconds": estimate.seconds, "peak_bytes": estimate.peak_bytes}
+            settings["estimate"] = {"gpu": estimate.gpu.title, **figures}
         tables.write_rows(args.csv, tables.Cost, rows, {"oasis": __version__, "routing": name, **settings})
         print(args.csv)
 
@@ -183,14 +200,18 @@ def _record_oasis(
 
     from oasis.model.loading import load_model
     from oasis.networks.loader import LoadedModel
-    from oasis.profiling.api import profile_counted
+    from oasis.profiling.api import profile_loaded
     from oasis.profiling.presets import count_preset, preset_without_values
 
     dtype = getattr(torch, args.dtype or ("float32" if args.time else "bfloat16"))
-    model = preset_without_values(config, table, dtype)
-    counted = count_preset(model, size, tiling)
-    if table and args.backend != "folded":
-        counted = replace(counted, notes=("The FLOPs and bytes of this table are those of the backend 'folded'.",))
+    model = without_values = preset_without_values(config, table, dtype)
+    notes = []
+    if table and (args.gpu or args.backend != "folded"):
+        notes.append("FLOPs, bytes and estimates in this table are those of the backend 'folded' on torch's kernels.")
+
+    def count(size: "Size", *factory: "CounterFactory") -> "ClipCount":
+        return replace(count_preset(without_values, size, tiling, *factory), notes=tuple(notes))
+
     if args.time:
         device = choose_device(args.device)
         has_no_weights = args.model in PRESETS and args.model not in MODELS
@@ -200,7 +221,7 @@ def _record_oasis(
         model.dit.backend = args.backend
         model.to(device, dtype)
     loaded = LoadedModel(model=model, name=config.name, weights_sha256="")
-    profile = profile_counted(loaded, size, counted, time=args.time, rounds=args.rounds)
+    profile = profile_loaded(loaded, size, count=count, **_options(args))
     return replace(profile, costs=profile.costs.as_routed()) if table and profile.costs else profile
 
 

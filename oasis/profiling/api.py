@@ -1,6 +1,8 @@
 """`oasis.profile_model`: the parameters, FLOPs, latency and memory of any model."""
 
-from collections.abc import Iterator, Sequence
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from numbers import Integral
 from pathlib import Path
@@ -14,11 +16,15 @@ from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.profiling import breakdown
-from oasis.profiling.clips import ClipCount, Size, count_clip, format_size
+from oasis.profiling.clips import ClipCount, Size, count_clip, count_from_shapes, format_size
 from oasis.profiling.flops import FlopCount
+from oasis.profiling.gpu.api import Forecast
+from oasis.profiling.gpu.clips import forecast_clip
+from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.kinds import expensive_operators
 from oasis.profiling.latency import Latency, measure_latency, profile_call
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
+from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import reporting_errors
 from oasis.score.devices import choose_device
 
@@ -53,6 +59,7 @@ class ModelProfile:
         latency: The measured speed and memory; None unless `time=True`.
         costs: The whole table, with calls, bytes, memory and times by module and by kind of operator.
         trace: The events of torch.profiler in one call; empty unless `time=True`.
+        forecast: The estimated time and memory on a GPU; None without `gpu=`.
     """
 
     name: str
@@ -70,6 +77,7 @@ class ModelProfile:
     reads_values: bool = False
     costs: CostTable | None = None
     trace: Sequence[breakdown.Event] = ()
+    forecast: Forecast | None = None
 
     @property
     def macs(self) -> int:
@@ -131,6 +139,8 @@ def profile_model(
     time: bool = False,
     rounds: int | None = None,
     device: str | torch.device | None = None,
+    gpu: str | Path | None = None,
+    autocast: torch.dtype | None = None,
     **options: Any,
 ) -> ModelProfile:
     """Count a model's parameters and FLOPs by module and, on request, measure its speed and memory.
@@ -143,6 +153,8 @@ def profile_model(
         time: Also measure latency, throughput, time to first frame and peak memory.
         rounds: Number of timed calls. By default, calls repeat until the median is stable or 10 seconds have passed.
         device: Where the model runs; CUDA by default if it is available.
+        gpu: Also estimate the time and memory on this GPU, as `oasis.forecast` does.
+        autocast: The precision of `torch.autocast` for that estimate.
         **options: Passed to the loader: `weights`, `dtype`, and the calling convention, such as `layout="btchw"`.
 
     Returns:
@@ -163,20 +175,41 @@ def profile_model(
     if rounds is not None and not (time and isinstance(rounds, Integral) and rounds > 0):
         raise UserError(f"rounds is {rounds!r}; it must be an integer of at least 1, and needs time=True")
     loaded = loader.load(model, device=device or choose_device(None), **options)
-    return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds)
+    return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds, gpu=gpu, autocast=autocast)
 
 
 def profile_loaded(
-    loaded: loader.LoadedModel, size: Size, *, time: bool = False, rounds: int | None = None
+    loaded: loader.LoadedModel,
+    size: Size,
+    *,
+    time: bool = False,
+    rounds: int | None = None,
+    gpu: str | Path | None = None,
+    autocast: torch.dtype | None = None,
+    count: Callable[..., ClipCount] | None = None,
 ) -> ModelProfile:
-    """Return the profile of a model that is already loaded; the arguments are those of `profile_model`."""
+    """Return the profile of a model that is already loaded; the arguments are those of `profile_model`.
+
+    `count` counts it in another way. It gets the size, and for a GPU also a factory of counters.
+    """
+    if autocast and (time or gpu is None):
+        raise UserError(f"autocast to {autocast} applies only to an estimate; name a GPU, and do not ask for the time")
     with reporting_errors(f"{loaded.name} cannot be profiled at {format_size(size)}"):
-        counted = count_clip(loaded.model, size)
-        return profile_counted(loaded, size, counted, time=time, rounds=rounds)
+        if gpu is None:
+            return _profile(loaded, size, count(size) if count else count_clip(loaded.model, size), None, time, rounds)
+        with exact_float32() if time else contextlib.nullcontext():  # as in the measurement beside it
+            count = count or functools.partial(count_from_shapes, loaded.model)
+            counted, forecast = forecast_clip(loaded.name, count, size, load_gpu(gpu), autocast)
+        return _profile(loaded, size, counted, forecast, time, rounds)
 
 
-def profile_counted(
-    loaded: loader.LoadedModel, size: Size, counted: ClipCount, *, time: bool = False, rounds: int | None = None
+def _profile(
+    loaded: loader.LoadedModel,
+    size: Size,
+    counted: ClipCount,
+    forecast: Forecast | None,
+    time: bool,
+    rounds: int | None,
 ) -> ModelProfile:
     """Return the profile of a model that is already counted."""
     model: Any = loaded.model
@@ -184,6 +217,7 @@ def profile_counted(
     prefix = _prefix_of_network(model)
     types = {name: type(module).__name__ for name, module in model.named_modules(remove_duplicate=False)}
     costs = replace(CostTable.of_count(count, types, prefix), title=loaded.name)
+    costs = forecast.added_to(costs, prefix) if forecast else costs
     modules = (row for row in costs.rows if row.type != ATTENTION and (row.flops or row.parameters))
     profile = ModelProfile(
         name=loaded.name,
@@ -199,6 +233,7 @@ def profile_counted(
         notes=(*counted.notes, *_notes(count, size, model.padded(size))),
         assumed=loaded.assumed,
         costs=costs,
+        forecast=forecast,
     )
     if not time:
         return profile

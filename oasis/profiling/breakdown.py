@@ -91,16 +91,25 @@ class ModuleProfiler:
         if torch._C._autograd._profiler_enabled() or not self._one_at_a_time.acquire(blocking=False):
             return call(), []
         compiled = compilations()
+        gpus = gpus_in_use()
+        for gpu in gpus:
+            torch.cuda.synchronize(gpu)
         try:
             self._labels.update(_labels_of(root, name) if root is not None else {})
             with profiling() as profile, _range(self._labels.pop(id(root), MODULE + name)):
                 result = call()
-                if torch.cuda.is_initialized():
-                    torch.cuda.synchronize()
+                for gpu in gpus:
+                    torch.cuda.synchronize(gpu)
         finally:
             self._labels.clear()
             self._one_at_a_time.release()
         return result, list(_events_of(profile)) if compiled == compilations() else []
+
+
+def gpus_in_use() -> list[int]:
+    """Return the GPUs on which this process has had tensors. Waiting for any other would take some of its memory."""
+    gpus = range(torch.cuda.device_count() if torch.cuda.is_initialized() else 0)
+    return list(filter(torch.cuda.max_memory_allocated, gpus))
 
 
 def profile_module(call: Callable[[], Any], root: nn.Module) -> list[Event]:
@@ -124,11 +133,7 @@ def profiling(**options: Any) -> Iterator[Any]:
 
 def _labels_of(root: nn.Module, prefix: str) -> dict[int, str]:
     modules = root.named_modules(prefix=prefix)
-    return {id(module): (NORM if _is_norm(module) else MODULE) + name for name, module in modules}
-
-
-def _is_norm(module: nn.Module) -> bool:
-    return kinds.kind_of(type(module).__name__) == kinds.NORMALISATION
+    return {id(module): (NORM if kinds.is_norm(type(module)) else MODULE) + name for name, module in modules}
 
 
 def _events_of(profile: Any) -> Iterator[Event]:
@@ -164,9 +169,7 @@ class _Scope(NamedTuple):
         kind = kinds.kind_of(event.name)
         if kind == kinds.ELEMENTWISE and "::" not in event.name:  # a range that is no operator
             kind = self.kind
-        if self.is_in_norm and kind in (kinds.ELEMENTWISE, kinds.COPIES):
-            kind = kinds.NORMALISATION
-        return self._replace(event=event, kind=kind)
+        return self._replace(event=event, kind=kinds.within_norm(kind) if self.is_in_norm else kind)
 
 
 def split_time(events: Sequence[Event]) -> Split:

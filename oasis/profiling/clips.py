@@ -3,7 +3,7 @@
 import functools
 import itertools
 import warnings
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
@@ -23,10 +23,7 @@ OPERATOR_BUDGET = 20_000
 """Operator calls that take a few seconds to trace. Longer clips are extrapolated if their cost is linear in frames."""
 TRIAL: Size = (2, 64, 64)
 """The size of real passes, for models that cannot run on shapes alone."""
-_SUMMED = (
-    *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module", "peak_by_module"),
-    *("attention_by_module", "attention_by_kind"),
-)
+CounterFactory: TypeAlias = Callable[[Any, Answers, dict[Hashable, Any]], ShapeCounter]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,21 +66,30 @@ def count_clip(model: Any, size: Size) -> ClipCount:
     Returns:
         The count, and notes on what was extrapolated.
     """
-    answers: Answers = {}
+    try:
+        return count_from_shapes(model, size)
+    except UserError:
+        raise
+    except Exception as error:  # NumPy code, custom kernels and data-dependent shapes each fail in their own way
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            return replace(_count_values(model, size, one_line(error, 120)), reads_values=True)
+
+
+def _counter_of_copy(model: Any, answers: Answers, results: dict[Hashable, Any]) -> ShapeCounter:
+    return ShapeCounter(copy_sharing_weights(model), answers, results)
+
+
+def count_from_shapes(model: Any, size: Size, new_counter: CounterFactory = _counter_of_copy) -> ClipCount:
+    """Do what `count_clip` does, but raise the model's error if it cannot run on shapes alone."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the model's own warnings are about inputs that the user never gave
         try:
-            try:
-                return _count_shapes(model, size, answers)
-            except NeedsValues:
-                trial = TrialCounter(copy_sharing_weights(model))
-                trial.run(random_clip(model, _at_most(size, TRIAL)))
-                answers = trial.answers
-            counted = _count_shapes(model, size, answers)
-        except UserError:
-            raise
-        except Exception as error:  # NumPy code, custom kernels and data-dependent shapes each fail in their own way
-            return replace(_count_values(model, size, one_line(error, 120)), reads_values=True)
+            return _count_shapes(_Tracer(model, size, {}, new_counter))
+        except NeedsValues:
+            trial = TrialCounter(copy_sharing_weights(model))
+            trial.run(random_clip(model, _at_most(size, TRIAL)))
+        counted = _count_shapes(_Tracer(model, size, trial.answers, new_counter))
     note = "The model reads tensor values; its branches were followed as on a small random clip."
     return replace(counted, notes=(*counted.notes, note), reads_values=True)
 
@@ -93,8 +99,8 @@ def count_pass(model: Any, clip: Tensor) -> FlopCount:
     return TrialCounter(copy_sharing_weights(model)).run(clip.to(model.device, model.dtype))
 
 
-def _count_shapes(model: Any, size: Size, answers: Answers) -> ClipCount:
-    tracer = _Tracer(model, size, answers)
+def _count_shapes(tracer: "_Tracer") -> ClipCount:
+    model, size = tracer.model, tracer.size
     if capabilities_of(model).gives_single_frames:
         count, note = repeated([(size[0], tracer.count(1))]), ""
     else:
@@ -105,13 +111,14 @@ def _count_shapes(model: Any, size: Size, answers: Answers) -> ClipCount:
 class _Tracer:
     """Counts a model on meta tensors of one frame size and of any length."""
 
-    def __init__(self, model: Any, size: Size, answers: Answers) -> None:
+    def __init__(self, model: Any, size: Size, answers: Answers, new_counter: CounterFactory) -> None:
+        self._new_counter = new_counter
         self.model, self.size, self.answers = model, size, answers
         self.operations = self.largest_bytes = 0
         self._results: dict[Hashable, Any] = {}
 
     def count(self, frames: int) -> FlopCount:
-        counter = ShapeCounter(copy_sharing_weights(self.model), self.answers, self._results)
+        counter = self._new_counter(self.model, self.answers, self._results)
         count = counter.run(torch.empty(1, 3, frames, *self.size[1:], device="meta", dtype=self.model.dtype))
         self.operations, self.largest_bytes = counter.operations, counter.largest_bytes
         return count
@@ -127,7 +134,11 @@ class _Tracer:
         long = self._padded(2 * middle - short)
         if frames <= max(affordable, middle + long):
             return None
-        second, third = self.count(middle), self.count(long)
+        operations = self.operations
+        second = self.count(middle)
+        if self.operations == operations:  # the whole clip takes no longer to trace
+            return None
+        third = self.count(long)
         if not (third.total - second.total) * (middle - short) == (second.total - first.total) * (long - middle) > 0:
             return None
         steps = (frames - middle) / (long - middle)
@@ -186,8 +197,9 @@ def _at_most(size: Size, limit: Size) -> Size:
 
 def repeated(calls: Sequence[tuple[int, FlopCount]]) -> FlopCount:
     """Return the count of calls that run one after the other, each some number of times."""
-    peaks = max((count.peak_by_module for _, count in calls), key=lambda peaks: peaks.get("", 0))
-    return replace(_weighted_sum(*calls), peak_by_module=peaks)
+    calls = sorted(calls, key=lambda call: call[1].peak_by_module.get("", 0))
+    largest = calls[-1][1]
+    return replace(_weighted_sum(*calls), **{field: getattr(largest, field) for field in largest.PEAKS})
 
 
 def _weighted_sum(*terms: tuple[float, FlopCount]) -> FlopCount:
@@ -198,6 +210,6 @@ def _weighted_sum(*terms: tuple[float, FlopCount]) -> FlopCount:
             name: max(0, round(sum(weight * getattr(count, field).get(name, 0) for weight, count in terms)))
             for name in getattr(last, field)
         }
-        for field in _SUMMED
+        for field in (*last.SUMMED, *last.PEAKS)
     }
     return replace(last, total=sums["by_module"][""], **sums)

@@ -1,6 +1,7 @@
 """Draw where the cost of a model is: the shares of its parts, and each part's time by kind of operator."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -30,25 +31,46 @@ def save_figure(table: CostTable, path: Path) -> None:
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_costs(table: CostTable) -> Figure:
+    """Draw the measured costs of a table, and below them the estimated ones, as far as it has them."""
+    blocks = [(table, "time", "seconds")] if table.total.seconds else []
+    if table.total.estimated_seconds:
+        estimate = replace(table, rows=list(map(_as_if_timed, table.rows)), total=_as_if_timed(table.total))
+        blocks.append((estimate, "estimated time", f"estimated seconds on the {table.gpu},"))
+    rows = [height for block in blocks for height in _heights(block[0])]
+    figure = Figure(figsize=(charts.WIDTH, 0.4 + 0.6 * len(rows) + 0.45 * sum(rows)), layout="constrained")
+    panels = iter(figure.subplots(len(rows), height_ratios=rows, squeeze=False)[:, 0])
+    for block in blocks:
+        _draw_block(panels, *block)
+    figure.axes[0].set_title(f"Where the cost of {table.title} is", parse_math=False)
+    return figure
+
+
+def _as_if_timed(row: CostRow) -> CostRow:
+    return row._replace(seconds=row.estimated_seconds, kinds=row.estimated_kinds)
+
+
+def _heights(table: CostTable) -> list[float]:
+    parts = _largest(table)
+    with_kinds = sum(bool(part.kinds) for part in parts)
+    return [max(2, len(parts) / 2), *([max(3, with_kinds)] if with_kinds else [])]
+
+
+def _draw_block(panels: Iterator[Axes], table: CostTable, time: str, unit: str) -> None:
     """Draw the parts' shares of FLOPs and time, and below them their time by kind, if that is known."""
     parts = _largest(table)
-    by_kind = {part.module: part.kinds for part in parts if part.kinds}
-    heights = [max(2, len(parts) / 2), max(3, len(by_kind))] if by_kind else [max(2, len(parts) / 2)]
-    figure = Figure(figsize=(charts.WIDTH, 0.4 + 0.6 * len(heights) + 0.45 * sum(heights)), layout="constrained")
-    panels = figure.subplots(len(heights), height_ratios=heights, squeeze=False)[:, 0]
-    warmth = "" if table.is_warm else "\nwith warm-up"
+    label = f"{time}, {table.total.seconds:.3g} s" + ("" if table.is_warm else "\nwith warm-up")
     shares = {
         "FLOPs": _in_percent({part.module: part.flops or 0 for part in parts}),
-        f"time, {table.total.seconds:.3g} s{warmth}": _in_percent({part.module: part.seconds or 0 for part in parts}),
+        label: _in_percent({part.module: part.seconds or 0 for part in parts}),
     }
     colors = dict(zip((part.module for part in parts), charts.palette(len(parts)), strict=True))
-    draw_stacked(panels[0], shares, colors | {OTHERS: _GREY}, "{:.0f}%")
-    panels[0].set(xlim=(0, 100), xlabel="share (%)")
-    panels[0].set_title(f"Where the cost of {table.title} is", parse_math=False)
-    if by_kind:
-        draw_stacked(panels[1], by_kind, KIND_COLORS, "{:.2g}")
-        panels[1].set_xlabel("seconds by kind of operator")
-    return figure
+    axes = next(panels)
+    draw_stacked(axes, shares, colors | {OTHERS: _GREY}, "{:.0f}%")
+    axes.set(xlim=(0, 100), xlabel="share (%)")
+    if by_kind := {part.module: part.kinds for part in parts if part.kinds}:
+        axes = next(panels)
+        draw_stacked(axes, by_kind, KIND_COLORS, "{:.2g}")
+        axes.set_xlabel(f"{unit} by kind of operator", parse_math=False)
 
 
 def draw_stacked(axes: Axes, bars: Bars, colors: Mapping[str, Any], form: str) -> None:

@@ -14,7 +14,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, ClassVar
 
 import torch
 from torch import Tensor, nn
@@ -51,6 +51,13 @@ class FlopCount:
         attention_by_module: The FLOPs of attention without its projections, children included.
         attention_by_kind: The same by `oasis.profiling.attention.AttentionKind`.
     """
+
+    SUMMED: ClassVar[tuple[str, ...]] = (
+        *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module"),
+        *("attention_by_module", "attention_by_kind"),
+    )
+    PEAKS: ClassVar[tuple[str, ...]] = ("peak_by_module",)
+    """The fields that add up over several passes, and those that do not."""
 
     total: int
     by_module: dict[str, int]

@@ -16,7 +16,9 @@ FUSED = "fused"
 """The kernels that torch.compile generates."""
 OTHER = "other"
 """Time in no operator: Python, other libraries, and a GPU that waits."""
-KINDS = (CONVOLUTION, PRODUCT, ATTENTION, NORMALISATION, ELEMENTWISE, COPIES, FUSED, OTHER)
+HOST = "host"
+"""In an estimate: the time in which the GPU waits for launches, for operators on the CPU, and for transfers."""
+KINDS = (CONVOLUTION, PRODUCT, ATTENTION, NORMALISATION, ELEMENTWISE, COPIES, FUSED, HOST, OTHER)
 
 _DATA_MOVEMENT = frozenset(
     """
@@ -50,6 +52,16 @@ def kind_of(name: str) -> str:
     if name in _DATA_MOVEMENT:
         return COPIES
     return next((kind for kind, pattern in _PATTERNS.items() if re.search(pattern, name.lower())), ELEMENTWISE)
+
+
+def is_norm(module_class: type) -> bool:
+    """Return whether the modules of a class are norms, which are often written out in elementwise operators."""
+    return kind_of(module_class.__name__) == NORMALISATION
+
+
+def within_norm(kind: str) -> str:
+    """Return the kind that an operator has within such a module."""
+    return NORMALISATION if kind in (ELEMENTWISE, COPIES) else kind
 
 
 def expensive_operators(uncounted: Iterable[str]) -> list[str]:

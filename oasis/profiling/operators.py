@@ -145,8 +145,8 @@ class OperatorRecorder(TorchDispatchMode):
         """Receive an operator that has run."""
         self.memory.add(operator.results)
 
-    def note_read(self, tensor: Tensor) -> None:
-        """Learn that the values of a tensor leave PyTorch."""
+    def note_read(self, tensor: Tensor, method: str) -> None:
+        """Learn that the values of a tensor leave PyTorch through one of its methods."""
 
     def __torch_dispatch__(
         self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
@@ -232,7 +232,7 @@ class _Functions(TorchFunctionMode):
             with self:
                 return without_override(func)(*args, **kwargs)
         if getattr(func, "__name__", "") in _READS:
-            recorder.note_read(args[0])
+            recorder.note_read(args[0], func.__name__)
         return func(*args, **kwargs)
 
 

@@ -5,7 +5,7 @@ import torch
 from oasis.model.configs import OasisConfig
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
-from oasis.profiling.clips import ClipCount, Size, repeated
+from oasis.profiling.clips import ClipCount, CounterFactory, Size, repeated
 from oasis.profiling.shapes import ShapeCounter
 from oasis.routing import RoutingTable
 
@@ -19,12 +19,14 @@ def preset_without_values(config: OasisConfig, table: RoutingTable | None, dtype
     return model
 
 
-def count_preset(model: Oasis, size: Size, tiling: Tiling | None = None) -> ClipCount:
+def count_preset(
+    model: Oasis, size: Size, tiling: Tiling | None = None, new_counter: CounterFactory = ShapeCounter
+) -> ClipCount:
     """Count one call of such a network on a clip, or its calls on all tiles."""
     counts = []
     largest_bytes = 0
     for call, number in (tiling.calls(size) if tiling else {size: 1}).items():
-        counter = ShapeCounter(model, {}, {})
+        counter = new_counter(model, {}, {})
         counts.append((number, counter.run(torch.empty(1, 3, *call, device="meta", dtype=model.dtype))))
         largest_bytes = max(largest_bytes, counter.largest_bytes)
     return ClipCount(count=repeated(counts), largest_bytes=largest_bytes)

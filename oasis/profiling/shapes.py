@@ -10,6 +10,7 @@ import inspect
 import math
 import sys
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from types import FrameType
 from typing import Any, TypeAlias
 
 import torch
@@ -22,7 +23,7 @@ from oasis.attention.tensors import tensors_in
 from oasis.networks.loading.custom import FunctionModule
 from oasis.profiling.flops import FlopCount, FlopCounter
 from oasis.profiling.known_values import MAX_ELEMENTS, KnownValues
-from oasis.profiling.operators import OperatorRecorder
+from oasis.profiling.live_memory import LiveMemory
 from oasis.runs.patching import patched
 
 Answers: TypeAlias = dict[tuple[str, int], bool | float | None]
@@ -31,6 +32,8 @@ Answers: TypeAlias = dict[tuple[str, int], bool | float | None]
 _READS_A_VALUE = (torch.ops.aten._local_scalar_dense.default, torch.ops.aten.equal.default)
 _INDEX = torch.ops.aten.index.Tensor
 _FROM_DATA = (torch.tensor, torch.as_tensor, Tensor.new_tensor)
+_NOT_THE_MODEL = ("torch.", "contextlib.", "oasis.profiling.", "oasis.networks.loading.cuda_calls")
+"""The Python modules between a line of the model and its operator."""
 _LARGE = 2**18
 """New tensors with more elements, such as attention masks, get no values either."""
 
@@ -42,8 +45,8 @@ class NeedsValues(RuntimeError):
 class _StateRestoringCounter(FlopCounter):
     """Undoes what modules store during the pass, such as a recurrent state or a cached grid."""
 
-    def __init__(self, model: nn.Module) -> None:
-        super().__init__(model)
+    def __init__(self, model: nn.Module, memory: LiveMemory | None = None) -> None:
+        super().__init__(model, memory=memory)
         self._saved: dict[int, tuple[dict[str, Any] | list[Any], Any]] = {}
 
     def run(self, *inputs: Any, **keywords: Any) -> FlopCount:
@@ -78,7 +81,7 @@ class TrialCounter(_StateRestoringCounter):
         """Run one operator."""
         result = func(*args, **kwargs)
         if func in _READS_A_VALUE:
-            line = _calling_line()
+            line = calling_line()
             previous = self.answers.get(line, result)
             # An integer may be a size, and a condition that varies chooses between different work.
             is_reusable = isinstance(result, float) or (isinstance(result, bool) and previous == result)
@@ -93,9 +96,11 @@ class ShapeCounter(_StateRestoringCounter):
         largest_bytes: The size of the largest tensor that the pass would create.
     """
 
-    def __init__(self, model: nn.Module, answers: Answers, results: dict[Hashable, Any]) -> None:
+    def __init__(
+        self, model: nn.Module, answers: Answers, results: dict[Hashable, Any], *, memory: LiveMemory | None = None
+    ) -> None:
         """`results` caches the shapes that operators return, because torch infers many of them in slow Python."""
-        super().__init__(model)
+        super().__init__(model, memory)
         self.largest_bytes = 0
         self._answers, self._results = answers, results
         self._known = KnownValues()
@@ -150,7 +155,7 @@ class ShapeCounter(_StateRestoringCounter):
             result = self._execute_without_values(func, args, kwargs)
         except RuntimeError:  # the values decide the shape, as in `nonzero`
             values = self._known.compute(func, args, kwargs)
-            result = tree_map_only(Tensor, _without_values, values)
+            result = tree_map_only(Tensor, without_values, values)
         else:
             if any(tensor.numel() > MAX_ELEMENTS for tensor in tensors_in([result])):
                 return result
@@ -160,7 +165,7 @@ class ShapeCounter(_StateRestoringCounter):
 
     def _execute_without_values(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         if func in _READS_A_VALUE:
-            line = _calling_line()
+            line = calling_line()
             if self._answers.get(line) is None:
                 raise NeedsValues(f"line {line[1]} of {line[0]} reads the value of a tensor")
             return self._answers[line]
@@ -169,7 +174,7 @@ class ShapeCounter(_StateRestoringCounter):
             return _call_on_meta(func, args, kwargs)
         if _is_in_place(func):
             return args[0]
-        key = (func, _signature(args), _signature(list(kwargs.items())))
+        key = (func, signature_of(args), signature_of(list(kwargs.items())))
         if key not in self._results:
             self._results[key] = _call_on_meta(func, args, kwargs)
         result = self._results[key]
@@ -177,7 +182,7 @@ class ShapeCounter(_StateRestoringCounter):
 
     def _new_like(self, tensor: Tensor) -> Tensor:
         self.largest_bytes = max(self.largest_bytes, tensor.nbytes)
-        return _without_values(tensor)
+        return without_values(tensor)
 
 
 class _MixedDevices(TorchFunctionMode):
@@ -237,14 +242,15 @@ def _identities(container: dict[str, Any] | list[Any]) -> list[int]:
     return [*map(id, [*container, *container.values()] if isinstance(container, dict) else container)]
 
 
-def _without_values(tensor: Tensor) -> Tensor:
+def without_values(tensor: Tensor) -> Tensor:
+    """Return a meta tensor with the same shape, strides and dtype."""
     return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device="meta")
 
 
 def _call_on_meta(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     def convert(tensor: Tensor) -> Tensor:
         is_mask = tensor.dtype == torch.bool and func is _INDEX  # its values decide the shape
-        return tensor if tensor.is_meta or is_mask else _without_values(tensor)
+        return tensor if tensor.is_meta or is_mask else without_values(tensor)
 
     args, keywords = tree_map_only(Tensor, convert, (tuple(args), dict(kwargs)))
     return func(*args, **(keywords | {"device": torch.device("meta")} if "device" in keywords else keywords))
@@ -255,19 +261,24 @@ def _creates_large_tensor(args: Sequence[Any], kwargs: Mapping[str, Any]) -> boo
     return isinstance(shape, list | tuple) and math.prod(shape) > _LARGE
 
 
-def _signature(value: Any) -> Hashable:
+def signature_of(value: Any) -> Hashable:
+    """Return all that the shape of a result can depend on in an argument."""
     if isinstance(value, Tensor):
         return value.shape, value.stride(), value.dtype
     if isinstance(value, list | tuple):
-        return tuple(map(_signature, value))
+        return tuple(map(signature_of, value))
     return type(value), value  # 1 and 1.0 give different dtypes
 
 
-def _calling_line() -> tuple[str, int]:
+def is_of_model(frame: FrameType) -> bool:
+    """Return whether a frame runs the model's own code."""
+    return not f"{frame.f_globals.get('__name__')}.".startswith(_NOT_THE_MODEL)
+
+
+def calling_line() -> tuple[str, int]:
     """Return the file and line of the model's code that is running."""
     frame = sys._getframe()
-    internal = (__name__, OperatorRecorder.__module__)
-    while frame.f_back and ((name := frame.f_globals.get("__name__", "")) in internal or name.startswith("torch.")):
+    while frame.f_back and not is_of_model(frame):
         frame = frame.f_back
     return frame.f_code.co_filename, frame.f_lineno
 

@@ -4,6 +4,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -31,6 +32,8 @@ class CostRow(NamedTuple):
         moved_bytes: What its operators read and wrote.
         first_seconds: The time of its first calls alone.
         kinds: Its seconds by kind of operator, from the profiler's run.
+        estimated_kinds: Its estimated seconds on a GPU by kind.
+        estimated_peak_bytes: The estimated peak memory there.
     """
 
     module: str
@@ -44,6 +47,13 @@ class CostRow(NamedTuple):
     moved_bytes: int | None = None
     first_seconds: float | None = None
     kinds: Mapping[str, float] | None = None
+    estimated_kinds: Mapping[str, float] | None = None
+    estimated_peak_bytes: int | None = None
+
+    @property
+    def estimated_seconds(self) -> float | None:
+        """Its estimated time on a GPU."""
+        return sum(self.estimated_kinds.values()) if self.estimated_kinds else None
 
     @property
     def macs(self) -> int | None:
@@ -73,6 +83,8 @@ class CostTable:
         notes: What a reader of the figures should know.
         is_warm: Whether the times are free of warm-up.
         conclusion: Replaces the last line, which otherwise says what routing could gain.
+        gpu: The GPU of the estimates, if there are any.
+        gpu_notes: What a reader of those should know.
     """
 
     title: str = ""
@@ -86,6 +98,8 @@ class CostTable:
     notes: Sequence[str] = ()
     is_warm: bool = True
     conclusion: str = ""
+    gpu: str = ""
+    gpu_notes: Sequence[str] = ()
 
     @classmethod
     def of_count(cls, count: "FlopCount", types: Mapping[str, str] | None = None, prefix: str = "") -> "CostTable":
@@ -129,10 +143,12 @@ class CostTable:
     def text(self, depth: int = 1) -> str:
         """Return the table down to `depth` levels, then the time by kind, the notes and the conclusion."""
         rows = [row for row in self.rows if row.depth < depth or row.type == ATTENTION]
-        blocks = [
+        blocks: list[Sequence[str]] = [
             [f"{self.title}: {self.heading}"] if self.title else [],
             self._costs(rows),
-            self._kinds(rows),
+            self._kinds(rows, "seconds by kind", attrgetter("kinds")),
+            self._kinds(rows, "estimated seconds", attrgetter("estimated_kinds")),
+            self.gpu_notes,
             [*self._notes(), self.conclusion or self.routing_bound()],
         ]
         return "\n\n".join("\n".join(lines) for lines in blocks if lines)
@@ -157,6 +173,8 @@ class CostTable:
             ("calls", lambda row: _cell(row.calls, ",.0f")),
             ("moved MiB", lambda row: _cell(row.moved_bytes, ",.1f", 2**20)),
             ("peak MiB", lambda row: _cell(row.peak_bytes, ",.1f", 2**20)),
+            ("estimated peak MiB", lambda row: _cell(row.estimated_peak_bytes, ",.0f", 2**20)),
+            ("estimated s", lambda row: _cell(row.estimated_seconds, ",.3f")),
             ("first calls", lambda row: _cell(row.first_seconds, ",.3f")),
             ("seconds" if self.is_warm else "seconds*", lambda row: _cell(row.seconds, ",.3f")),
             ("share", lambda row: "" if row.flops is None else _cell(row.seconds, ".1%", total.seconds)),
@@ -168,15 +186,14 @@ class CostTable:
     def _overheads(self) -> list[CostRow]:
         return [CostRow(name, seconds=seconds) for name, seconds in self.overheads.items()]
 
-    def _kinds(self, rows: Sequence[CostRow]) -> list[str]:
-        if not self.total.kinds:
+    def _kinds(self, rows: Sequence[CostRow], title: str, kinds_of: Callable[[CostRow], Any]) -> list[str]:
+        if not (total := kinds_of(self.total)):
             return []
-        shown = [kind for kind in kinds.KINDS if kind != kinds.FUSED or self.total.kinds.get(kind)]
-        lines = [["seconds by kind", *shown, "sum"]]
-        for row in (*rows, self.total._replace(module="whole model")):
-            if row.kinds:
-                seconds = [row.kinds.get(kind, 0.0) for kind in shown]
-                lines.append([_indented_name(row), *(f"{value:,.3f}" for value in (*seconds, sum(seconds)))])
+        shown = [kind for kind in kinds.KINDS if kind not in (kinds.FUSED, kinds.HOST, kinds.OTHER) or total.get(kind)]
+        lines = [[title, *shown, "sum"]]
+        for row in filter(kinds_of, (*rows, self.total._replace(module="whole model"))):
+            seconds = [kinds_of(row).get(kind, 0.0) for kind in shown]
+            lines.append([_indented_name(row), *(f"{value:,.3f}" for value in (*seconds, sum(seconds)))])
         return tables.align_columns(lines, right=True)
 
     def _notes(self) -> Iterator[str]:
@@ -204,9 +221,10 @@ class CostTable:
         if not routable:
             return f"Routing can gain nothing: {f'all attention {others}' if others else 'no attention was found'}."
         sentence = f"Routing could save at most {_saving(routable / (self.total.flops or routable), 'FLOPs')}"
-        if self.total.kinds and (seconds := self.total.kinds.get(kinds.ATTENTION)):
-            share = seconds / sum(self.total.kinds.values()) * routable / sum(self.attention.values())
-            sentence += f", and about {_saving(share, 'time')}"
+        for name, seconds in (("time", self.total.kinds), ("estimated time", self.total.estimated_kinds)):
+            if seconds and seconds.get(kinds.ATTENTION):
+                share = seconds[kinds.ATTENTION] / sum(seconds.values()) * routable / sum(self.attention.values())
+                sentence += f", and about {_saving(share, name)}"
         return f"{sentence}. The other attention {others}." if others else f"{sentence}."
 
     def save(self, path: Path, metadata: Mapping[str, Any], of_total: Mapping[str, Any] | None = None) -> None:
@@ -215,7 +233,7 @@ class CostTable:
         records[0] |= of_total or {}
         columns = list(dict.fromkeys([*CSV_START, *(of_total or {}), *records[0]]))
         fingerprint = {"oasis": oasis.__version__, "model": self.title, "uncounted": self.uncounted}
-        fingerprint |= {"notes": self.notes, **metadata}
+        fingerprint |= {"notes": [*self.notes, *self.gpu_notes], **metadata}
         path.parent.mkdir(parents=True, exist_ok=True)
         files.write_text(path, cells.csv_of_rows(columns, [[*map(one.get, columns)] for one in records], fingerprint))
 
@@ -225,7 +243,13 @@ class CostTable:
         record["is_warm"] = None if row.seconds is None or row.flops is None else self.is_warm
         for name in ("flops", "seconds"):
             record[f"{name}_per_frame"] = record[name] / self.frames if record[name] and self.frames else None
-        return record | {f"{kind.replace(' ', '_')}_seconds": (row.kinds or {}).get(kind) for kind in kinds.KINDS}
+        columns = {kind: f"{kind.replace(' ', '_')}_seconds" for kind in kinds.KINDS}
+        record |= {name: (row.kinds or {}).get(kind) for kind, name in columns.items() if kind != kinds.HOST}
+        if self.gpu:
+            record |= {"estimated_seconds": row.estimated_seconds, "estimated_peak_bytes": row.estimated_peak_bytes}
+            estimated = (kind for kind in columns if kind not in (kinds.FUSED, kinds.OTHER))
+            record |= {f"estimated_{columns[kind]}": (row.estimated_kinds or {}).get(kind) for kind in estimated}
+        return record
 
 
 def with_attention(part: CostRow, flops: int) -> list[CostRow]:

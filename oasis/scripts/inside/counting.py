@@ -215,7 +215,7 @@ class _SpanCounter(FlopCounter):
             if result.dtype == torch.uint8 and _has_shape_of_frames(result):
                 self._exports.add("frames")
 
-    def note_read(self, tensor: Tensor) -> None:
+    def note_read(self, tensor: Tensor, method: str) -> None:
         """Note that the values of a tensor leave PyTorch."""
         if not self._use.sources(tensor):
             self._follow(tensor)

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
-from gpu_counts import count_kernel
+from attention_launches import count_kernel
 from mini_models import checkpoint, moving
 from profile_kernels import profile_kernels
 from profiler import Profile

@@ -1,14 +1,13 @@
-"""Count the launches, bytes and FLOPs that operators on the meta device would have on a GPU, and estimate time."""
+"""The kernels of a warm attention layer, those of Triton included, and their time by `oasis.profiling.gpu`."""
 
+import collections
 import contextlib
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 from unittest import mock
 
 import torch
-import torch.nn.functional as F
 from torch import Tensor
-from torch.overrides import TorchFunctionMode
 
 from oasis.attention.kernels.triton import launch
 from oasis.attention.kernels.triton.plan import SummaryHead, Tile
@@ -16,65 +15,58 @@ from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import CLUSTERING_QUERIES
 from oasis.attention.tensors import tensors_in
+from oasis.profiling import kinds
+from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.kernels import Kernel, kernels_of
+from oasis.profiling.gpu.rates import kernel_seconds, seconds_of
 from oasis.profiling.operators import Operator, OperatorRecorder, bytes_of
 
 TRITON_SHARE = 0.65
-GPUS = {
-    "A100": {"attention": 200, "biased attention": 110, "product": 230, "float32": 15, "memory": 1.6, "cache": 3},
-    "H100": {"attention": 600, "biased attention": 400, "product": 600, "float32": 50, "memory": 2.7, "cache": 5},
-}
-"""The assumed rates, in TFLOP/s and TB/s."""
-LAUNCH_SECONDS = 8e-6
+"""The assumed rate of the Triton kernels, relative to FlashAttention-2."""
+GPUS = {name: load_gpu(name) for name in ("A100", "H100")}
 LAUNCHES = {"sort": 6, "cumsum": 2}
 """Operators that take several launches on CUDA."""
 
 
 class Count(NamedTuple):
-    """One operator: the bytes that it moves through memory, those that it reads from the cache, and its FLOPs."""
+    """One operator, with its FLOPs and its kernels."""
 
     name: str
-    moved: float
-    flops: float = 0.0
-    rate: str = "product"
-    cached: float = 0.0
-    launches: int = 1
+    flops: float
+    kernels: Sequence[Kernel]
+
+    @property
+    def launches(self) -> int:
+        """The number of its kernels."""
+        return len(self.kernels)
+
+    @property
+    def moved(self) -> float:
+        """The bytes that they move through memory."""
+        return sum(kernel.moved for kernel in self.kernels)
 
     def seconds(self, gpu: str) -> float:
-        """Return the estimated time of the kernel."""
-        rates = GPUS[gpu] | {"triton": TRITON_SHARE * GPUS[gpu]["attention"]}
-        return max(self.flops / rates[self.rate], self.moved / rates["memory"], self.cached / rates["cache"]) / 1e12
+        """Return their estimated time."""
+        return sum(kernel_seconds(kernel, GPUS[gpu]) for kernel in self.kernels)
 
 
 def seconds(counts: Sequence[Count], gpu: str) -> float:
     """Return the estimated time of some operators: that of the GPU, or that of the host if it is longer."""
-    return max(sum(count.seconds(gpu) for count in counts), LAUNCH_SECONDS * sum(count.launches for count in counts))
+    launches = collections.Counter(("", kernel) for count in counts for kernel in count.kernels)
+    return sum(seconds_of([launches], GPUS[gpu]).values())
 
 
 @contextlib.contextmanager
 def counting() -> Iterator[list[Count]]:
     """Collect the counts of all operators in a block."""
     recorder = _LaunchRecorder()
-    with _FusedNorms(recorder.counts), recorder.recording():
+    with recorder.recording():
         yield recorder.counts
 
 
 def size(tensors: Iterable[Any]) -> int:
     """Return the bytes of the tensors among some values; an expanded axis counts once."""
     return bytes_of(tensors_in(tensors))
-
-
-class _FusedNorms(TorchFunctionMode):
-    """Makes an RMS norm one kernel, as on CUDA; the meta device would write out its steps."""
-
-    def __init__(self, counts: list[Count]) -> None:
-        super().__init__()
-        self.counts = counts
-
-    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if func is not F.rms_norm:
-            return func(*args, **(kwargs or {}))
-        self.counts.append(Count("rms_norm", 2 * size(args[:1])))
-        return torch.empty_like(args[0])
 
 
 class _LaunchRecorder(OperatorRecorder):
@@ -85,20 +77,14 @@ class _LaunchRecorder(OperatorRecorder):
     def record(self, operator: Operator) -> None:
         if operator.name == "oasis::triton_attention":
             self.counts += _count_triton_layer(*operator.args)
-        elif operator.moved_bytes and size(operator.results):
-            self.counts.append(_count_operator(operator))
+        elif kernels := kernels_of(operator):
+            further = [Kernel(kinds.ELEMENTWISE, 0)] * (LAUNCHES.get(operator.name, 1) - 1)
+            self.counts.append(Count(operator.name, operator.flops or 0, kernels + further))
 
 
-def _count_operator(operator: Operator) -> Count:
-    name, flops, operands, results = operator[:4]
-    if operator.attention:
-        rate = "biased attention" if len(operands) > 3 else "attention"
-        return Count(rate, operator.moved_bytes, flops or 0, rate)
-    if name.startswith("_embedding_bag"):
-        table, rows = operands[:2]
-        return Count(name, size([*operands, results[0]]), cached=len(rows) * size([table]) / len(table))
-    rate = "float32" if flops and results[0].dtype == torch.float32 else "product"
-    return Count(name, operator.moved_bytes, flops or 0, rate, launches=LAUNCHES.get(name, 1))
+def _launch(name: str, moved: float, flops: float = 0, rate: str = "triton", cached: float = 0) -> Count:
+    unit, work = ("flash", flops / TRITON_SHARE) if rate == "triton" else (rate, flops)
+    return Count(name, flops, [Kernel(kinds.ATTENTION, moved, unit, work, reread=cached)])
 
 
 def _count_triton_layer(
@@ -133,24 +119,24 @@ def count_kernel(name: str, arguments: dict[str, Any]) -> Count:
         return size(arguments[name] for name in names.split())
 
     if name == "average_queries":
-        return Count(name, len(heads) * one_head + buffers("means"))
+        return _launch(name, len(heads) * one_head + buffers("means"))
     if name == "project_seeds":
         samples = _padded(min(tokens, CLUSTERING_QUERIES), step)
         flops = sum(4 * channels * _padded(head.clusters, rows) * samples for head in heads)
-        return Count(name, 3 * buffers("coarse"), flops, "float32")
+        return _launch(name, 3 * buffers("coarse"), flops, "float32")
     if name == "assign_keys":
         columns = sum(2 * _padded(head.clusters, step) + _padded(head.windows, step) for head in heads)
         moved = len(heads) * one_head + buffers("labels counts coarse fine")
         flops = 2 * channels * _padded(tokens, rows) * columns
-        return Count(name, moved, flops, "triton", cached=arguments["blocks"] * buffers("coarse fine means"))
+        return _launch(name, moved, flops, "triton", cached=arguments["blocks"] * buffers("coarse fine means"))
     if name == "sort_keys":
-        return Count(name, buffers("labels starts members"))
+        return _launch(name, buffers("labels starts members"))
     assert name == "summarise_clusters", name
     passes = [_padded(head.windows, rows) // rows for head in heads]
     # The last step of a cluster is half empty on average.
     members = sum(count * (tokens + head.clusters * step / 2) for count, head in zip(passes, heads, strict=True))
     moved = 2 * one_head * sum(passes) + buffers("members summary_keys summary_values summary_biases")
-    return Count(name, moved, 6 * channels * rows * members, "triton")
+    return _launch(name, moved, 6 * channels * rows * members, "triton")
 
 
 def _count_attention_kernel(arguments: dict[str, Any]) -> Count:
@@ -162,7 +148,7 @@ def _count_attention_kernel(arguments: dict[str, Any]) -> Count:
     pair_of_rows = 2 * arguments["WIDTH"] * arguments["k"].element_size()
     moved = pair_of_rows * (sum(tile.queries for tile in tiles) + min(distinct_keys, keys))
     flops = 4 * arguments["D"] * arguments["ROWS"] * keys
-    return Count("attend_tiles", moved, flops, "triton", cached=pair_of_rows * keys)
+    return _launch("attend_tiles", moved, flops, "triton", cached=pair_of_rows * keys)
 
 
 def _padded(count: int, step: int) -> int:

@@ -1,0 +1,135 @@
+"""Fit the rates of the GPU forecast on some published measurements, and judge it on those of other model families.
+
+Every model in reports/results/gpu/measurements.csv is rebuilt without weights and traced, which takes about ten
+minutes. The forecasts go into forecasts.csv beside that file, and the held-out errors into the package.
+
+Arguments:
+    --fit                            first fit the rates on the calibration rows, and write them into the package
+    --out OUT=runs/gpu-forecast      cache of the traces
+"""
+
+import json
+import math
+import sys
+import warnings
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+from gpu_models import MEASUREMENTS, Row, stages_of
+from scipy.optimize import least_squares
+from scripts import run_script
+from tqdm import tqdm
+
+from oasis import files, runs
+from oasis.profiling.gpu import autocast, kernels, simulation
+from oasis.profiling.gpu.accuracy import ACCURACY_FILE, COVERAGE, Accuracy
+from oasis.profiling.gpu.devices import Gpu, load_gpu
+from oasis.profiling.gpu.rates import RATES, RATES_FILE, Rates, seconds_of
+from oasis.report import gpu_accuracy
+
+LIMITS = Rates(
+    memory_share=1,
+    cache_share=1,
+    strided=4,  # 128 lanes, and some 32 instructions to compute the addresses
+    transposed=1,  # one line of the cache in a cycle
+    moments=4,
+    rows=0.02,  # the two reductions of a block take at least 50 cycles
+    depthwise=256,  # a multiply-add in every lane
+    depthwise_last=256,
+    unaligned=1,
+    masked=1,
+    host_gb=50,
+)
+"""What the hardware allows. The GPUs of the calibration wait for their memory, so they hardly bound some rates."""
+Trace = dict[str, Any]
+"""The FLOPs, precision and peak bytes of a measured run, and its distinct stretches of kernels with their numbers."""
+
+
+def trace(row: Row) -> Trace:
+    """Run the model of a measurement on shapes alone."""
+    stretches: Any = Counter()
+    flops, peak, precisions = 0.0, 0, []
+    for stage in stages_of(row):
+        counter = simulation.GpuCounter(stage.module, gpu=load_gpu(row["gpu"]), autocast=stage.autocast)
+        outputs: list[int] = []
+        if stage.keeps_output:
+            counter.model.register_forward_hook(lambda _, __, output, sizes=outputs: sizes.append(output.nbytes))
+        count = counter.run(*stage.inputs)
+        flops += stage.times * count.total
+        peak = max(peak, max(count.memory_by_site.values()) + stage.resident + sum(outputs))
+        precisions.append(count.precision)
+        for stretch in counter.stretches:
+            launches = Counter(kernel for _, kernel in stretch.elements())
+            stretches[tuple(sorted(launches.items()))] += stage.times
+    return {"flops": flops, "peak": peak, "precision": precisions[0], "stretches": list(stretches.items())}
+
+
+def cached_trace(row: Row, folder: Path) -> Trace:
+    modules = (autocast, kernels, simulation, sys.modules["gpu_models"])
+    code = [files.sha256(Path(str(module.__file__))) for module in modules]
+    model = [row[name] for name in ("model", "builder", "options", "input", "dtype", "layout")]
+    path = folder / f"{runs.hash_of_values(model=model, code=code)}.json"
+    if not path.exists():
+        files.write_text(path, json.dumps(trace(row)))
+    return json.loads(path.read_text(encoding="utf-8"))
+
+
+def seconds(traced: Trace, gpu: Gpu, rates: Rates = RATES) -> float:
+    total = 0.0
+    for launches, times in traced["stretches"]:
+        stretch = {("", kernels.Kernel(*kernel)): number for kernel, number in launches}
+        total += times * sum(seconds_of([stretch], gpu, rates).values())
+    return total
+
+
+def fit_rates(rows: pd.DataFrame) -> Rates:
+    """Minimise the logarithmic errors, with little weight on outliers."""
+
+    def errors(logarithms: np.ndarray) -> list[float]:
+        rates = Rates(*np.exp(logarithms).tolist())
+        return [math.log(seconds(x.trace, x.device, rates) / x.seconds) for x in rows.itertuples()]
+
+    upper = np.log(LIMITS)
+    fitted = least_squares(errors, upper - 0.5, bounds=(-np.inf, upper), loss="soft_l1", f_scale=0.1, ftol=1e-3)
+    return Rates(*(float(f"{value:.3g}") for value in np.exp(fitted.x)))
+
+
+def accuracy_of(rows: pd.DataFrame) -> Accuracy:
+    def factors(name: str) -> list[float]:
+        ratios = (rows[name] / rows[f"forecast_{name}"]).dropna()
+        low = np.quantile(ratios, (1 - COVERAGE) / 2, method="lower")
+        high = np.quantile(ratios, (1 + COVERAGE) / 2, method="higher")
+        return [round(min(low, 1.0), 3), round(max(high, 1.0), 3)]
+
+    gpus = sorted({device.title for device in rows["device"]})
+    precisions = sorted({traced["precision"] for traced in rows["trace"]})
+    return Accuracy(factors("seconds"), factors("gib"), gpus, precisions, rows["seconds"].min())
+
+
+def gpu_forecast(fit: bool, out: Path) -> None:
+    warnings.simplefilter("ignore")  # those of the models
+    out.mkdir(parents=True, exist_ok=True)
+    rows = pd.read_csv(MEASUREMENTS)
+    rows["trace"] = [cached_trace(row, out) for row in tqdm(rows.to_dict("records"), "tracing", disable=None)]
+    rows["device"] = rows["gpu"].map(load_gpu)
+    rates = RATES
+    if fit:
+        rates = fit_rates(rows[rows["split"] == "calibration"])
+        files.write_text(RATES_FILE, json.dumps(rates._asdict(), indent=2) + "\n")
+    rows["forecast_seconds"] = [seconds(row.trace, row.device, rates) for row in rows.itertuples()]
+    rows["forecast_gib"] = [traced["peak"] / 2**30 for traced in rows["trace"]]
+    rows["seconds_at_peak_rate"] = [x.trace["flops"] / x.device.half_tflops / 1e12 for x in rows.itertuples()]
+    held_out = rows[rows["split"] == "held-out"]
+    accuracies = {group: accuracy_of(part)._asdict() for group, part in held_out.groupby("group")}
+    files.write_text(ACCURACY_FILE, json.dumps(accuracies, indent=2) + "\n")
+    rows = rows.drop(columns=["trace", "device", "builder", "options", "source", "parameters"])
+    files.write_text(MEASUREMENTS.with_name("forecasts.csv"), rows.to_csv(index=False, float_format="%.5g"))
+    gpu_accuracy.save_figure(rows, MEASUREMENTS.parents[2] / "gpu-forecast.png")
+    print(gpu_accuracy.median_errors(rows).to_string(float_format="%.1f"))
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_script(__doc__, gpu_forecast))

@@ -1,0 +1,33 @@
+"""What the errors on held-out models say about an estimate. benchmarks/studies/gpu_forecast.py writes them."""
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+ACCURACY_FILE = Path(__file__).with_name("accuracy.json")
+NETWORKS, VIDEO_MODELS = "networks", "video models"
+COVERAGE = 0.8
+
+
+class Accuracy(NamedTuple):
+    """The held-out measurements of a group of models.
+
+    Attributes:
+        seconds: The factors on an estimated time between which `COVERAGE` of them lie.
+        memory: The same for the peak memory.
+        gpus: The titles of their GPUs.
+        precisions: Those of their products: "half", "tf32" or "float32".
+        shortest: The shortest of their times.
+    """
+
+    seconds: Sequence[float]
+    memory: Sequence[float]
+    gpus: Sequence[str]
+    precisions: Sequence[str]
+    shortest: float
+
+
+def accuracy_of(group: str) -> Accuracy:
+    """Return the accuracy for `NETWORKS` or `VIDEO_MODELS`."""
+    return Accuracy(**json.loads(ACCURACY_FILE.read_text(encoding="utf-8"))[group])

@@ -1,0 +1,11 @@
+title: RTX 3090
+memory_gib: 24
+bandwidth_gb: 936
+cache_mib: 6
+multiprocessors: 82
+clock_ghz: 1.695
+half_tflops: 71
+tf32_tflops: 35.6
+float32_tflops: 35.6
+product_share: 0.95
+attention_share: 0.9

@@ -1,0 +1,51 @@
+"""The GPU forecast against published measurements, from the rows of reports/results/gpu/forecasts.csv."""
+
+from pathlib import Path
+
+import matplotlib
+import numpy as np
+import pandas as pd
+from matplotlib.figure import Figure
+
+from oasis import files
+from oasis.report import charts
+
+
+def errors_in_percent(ratios: pd.Series) -> pd.Series:
+    """Return by how much the larger of two values exceeds the smaller, so that too short and too long count alike."""
+    return 100 * (np.maximum(ratios, 1 / ratios) - 1)
+
+
+def median_errors(rows: pd.DataFrame) -> pd.DataFrame:
+    """Return the errors of each group and split. "FLOPs alone" gets the median rate of the very rows that judge it."""
+    errors = {}
+    for key, part in rows.groupby(["split", "group"]):
+        utilisation = part["seconds_at_peak_rate"] / part["seconds"]
+        errors[key] = {
+            "times": len(part),
+            "time": errors_in_percent(part["forecast_seconds"] / part["seconds"]).median(),
+            "FLOPs alone": errors_in_percent(utilisation / utilisation.median()).median(),
+            "memories": part["gib"].count(),
+            "memory": errors_in_percent(part["forecast_gib"] / part["gib"]).median(),
+        }
+    return pd.DataFrame.from_dict(errors, orient="index")
+
+
+@matplotlib.rc_context(charts.STYLE)
+def save_figure(rows: pd.DataFrame, path: Path) -> None:
+    """Draw the ratio of forecast to reported value, for time and for memory."""
+    figure = Figure(figsize=(charts.WIDTH, 3.6), layout="constrained")
+    series = rows["split"].mask(rows["split"] == "held-out", "held-out " + rows["group"])
+    colors = [(0.7, 0.7, 0.7), *charts.palette(series.nunique() - 1)]
+    quantities = {"seconds": "time (s)", "gib": "peak memory (GiB)"}
+    for axes, (name, label) in zip(figure.subplots(1, 2, sharey=True), quantities.items(), strict=True):
+        for color, (title, part) in zip(colors, rows.groupby(series), strict=True):
+            axes.scatter(part[name], part[f"forecast_{name}"] / part[name], s=16, color=color, label=title)
+        axes.axhline(1, color="black", linewidth=0.8)
+        axes.set(xscale="log", yscale="log", xlabel=f"reported {label}")
+        axes.set_yticks([0.5, 0.8, 1, 1.25, 2], ["0.5", "0.8", "1", "1.25", "2"])
+        axes.xaxis.set_major_formatter("{x:g}")
+        axes.minorticks_off()
+    figure.axes[0].set_ylabel("estimate / reported")
+    figure.legend(*axes.get_legend_handles_labels(), loc="outside upper center", ncols=3)
+    files.write_bytes(path, charts.render_figure(figure, "png"))
