@@ -79,20 +79,20 @@ def test_one_call_caches_all_its_clips_and_shares_its_time() -> None:
     assert_copies(resumed, a, b, c)
     resumed.delete_output(c)
     assert_copies(resumed, c)
-    assert calls() == ["clip0000 clip0001", "clip0000", "clip0000"]
+    assert calls() == ["clip0000 clip0001 warmup", "clip0000", "clip0000"]
 
 
 def test_a_command_that_is_told_the_size_runs_once_per_size() -> None:
     method = method_of("copy.sh {input_clips} {output} {output_width}x{output_height}x{scale}")
     assert_copies(method, make_clip("a"), make_clip("b", height=20), make_clip("c"))
-    assert calls() == ["clip0000 clip0001 22x17x1", "clip0000 22x20x1"]
+    assert calls() == ["clip0000 clip0001 warmup 22x17x1", "clip0000 22x20x1"]
 
 
 def test_a_failed_call_keeps_its_complete_outputs_and_the_other_clips_run_alone() -> None:
     write("copy.sh", COPY + '; ! truncate -s 60 "$2"/input/clip0001/*1.png')
     with pytest.warns(UserWarning, match="status 1 on b"):
         assert_copies(method_of("copy.sh {input_clips} {output}"), make_clip("a"), make_clip("b"))
-    assert calls() == ["clip0000 clip0001", "clip0000"]
+    assert calls() == ["clip0000 clip0001 warmup", "clip0000"]
 
 
 def test_padding_is_given_to_the_script_and_removed_from_its_output() -> None:

@@ -20,7 +20,8 @@ import oasis
 from oasis import video
 from oasis.benchmark import progress
 from oasis.benchmark.costs import method_profiling, timing
-from oasis.benchmark.methods import command, inference, script_costs
+from oasis.benchmark.methods import command, inference, script_profiler
+from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.data.degrade import recipes
 from oasis.results import code_graph, code_use, legacy
 from oasis.results.identity import Identity
@@ -96,11 +97,8 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
 
 def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_outputs(monkeypatch):
     def flops(counter):
-        monkeypatch.setattr(command, "hash_of_counter", lambda: counter)
-        monkeypatch.setattr(script_costs, "hash_of_counter", lambda: counter)
-        monkeypatch.setattr(
-            command.CommandMethod, "_run_counter", lambda *_: script_costs.SizeCount(flops=int(counter))
-        )
+        monkeypatch.setattr(script_profiler, "hash_of_counter", lambda: counter)
+        monkeypatch.setattr(script_profiler.ScriptProfiler, "count", lambda *_: SizeCount(flops=int(counter)))
         result = oasis.bench({"mine": "run.sh {input} {output}"}, data="pairs", metrics="psnr", timing=False)
         (conditions,) = result.rows.conditions.values()
         return conditions.flops
@@ -110,7 +108,6 @@ def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_ou
         Path("pairs", role).mkdir(parents=True)
         video.write_clip(f"pairs/{role}/a", video.read_clip("clips/a").frames ^ bit, 25)
     monkeypatch.setattr(command.Reports, "obstacle", "")
-    monkeypatch.setattr(command, "with_costs", lambda record, _, share, count: script_costs.with_count(record, count))
     assert 2 * flops("1000") == flops("2000")
     assert Path("calls.log").read_text().split() == ["called"]
 

@@ -129,6 +129,21 @@ def test_models_are_told_apart_by_their_weights_and_not_by_their_names():
     assert counted(code).parameters == 2 * PARAMETERS
 
 
+def test_a_part_has_the_name_under_which_it_runs_and_not_that_of_its_loader():
+    code = """
+    class Pretrained(Layer):
+        def load(self):
+            self.weight.data = self.weight.data + torch.ones(1)
+    def from_pretrained():
+        model = Pretrained()
+        model.load()
+        return model
+    vae = from_pretrained()
+    vae(lq)
+    """
+    assert measured(code)[1].seconds == {"vae": 1}
+
+
 def test_replicas_in_threads_belong_to_their_original():
     code = """
     import threading

@@ -140,7 +140,7 @@ class PartCounter(Meter):
         if methods and not is_loading:
             outermost = methods[-1][0]
             entry["method"] = site_of(frames[outermost].f_code.co_name, frames[outermost + 1 :]).key
-            location = location or self._parts.location_of(methods[0][1])
+            location = location or self._parts.look_up(methods[0][1])
             self.weights.register(methods[0][1])
         if location is not None:
             entry["is_metric"] |= location.is_metric

@@ -105,8 +105,21 @@ class PartFinder:
         """Return the location of a module that is being called."""
         module = self.original(module)
         if (location := self._locations.get(module)) is None:
-            location = self._locations[module] = self._locate(self.lineage(module))
+            lineage = self.lineage(module)
+            self._keep_name(lineage[0][1])
+            location = self._locations[module] = self._locate(lineage)
         return location
+
+    def look_up(self, module: nn.Module) -> Location:
+        """Return the location of any module. Only calls settle names, so that every job finds the same ones."""
+        module = self.original(module)
+        return self._locations.get(module) or self._locate(self.lineage(module))
+
+    def _keep_name(self, root: nn.Module) -> None:
+        with self._naming:
+            name = self.name_of_root(root)
+            self._roots[name] = root
+            self._classes[name] = type(root).__name__
 
     def lineage(self, module: nn.Module) -> Lineage:
         """Return a module with its ancestors, without the wrappers of torch."""
@@ -154,10 +167,7 @@ class PartFinder:
                 return kind
             stem = next(_variables_of(root), kind)
             numbered = (f"{stem}#{number}" if number > 1 else stem for number in itertools.count(1))
-            name = next(name for name in numbered if name not in self._roots and self._classes.get(name, kind) == kind)
-            self._roots[name] = root
-            self._classes[name] = kind
-            return name
+            return next(name for name in numbered if name not in self._roots and self._classes.get(name, kind) == kind)
 
 
 def calling_frames() -> Iterator[FrameType]:
