@@ -3,6 +3,7 @@
 import ast
 import functools
 import importlib.util
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,18 +31,24 @@ def hash_sources(*modules: str) -> dict[str, str]:
     while todo:
         name = todo.pop()
         visited.add(name)
-        path = root.joinpath(*name.split("."))
-        path = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
         # The package around a module, or the module that a function was imported from.
         imported = {name.rpartition(".")[0]}
-        if path.is_file():
+        if path := _file_of(name, root):
             data = path.parent.glob("*.yaml" if path.stem == "__init__" else f"{path.stem}.yaml")
             hashes |= {file.relative_to(root).as_posix(): hash_yaml(file.read_bytes()) for file in data}
-            within = path.parent.relative_to(root).as_posix().replace("/", ".")
-            hashes[path.relative_to(root).as_posix()], names_in_file = _parse(path.read_bytes(), path.parent, within)
+            relative = path.relative_to(root)
+            within = relative.parent.as_posix().replace("/", ".")
+            hashes[relative.as_posix()], names_in_file = _parse(path.read_bytes(), path.parent, within)
             imported |= names_in_file
         todo |= {other for other in imported if other.partition(".")[0] == package} - visited
     return dict(sorted(hashes.items()))
+
+
+def _file_of(module: str, root: Path) -> Path | None:
+    """Return the file of a module. Most names that are tried have none, and pathlib takes long to find that out."""
+    stem = os.path.join(root, module.replace(".", os.sep))
+    path = os.path.join(stem, "__init__.py") if os.path.isdir(stem) else f"{stem}.py"
+    return Path(path) if os.path.isfile(path) else None
 
 
 def _script_name() -> str:

@@ -94,7 +94,7 @@ class ImportScope:
         ImportScope._latest, self._is_entered = self, True
         hidden = self._hide_namesakes()
         sys.modules.update(self.modules)
-        path, argv, bytecode, known = sys.path[:], sys.argv, sys.dont_write_bytecode, set(sys.modules)
+        path, argv, bytecode, known = sys.path[:], sys.argv, sys.dont_write_bytecode, list(sys.modules)
         sys.path[:0], sys.argv = self.folders, [self.program]
         sys.dont_write_bytecode = True  # cached bytecode misses an edit within the same second
         try:
@@ -104,7 +104,7 @@ class ImportScope:
             self.folders = list(
                 dict.fromkeys(entry for entry in sys.path if entry in self.folders or entry not in path)
             )
-            for name in filter(self._owns, sys.modules.keys() - known):
+            for name in filter(self._owns, _imported_since(known)):
                 self._adopt(name)
             sys.path[:], sys.argv, sys.dont_write_bytecode, self._is_entered = path, argv, bytecode, False
             self.withdraw(only_shadowing=True)
@@ -133,7 +133,9 @@ class ImportScope:
 
     def _hide_namesakes(self) -> dict[str, ModuleType]:
         taken = {name for name in self._names if sys.modules.get(name) not in (None, self.modules.get(name))}
-        return {name: sys.modules.pop(name) for name in list(sys.modules) if taken and name.split(".")[0] in taken}
+        if not taken:
+            return {}
+        return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in taken}
 
     def _owns(self, name: str) -> bool:
         if name.partition(".")[0] in self.deferred.top_level_names:
@@ -149,6 +151,12 @@ class ImportScope:
         if is_library_file(path):
             return False
         return os.path.abspath(path).startswith(tuple(os.path.join(os.path.abspath(f), "") for f in self.folders))
+
+
+def _imported_since(known: list[str]) -> set[str]:
+    """Return the names that ``sys.modules`` has gained. Lists are quick to compare, and most calls import nothing."""
+    names = list(sys.modules)
+    return set() if names == known else set(names).difference(known)
 
 
 @functools.cache

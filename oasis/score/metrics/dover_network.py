@@ -113,15 +113,15 @@ class FragmentAttention(ShiftedWindowAttention3d):
         q, k, v = rearrange(self.qkv(x), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
         # The official code uses the first rows of the full index even if the window was shrunk to a small feature map.
         index = self.relative_position_index[: x.shape[1], : x.shape[1]]
-        across = rearrange(self.relative_position_bias_table[index], "n m heads -> heads n m")
+        across = rearrange(self.relative_position_bias_table[index], "n m heads -> heads n m").contiguous()
         same = self.fragment_position_bias_table
-        within = across if same is None else rearrange(same[index], "n m heads -> heads n m")
+        within = across if same is None else rearrange(same[index], "n m heads -> heads n m").contiguous()
         out = []
         chunks = (tensor.split(WINDOWS_AT_ONCE) for tensor in (q, k, v, position))
         for some_q, some_k, some_v, some in zip(*chunks, strict=True):
             # The distance may exceed 1 fragment, so that this extrapolates, as the authors' code does.
             bias = torch.lerp(within, across, torch.cdist(some[..., :2], some[..., :2], p=1)[:, None])
-            bias = bias + MASKED * (some[:, :, None, 2] != some[:, None, :, 2])[:, None]
+            bias += MASKED * (some[:, :, None, 2] != some[:, None, :, 2])[:, None]
             out.append(F.scaled_dot_product_attention(some_q, some_k, some_v, attn_mask=bias))
         return self.proj(rearrange(torch.cat(out), "w heads n d -> w n (heads d)"))
 
