@@ -19,12 +19,13 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
-from warm_python import started_server
+from warm_python import YOUNG_OBJECTS, started_server
 
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 # Processes that tests start reuse large blocks of memory, in huge pages. Mapping each anew costs page faults.
 MALLOC = {"hugetlb": 1, "mmap_threshold": 2**30, "trim_threshold": 2**30, "top_pad": 2**26}
+MALLOC["tcache_count"] = 1000  # small blocks, too
 os.environ.setdefault("GLIBC_TUNABLES", ":".join(f"glibc.malloc.{name}={value}" for name, value in MALLOC.items()))
 # Ray lowers the priority of its workers, which then hardly run while other tests keep all cores busy.
 os.environ.setdefault("RAY_worker_niceness", "0")
@@ -39,10 +40,9 @@ settings.register_profile("steady", settings.get_profile("search"), max_examples
 settings.load_profile("steady")
 
 
-ALONE = ("tests/test_on_standin.py", "tests/train/test_parallel.py", "tests/documents/test_as_typed.py")
-"""Files of few tests that take minutes each."""
 LONGEST = (
-    *ALONE,
+    "tests/test_on_standin.py",
+    "tests/train/test_parallel.py",
     "tests/benchmark/",
     "tests/documents/",
     "tests/redundancy/",
@@ -81,10 +81,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     from xdist.scheduler import LoadFileScheduling
 
     class Scheduling(LoadFileScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            # These take minutes and share next to nothing: in one process they would run on when all else is done.
-            return nodeid if nodeid.startswith(ALONE) else super()._split_scope(nodeid)
-
         def _assign_work_unit(self, node: Any) -> None:
             # Files of many tests come first otherwise, and at the end one process waits for the other.
             for scope in sorted(self.workqueue, key=lambda scope: not scope.startswith(LONGEST)):
@@ -114,14 +110,18 @@ def pytest_collection() -> Iterator[object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(YOUNG_OBJECTS)
         gc.enable()
 
 
 @pytest.fixture(scope="module", autouse=True)
-def frozen_heap() -> None:
+def frozen_heap() -> Iterator[None]:
     """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
     gc.collect()
     gc.freeze()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(gc, "unfreeze", lambda: None)  # `oasis bench` ends with it
+        yield
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -205,11 +205,23 @@ def warm_python() -> Iterator[str]:
         yield python
 
 
+def start_processes_with(python: str, patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(sys, "executable", python)
+    patch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(python))
+
+
 @pytest.fixture
 def warm_processes(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Start all Python processes of a test with `warm_python`, also those that OASIS starts."""
-    monkeypatch.setattr(sys, "executable", warm_python)
-    monkeypatch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(warm_python))
+    start_processes_with(warm_python, monkeypatch)
+
+
+@pytest.fixture(scope="module")
+def warm_module(warm_python: str) -> Iterator[None]:
+    """Like `warm_processes`, for all tests of a file and their shared fixtures."""
+    with pytest.MonkeyPatch.context() as patch:
+        start_processes_with(warm_python, patch)
+        yield
 
 
 @pytest.fixture
@@ -218,6 +230,16 @@ def default_allocator(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("GLIBC_TUNABLES")
     server = multiprocessing.forkserver.ForkServer()  # a running one has the environment in which it started
     monkeypatch.setattr(multiprocessing.forkserver, "connect_to_new_process", server.connect_to_new_process)
+
+
+@pytest.fixture
+def no_subnormals() -> Iterator[None]:
+    """Flush subnormal numbers to zero. Attention that masks with -100 yields them, and some CPUs are slow with them."""
+    import torch
+
+    torch.set_flush_denormal(True)
+    yield
+    torch.set_flush_denormal(False)
 
 
 @pytest.fixture
@@ -250,6 +272,13 @@ def undrawn() -> Iterator[None]:
         patch.setattr("oasis.report.qualitative.as_pdf", lambda figure: b"pdf")
         patch.setattr("oasis.redundancy.reporting.figure.render", lambda figure, kind: kind.encode())
         yield
+
+
+@pytest.fixture
+def only_tables(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a benchmark write the tables of its run, but no leaderboard and no figures."""
+    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
 
 
 @pytest.fixture(scope="module")

@@ -29,10 +29,12 @@ from typing import Any
 LIBRARIES = (
     *("torch", "torch._dynamo", "torch.distributed.fsdp", "torch.utils.flop_counter", "torchvision"),
     *("pandas", "scipy.stats", "matplotlib.figure", "matplotlib.backends.backend_pdf", "seaborn"),
-    *("av", "jaxtyping", "jinja2", "psutil", "requests", "yaml"),
+    *("av", "jaxtyping", "jinja2", "onnx", "psutil", "requests", "yaml"),
 )
 IGNORED_OPTIONS = ("-u", "-B")
 MAX_FILES = 64
+YOUNG_OBJECTS = 20_000
+"""New objects between two passes of the garbage collector. Python's 700 slow down imports and parsers."""
 
 
 @contextlib.contextmanager
@@ -84,6 +86,7 @@ def serve(folder: str) -> dict[str, Any]:
     for finalizer in weakref.finalize._registry:  # torch's would unregister its operators at the end of every fork
         finalizer.atexit = False
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()
     clients: dict[int, socket.socket] = {}
     with socket.create_server(os.path.join(folder, "socket"), family=socket.AF_UNIX) as listener:
@@ -140,7 +143,7 @@ def take_over(request: dict[str, Any], python: str) -> None:
         os.close(file)
     os.chdir(request["folder"])
     os.environ.clear()
-    os.environ.update(request["environment"])
+    os.environ.update(request["environment"], WARM_PYTHON_PID=str(os.getpid()))
     sys.path[1:1] = [os.path.abspath(item) for item in os.environ.get("PYTHONPATH", "").split(os.pathsep) if item]
     sys.stdout.reconfigure(line_buffering=True)
     sys.dont_write_bytecode = bool(os.environ.get("PYTHONDONTWRITEBYTECODE"))

@@ -5,6 +5,14 @@ import pytest
 from oasis.benchmark.methods import isolation
 
 
+@pytest.fixture(scope="module", autouse=True)
+def small_traced_clip() -> Iterator[None]:
+    """Let fvcore trace the OASIS models on fewer tokens; it executes their attention."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("oasis.benchmark.costs.method_profiling.SMALL", (5, 16, 24))
+        yield
+
+
 @pytest.fixture(scope="session", autouse=True)
 def server_with_the_compiler() -> Iterator[None]:
     """Import torch's compiler once for all isolated calls; each that counts FLOPs or memory would take 3 s for it."""

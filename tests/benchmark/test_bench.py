@@ -20,7 +20,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 from oasis.files import tables
-from oasis.report.board import columns, figures
+from oasis.report.board import columns
 from oasis.runs.timing.machine import processor_name
 
 pytestmark = pytest.mark.slow
@@ -48,6 +48,11 @@ def write_clip(folder: Path, seed: int, height: int = 96, width: int = 128) -> N
         Image.fromarray(np.ascontiguousarray(frame.permute(1, 2, 0).numpy())).save(folder / f"{number:08d}.png")
 
 
+def publish_at_the_end(bench: runner.Bench, publish=runner.Bench._publish, **options: bool) -> object:
+    """Save seconds after every step; test_custom_methods.py has the tables of a benchmark that is half done."""
+    return publish(bench, **options) if (bench.out / "results" / "fidelity").exists() else None
+
+
 @pytest.fixture(scope="module")
 def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-def]
     folder = tmp_path_factory.mktemp("bench")
@@ -68,8 +73,7 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(method_profiling, "machine_is_idle", lambda: False)  # else it may be timed again
-        draw = figures.write_plots  # seconds after every step; test_custom_methods.py has those of a bench half done
-        patch.setattr(figures, "write_plots", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
+        patch.setattr(runner.Bench, "_publish", publish_at_the_end)
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
@@ -133,6 +137,7 @@ def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == modified
 
 
+@pytest.mark.usefixtures("only_tables")
 def test_rows_keep_the_processor_that_timed_them_when_another_machine_resumes(
     run: BenchRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:

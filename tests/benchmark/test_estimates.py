@@ -48,7 +48,7 @@ def write_clips(names, frames=FRAMES):
 
 
 @pytest.fixture(autouse=True)
-def empty_folder(tmp_path, monkeypatch):
+def empty_folder(tmp_path, monkeypatch, undrawn):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
         "oasis.benchmark.methods.inference.record_drift", lambda *_: None
@@ -113,6 +113,7 @@ def test_a_policy_that_selects_frames_cannot_be_sampled():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
     write_clips("ab")
     counts = []
@@ -135,6 +136,7 @@ def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
     assert exact["value"][0] == pytest.approx(fmean(means), abs=0.01)
 
 
+@pytest.mark.usefixtures("only_tables")
 def test_a_fixed_sample_runs_a_method_once_per_clip_however_short_its_rounds_are(monkeypatch):
     write_clips("ab")
     monkeypatch.setattr(sampling, "MAX_ROUND_SECONDS", 1e-6)
@@ -145,6 +147,7 @@ def test_a_fixed_sample_runs_a_method_once_per_clip_however_short_its_rounds_are
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables", "warm_processes")
 def test_sampled_scores_equal_those_of_the_full_run_for_any_workers_and_any_kind_of_method():
     write_clips("ab")
     metrics = f"psnr@rgb-every10,{WARPING},psnr@y-pooled"
@@ -163,6 +166,7 @@ def test_sampled_scores_equal_those_of_the_full_run_for_any_workers_and_any_kind
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_an_interrupted_sample_resumes_with_equal_scores_also_if_outputs_are_deleted():
     def interrupt(count):
         if sum(counts) == 7:
@@ -238,6 +242,7 @@ def clock(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_a_budget_is_shared_and_kept_and_a_repeated_command_goes_on(clock):
     write_clips("abcd", 40)
     methods = {
@@ -272,6 +277,7 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_cheap_cells_of_every_dataset_get_an_error_bar_before_a_costly_one_grows(clock):
     for name, clips in (("many", "abcdefghij"), ("few", "k")):
         write_clips(clips)
@@ -296,6 +302,7 @@ def timed_methods(clock, **seconds):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_methods_of_similar_cost_are_compared_before_one_of_them_gets_an_error_bar(clock):
     values = run(timed_methods(clock, fast=10, slower=11), budget=130).values
     assert values["clips"].min() >= 3
@@ -303,6 +310,7 @@ def test_methods_of_similar_cost_are_compared_before_one_of_them_gets_an_error_b
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_the_budget_that_the_plan_names_gives_a_slow_method_its_error_bar(clock, monkeypatch):
     methods = timed_methods(clock, fast=1, slow=100)
     lines = []

@@ -30,8 +30,8 @@ def upscale(frames):
     if frames.shape == (4, 3, 18, 22) and not frames.is_meta and order.exists():
         victim = order.read_text()
         order.unlink()
-        worker = psutil.Process().parent().parent()
-        (psutil.Process(int(victim)) if victim else worker).kill()
+        worker = os.environ.get("WARM_PYTHON_PID") or psutil.Process().parent().ppid()
+        psutil.Process(int(victim or worker)).kill()
         os._exit(1)
     noise = 0.01 * torch.randn_like(frames)
     return torch.nn.functional.interpolate(frames + noise, scale_factor=4, mode="bilinear")
@@ -111,11 +111,10 @@ def two_nodes(ray_without_token, monkeypatch):
 @pytest.mark.parametrize(
     ("engine", "kills_run"), [("local", True), ("ray", False), pytest.param("ray", True, marks=pytest.mark.exhaustive)]
 )
-@pytest.mark.usefixtures("default_allocator")
+@pytest.mark.usefixtures("default_allocator", "only_tables")
 def test_workers_give_equal_scores_after_a_killed_run_and_a_killed_worker(engine, kills_run, request, capsys):
     expected = scores(run(METHODS, out="serial"))
-    if engine == "ray":
-        request.getfixturevalue("two_nodes")
+    request.getfixturevalue("two_nodes" if engine == "ray" else "warm_processes")
     options = run.keywords | {"workers": 2, "engine": engine}
     if kills_run:
         code = "import oasis.benchmark.planning.planner as p, oasis; p.FRAMES_FOR_WORKERS = 0\n"
@@ -137,6 +136,7 @@ def assert_a_cluster_that_lacks_a_file_is_rejected():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_a_full_disk_stops_the_run_which_then_resumes(monkeypatch):
     def full(frames):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -157,6 +157,7 @@ def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypatch):
     scored = []
     score_group = workload.score_group
@@ -181,7 +182,6 @@ def test_deleted_outputs_are_made_again_only_for_a_new_metric(align):
 
 
 @pytest.mark.slow
-@pytest.mark.slow
 def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, published, capsys):
     def without_opencv():
         raise opencv.OpenCVMissing("libGL.so.1 is missing")
@@ -204,6 +204,7 @@ def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, publ
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_a_dry_run_knows_what_is_cached(capsys):
     run("bicubic", limit=4)
     for metrics, jobs in (("psnr", "0 inference and 0 scoring"), ("psnr,ssim", "0 inference and 3 scoring")):

@@ -1,6 +1,7 @@
 """One method has one protocol, and so one score, however it is named."""
 
 import runpy
+import shutil
 from dataclasses import replace
 from pathlib import Path
 
@@ -75,18 +76,26 @@ CLIP = BenchClip(
 )
 
 
+@pytest.fixture(scope="module")
+def data(tmp_path_factory):
+    """Return a dataset with a clip that is longer than any chunk and has a cut."""
+    root = tmp_path_factory.mktemp("data")
+    gt = torch.cat([mini_models.moving(38, 128, 160) // 2, 255 - mini_models.moving(9, 128, 160, seed=1) // 2])
+    for folder, frames in (("gt", gt), ("lq", torch.nn.functional.avg_pool2d(gt.float(), 4).round().byte())):
+        (root / folder).mkdir()
+        video.write_clip(root / folder / "a.mkv", frames, 25)
+    assert list(find_scene_cuts(video.frame_arrays(root / "lq/a.mkv"))) == [38]
+    return root
+
+
 @pytest.fixture
-def nets(tmp_path, monkeypatch, warm_processes):
-    """Write the networks, and a clip that is longer than any chunk and has a cut."""
+def nets(data, tmp_path, monkeypatch, warm_processes):
+    """Write the networks and the dataset."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
-    gt = torch.cat([mini_models.moving(38, 128, 160) // 2, 255 - mini_models.moving(9, 128, 160, seed=1) // 2])
-    for folder, frames in (("gt", gt), ("lq", torch.nn.functional.avg_pool2d(gt.float(), 4).round().byte())):
-        Path("data", folder).mkdir(parents=True)
-        video.write_clip(f"data/{folder}/a.mkv", frames, 25)
-    assert list(find_scene_cuts(video.frame_arrays(CLIP.lq))) == [38]
+    shutil.copytree(data, "data")
     Path("nets.py").write_text(NETS)
     return runpy.run_path("nets.py")
 
@@ -234,7 +243,7 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
         ("Whole", "9x32x40", 3),
         ("Single with key frames", None, 9),
         ("span-48", None, 1),
-        ("tiny", None, 9),
+        ("little", None, 9),
         ("Whole", None, 47),
         ("Recurrent", None, 47),
         ("Noisy", None, 47),
@@ -245,6 +254,8 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
     kind, key_frames, _ = kind.partition(" with key frames")
     if kind == "span-48":
         published(kind)
+    if kind == "little":
+        mini_models.checkpoint(Path(kind), layers=1)
     source = oasis.load_model(nets[kind](), key_frames=bool(key_frames), **options) if kind in nets else kind
     method = method_of(source, tiles=(("", tile),) if tile else ())
     expected = video.read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames

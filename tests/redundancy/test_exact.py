@@ -240,7 +240,7 @@ class Discarding(nn.Module):
         return F.interpolate(x, scale_factor=2.0) + 0.1 * F.pixel_shuffle(self.tail(self.body(features)), 2)
 
 
-@pytest.mark.usefixtures("counted_time", "undrawn")
+@pytest.mark.usefixtures("counted_time", "undrawn", "warm_processes")
 @pytest.mark.slow
 @pytest.mark.parametrize("runtime", ["torch", "openvino"])
 def test_the_saving_is_reported_and_handed_over_when_nothing_else_can_go(runtime, tmp_path):

@@ -43,7 +43,7 @@ SMALL = {"axes": "frames", "crop": (16, 16), "max_clips": 2, "value_range": "0..
 
 
 @pytest.fixture(scope="module")
-def workspace(counted_time, tmp_path_factory):
+def workspace(counted_time, warm_module, tmp_path_factory):
     """A network as code and as an ONNX file, and slow pans; verification takes nine frames."""
     folder = tmp_path_factory.mktemp("key-frames")
     (folder / "net.py").write_text(SOURCE)
@@ -62,7 +62,6 @@ def workspace(counted_time, tmp_path_factory):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize("model", ["net.py:Net", "net.onnx"])
 @pytest.mark.sampled(2)
 def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp_path, monkeypatch):
@@ -105,7 +104,6 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("warm_processes")
 def test_the_verified_scores_of_a_published_network_are_those_of_the_written_frames(
     workspace, published, tmp_path, monkeypatch
 ):

@@ -177,6 +177,7 @@ def test_both_branches_equal_the_official_code(seeded_file: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("no_subnormals")
 def test_seeded_weights_score_a_clip_as_in_the_official_code(
     seeded_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +260,7 @@ def test_a_clip_is_scored_by_what_lies_in_its_fragments(tmp_path: Path, monkeypa
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("no_subnormals")
 def test_the_network_gives_the_score_of_the_authors_code(tmp_path: Path) -> None:
     generator = torch.Generator().manual_seed(0)
     state = dover_network.FasterVqa().state_dict()
