@@ -8,13 +8,14 @@ import dataclasses
 import functools
 import hashlib
 import importlib.machinery
+import json
 import marshal
 import os
 import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 LAYERS = 2
@@ -138,6 +139,49 @@ def sources_parsed_once(sources: Any) -> None:
     change(sources, _parse=parse_or_load)
 
 
+def shared_between_commands(name: str, compute: Callable[[str], Any]) -> Callable[[str], Any]:
+    """Cache a function in a file of JSON lines, to which all processes append."""
+    path = Path(os.environ["SMALL_MODELS"], f"{name}.jsonl")
+
+    @functools.cache
+    def known() -> dict[str, Any]:
+        path.touch()
+        whole_lines = path.read_text().split("\n")[:-1]
+        return dict(map(json.loads, whole_lines))
+
+    def look_up(key: str) -> Any:
+        if key not in known():
+            known()[key] = compute(key)
+            with path.open("ab", buffering=0) as file:
+                file.write(json.dumps([key, known()[key]]).encode() + b"\n")
+        return known()[key]
+
+    return look_up
+
+
+@shrinks("oasis.results.code_graph")
+def definitions_parsed_once(graph: Any) -> None:
+    """Share the graph of OASIS's code between commands; each that scores would take two seconds to build it."""
+    definition, set_up_methods = graph._definition, graph._set_up_methods
+
+    @functools.partial(shared_between_commands, "definitions")
+    def facts_of(name: str) -> tuple[str, list[str], list[str]]:
+        parsed = definition(name)
+        return parsed.sha256, list(parsed.named), parsed.imported_at_run_time()
+
+    def stored_definition(name: str) -> SimpleNamespace:
+        sha256, named, imported = facts_of(name)
+        return SimpleNamespace(sha256=sha256, named=named, imported_at_run_time=lambda: imported)
+
+    change(
+        graph,
+        _definition=stored_definition,
+        _names_in=shared_between_commands("names", graph._names_in),
+        _methods_of=shared_between_commands("methods", graph._methods_of),
+        _set_up_methods=shared_between_commands("set-up", lambda name: list(set_up_methods(name))),
+    )
+
+
 @shrinks("oasis.studies.similarity.statistics")
 def few_permutations(similarity: Any) -> None:
     change(similarity, RESAMPLES=5, PERMUTATIONS=20)
@@ -179,6 +223,11 @@ def few_rounds(rounds: Any) -> None:
 @shrinks("oasis.benchmark.costs.timing")
 def short_timed_clip(speeds: Any) -> None:
     change(speeds, SIZE=(2, 24, 32), TURNS=1, LENGTHS=(1, 2), FRAME=(4, 6))
+
+
+@shrinks("oasis.benchmark.costs.method_profiling")
+def small_traced_clip(profiling: Any) -> None:
+    change(profiling, SMALL=(5, 16, 24))
 
 
 @shrinks("oasis.benchmark.costs.routing_fidelity")
