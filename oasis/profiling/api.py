@@ -1,7 +1,8 @@
 """`oasis.profile_model`: the parameters, FLOPs, latency and memory of any model."""
 
-import re
-from collections.abc import Iterable, Iterator, Sequence
+import contextlib
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from numbers import Integral
 from pathlib import Path
@@ -10,23 +11,22 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-import oasis
 from oasis import files
 from oasis.errors import UserError
-from oasis.files import cells, tables
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.profiling.clips import Size, count_clip, format_size
+from oasis.profiling import breakdown
+from oasis.profiling.clips import ClipCount, Size, count_clip, count_from_shapes, format_size
 from oasis.profiling.flops import FlopCount
-from oasis.profiling.latency import Latency, measure_latency
+from oasis.profiling.gpu.api import Forecast
+from oasis.profiling.gpu.clips import forecast_clip
+from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.kinds import expensive_operators
+from oasis.profiling.latency import Latency, measure_latency, profile_call
+from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
+from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import reporting_errors
 from oasis.score.devices import choose_device
-
-_EXPENSIVE = re.compile(
-    r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$"
-    r"|(?<!prelu_)kernel"
-)
-"""Names of operators that may be a large part of the work if they are not counted."""
 
 
 class ModuleCost(NamedTuple):
@@ -57,6 +57,9 @@ class ModelProfile:
         notes: What a reader of the numbers should know.
         assumed: What the loader detected or assumed about the model.
         latency: The measured speed and memory; None unless `time=True`.
+        costs: The whole table, with calls, bytes, memory and times by module and by kind of operator.
+        trace: The events of torch.profiler in one call; empty unless `time=True`.
+        forecast: The estimated time and memory on a GPU; None without `gpu=`.
     """
 
     name: str
@@ -72,6 +75,9 @@ class ModelProfile:
     assumed: tuple[str, ...] = ()
     latency: Latency | None = None
     reads_values: bool = False
+    costs: CostTable | None = None
+    trace: Sequence[breakdown.Event] = ()
+    forecast: Forecast | None = None
 
     @property
     def macs(self) -> int:
@@ -92,27 +98,11 @@ class ModelProfile:
         Returns:
             The text that `print` shows.
         """
-        frames, height, width = self.size
-        unit, prefix = (1e9, "G") if self.flops >= 1e9 else (1e6, "M")
-        lines: list[tuple[str, ...]] = [("module", "type", "parameters", f"{prefix}FLOPs", f"{prefix}MACs", "share")]
-        for row in (*(cost for cost in self.modules if per_layer or "." not in cost.module), self._total()):
-            counts = (f"{count / unit:,.3f}" for count in (row.flops, row.macs))
-            lines.append((row.module, row.type, f"{row.parameters:,}", *counts, f"{row.flops / (self.flops or 1):.1%}"))
-        per_frame = f"{self.flops / frames / unit:,.3f} {prefix}FLOPs = {self.macs / frames / unit:,.3f} {prefix}MACs"
-        parts = [
-            f"{self.name}: x{self.scale}, input {frames}x{height}x{width} (frames x height x width)\n",
-            *tables.align_columns(lines, right=True),
-            f"\nPer frame: {per_frame}. Many papers report MACs under the name FLOPs.",
-            "Counted: convolutions, matrix products and attention, at 2 FLOPs per multiply-add (MAC).",
-            f"Not counted: {', '.join(['biases', *self.uncounted])}.",
-            *self.notes,
-        ]
-        if missing := ", ".join(self.missing_operators):
-            parts.append(f"Warning: the total lacks {missing}, which may be a large part of the work.")
-        return "\n".join([*parts, f"\n{self.latency}"] if self.latency else parts)
+        costs = self._costs()
+        return (costs.with_notes(f"\n{self.latency}\n") if self.latency else costs).text(depth_for(per_layer))
 
     def save(self, path: Path | str) -> Path:
-        """Write the total and every module as rows of a CSV file; times and memory are in the row of the total.
+        """Write the total and every module as rows of a CSV file. The row of the total also has the latency.
 
         Args:
             path: The file. An existing one is replaced only if it is such a table.
@@ -126,30 +116,20 @@ class ModelProfile:
         path = Path(path).expanduser()
         files.check_overwrite([path], may_replace=is_profile_file)
         measured = asdict(self.latency) if self.latency else {}
-        rows = [(*self._total(), *measured.values()), *((*row, *[None] * len(measured)) for row in self.modules)]
-        metadata = {"oasis": oasis.__version__, "model": self.name, "size": self.size, "estimated": self.estimated}
-        metadata |= {"uncounted": self.uncounted, "notes": self.notes}
-        path.parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(path, cells.csv_of_rows((*ModuleCost._fields, *measured), rows, metadata))
+        self._costs().save(path, {"size": self.size, "estimated": self.estimated}, measured)
         return path
 
-    def _total(self) -> ModuleCost:
-        return ModuleCost("total", "", self.parameters, self.flops, self.macs)
+    def _costs(self) -> CostTable:
+        """Return the table. A profile that was not made by `profile_model` has only parameters and FLOPs."""
+        rows = [CostRow(*row[:4], depth=row.module.count(".")) for row in self.modules]
+        costs = self.costs or CostTable(rows=rows, total=CostRow("total", "", self.parameters, self.flops))
+        heading = f"x{self.scale}, input {format_size(self.size)} (frames x height x width)"
+        return replace(
+            costs, title=self.name, heading=heading, frames=self.size[0], uncounted=self.uncounted, notes=self.notes
+        )
 
     def __repr__(self) -> str:
         return self.table()
-
-
-def expensive_operators(uncounted: Iterable[str]) -> list[str]:
-    """Return those of some uncounted operators that may be a large part of the work."""
-    return [name for name in uncounted if _EXPENSIVE.search(name)]
-
-
-def is_profile_file(path: Path) -> bool:
-    """Return whether `ModelProfile.save` wrote a file."""
-    with path.open(encoding="utf-8", errors="replace") as file:
-        header = file.readline(1000).strip()
-    return header.startswith(",".join(ModuleCost._fields)) and header.endswith(cells.FINGERPRINT)
 
 
 def profile_model(
@@ -159,6 +139,8 @@ def profile_model(
     time: bool = False,
     rounds: int | None = None,
     device: str | torch.device | None = None,
+    gpu: str | Path | None = None,
+    autocast: torch.dtype | None = None,
     **options: Any,
 ) -> ModelProfile:
     """Count a model's parameters and FLOPs by module and, on request, measure its speed and memory.
@@ -171,6 +153,8 @@ def profile_model(
         time: Also measure latency, throughput, time to first frame and peak memory.
         rounds: Number of timed calls. By default, calls repeat until the median is stable or 10 seconds have passed.
         device: Where the model runs; CUDA by default if it is available.
+        gpu: Also estimate the time and memory on this GPU, as `oasis.forecast` does.
+        autocast: The precision of `torch.autocast` for that estimate.
         **options: Passed to the loader: `weights`, `dtype`, and the calling convention, such as `layout="btchw"`.
 
     Returns:
@@ -191,33 +175,78 @@ def profile_model(
     if rounds is not None and not (time and isinstance(rounds, Integral) and rounds > 0):
         raise UserError(f"rounds is {rounds!r}; it must be an integer of at least 1, and needs time=True")
     loaded = loader.load(model, device=device or choose_device(None), **options)
-    return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds)
+    return profile_loaded(loaded, (size[0], size[1], size[2]), time=time, rounds=rounds, gpu=gpu, autocast=autocast)
 
 
 def profile_loaded(
-    loaded: loader.LoadedModel, size: Size, *, time: bool = False, rounds: int | None = None
+    loaded: loader.LoadedModel,
+    size: Size,
+    *,
+    time: bool = False,
+    rounds: int | None = None,
+    gpu: str | Path | None = None,
+    autocast: torch.dtype | None = None,
+    count: Callable[..., ClipCount] | None = None,
 ) -> ModelProfile:
-    """Return the profile of a model that is already loaded; the arguments are those of `profile_model`."""
-    model: Any = loaded.model
+    """Return the profile of a model that is already loaded; the arguments are those of `profile_model`.
+
+    `count` counts it in another way. It gets the size, and for a GPU also a factory of counters.
+    """
+    if autocast and (time or gpu is None):
+        raise UserError(f"autocast to {autocast} applies only to an estimate; name a GPU, and do not ask for the time")
     with reporting_errors(f"{loaded.name} cannot be profiled at {format_size(size)}"):
-        counted = count_clip(model, size)
-        latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes) if time else None
+        if gpu is None:
+            return _profile(loaded, size, count(size) if count else count_clip(loaded.model, size), None, time, rounds)
+        with exact_float32() if time else contextlib.nullcontext():  # as in the measurement beside it
+            count = count or functools.partial(count_from_shapes, loaded.model)
+            counted, forecast = forecast_clip(loaded.name, count, size, load_gpu(gpu), autocast)
+        return _profile(loaded, size, counted, forecast, time, rounds)
+
+
+def _profile(
+    loaded: loader.LoadedModel,
+    size: Size,
+    counted: ClipCount,
+    forecast: Forecast | None,
+    time: bool,
+    rounds: int | None,
+) -> ModelProfile:
+    """Return the profile of a model that is already counted."""
+    model: Any = loaded.model
     count = _with_folded_weights(counted.count, model) if loaded.capabilities.is_oasis else counted.count
-    return ModelProfile(
+    prefix = _prefix_of_network(model)
+    types = {name: type(module).__name__ for name, module in model.named_modules(remove_duplicate=False)}
+    costs = replace(CostTable.of_count(count, types, prefix), title=loaded.name)
+    costs = forecast.added_to(costs, prefix) if forecast else costs
+    modules = (row for row in costs.rows if row.type != ATTENTION and (row.flops or row.parameters))
+    profile = ModelProfile(
         name=loaded.name,
         size=size,
         scale=model.scale,
         parameters=count.parameters,
         stored_parameters=count.stored_parameters,
         flops=count.total,
-        modules=tuple(_module_rows(model, count)),
+        modules=tuple(ModuleCost._make((*row[:4], row.macs)) for row in modules),
         uncounted=count.uncounted,
         estimated=counted.estimated,
         reads_values=counted.reads_values,
         notes=(*counted.notes, *_notes(count, size, model.padded(size))),
         assumed=loaded.assumed,
-        latency=latency,
+        costs=costs,
+        forecast=forecast,
     )
+    if not time:
+        return profile
+    latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes)
+    trace = profile_call(model, size)
+    return replace(profile, latency=latency, trace=trace, costs=_with_times(costs, latency, trace, prefix))
+
+
+def _with_times(costs: CostTable, latency: Latency, trace: Sequence[breakdown.Event], prefix: str) -> CostTable:
+    kinds = breakdown.seconds_by_kind(breakdown.split_time(trace))
+    total = costs.total._replace(seconds=latency.seconds, first_seconds=latency.first_call_seconds, kinds=kinds.get(""))
+    rows = [row._replace(kinds=kinds.get(prefix + row.module)).with_share_of(total) for row in costs.rows]
+    return replace(costs, rows=rows, total=total)
 
 
 def _with_folded_weights(count: FlopCount, model: Oasis) -> FlopCount:
@@ -226,16 +255,10 @@ def _with_folded_weights(count: FlopCount, model: Oasis) -> FlopCount:
     return replace(count, parameters=sizes[""], stored_parameters=sizes[""], parameters_by_module=sizes)
 
 
-def _module_rows(model: nn.Module, count: FlopCount) -> Iterator[ModuleCost]:
-    """Yield the modules that have a cost, named as in the user's network rather than in our wrappers around it."""
-    modules, prefix, root = dict(model.named_modules(remove_duplicate=False)), "", model
-    while type(root).__module__.startswith("oasis.") and [name for name, _ in root.named_children()] == ["network"]:
-        prefix, root = f"{prefix}network.", root.get_submodule("network")
-    for name, flops in count.by_module.items():
-        parameters = count.parameters_by_module.get(name, 0)
-        if name and name.startswith(prefix) and (flops or parameters):
-            kind = type(modules[name]).__name__ if name in modules else ""
-            yield ModuleCost(name.removeprefix(prefix), kind, parameters, flops, flops // 2)
+def _prefix_of_network(model: nn.Module) -> str:
+    """Return what our wrappers around the user's network add to the names of its modules."""
+    is_wrapper = type(model).__module__.startswith("oasis.") and list(dict(model.named_children())) == ["network"]
+    return f"network.{_prefix_of_network(model.get_submodule('network'))}" if is_wrapper else ""
 
 
 def _notes(count: FlopCount, size: Size, padded: Size) -> Iterator[str]:
