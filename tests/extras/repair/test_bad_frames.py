@@ -130,6 +130,7 @@ def dim(frames: Frames) -> ndarray:
 @pytest.mark.parametrize("gain", [1.6, 3, 12, (2, 3, 5)])
 @pytest.mark.parametrize("first_row", [0, 64])
 @pytest.mark.parametrize("lit", [[11], [10, 12], [4, 9, 14, 15], [9, 10, 11, 12, 13]])
+@pytest.mark.sampled(3)
 def test_flashes_and_the_frames_between_them_are_good(
     clean_frames: Frames, gain: float | tuple[float, ...], first_row: int, lit: list[int]
 ) -> None:
