@@ -51,6 +51,7 @@ def test_assets_are_small() -> None:
     assert 1e6 < sum(path.stat().st_size for path in ASSETS.rglob("*") if path.is_file()) <= 24e6
 
 
+@pytest.mark.slow
 def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: LoadedWeights) -> None:
     for name in LEGACY_MODELS:
         digits = load_model(name).weights_sha256
@@ -139,6 +140,7 @@ def test_a_held_out_clip_scores_as_in_the_file(name: str, row: str) -> None:
         assert value == pytest.approx(scores[pair.name, method, "psnr_y"], abs=0.02)
 
 
+@pytest.mark.slow
 def test_float32_statistics_of_trained_layers_equal_float64_matrices(tiny: LoadedWeights) -> None:
     """The probe's float32 path on real activations, against explicit matrices of the same queries in float64."""
     frames = frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=9).lq)[:, :, :24, :40]

@@ -29,6 +29,7 @@ def folder(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["upscale --model bicubic", "degrade --workers 1"])
 def test_a_clip_that_fails_does_not_stop_the_others(folder, tmp_path, capsys, command):
     arguments = [*command.split(), str(folder), str(tmp_path / "out")]
@@ -51,6 +52,7 @@ def test_one_clip_that_fails_is_refused(folder, tmp_path, capsys):
     assert "b.mp4: " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a.gif", "a.apng", "a.webp", "a.png"])
 def test_animations_keep_their_times(tmp_path, name):
     images = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
@@ -100,6 +102,7 @@ def test_of_several_videos_in_a_file_the_main_one_is_scored_which_is_said(tmp_pa
     assert f"{tmp_path}/two.mkv" in warning
 
 
+@pytest.mark.slow
 def test_clips_are_scored_alone_and_under_other_names(tmp_path):
     frames = moving(3, 64, 64)
     (tmp_path / "gt").mkdir()

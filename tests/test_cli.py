@@ -253,6 +253,7 @@ def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
 
 
+@pytest.mark.slow
 def test_profile_ends_with_the_findings_of_its_page_and_its_path(world, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("oasis.report.charts.write_figures", lambda *_: [])
     assert main([*world(PROFILE), "--out", str(tmp_path / "run"), "--time"]) == 0
@@ -266,6 +267,7 @@ def test_profile_ends_with_the_findings_of_its_page_and_its_path(world, tmp_path
     assert counted == pytest.approx(1 - saved * record["attention_share"], abs=2e-3)
 
 
+@pytest.mark.slow
 def test_importance_goes_from_profile_to_route(world, no_page, tmp_path, capsys):
     plain, rated = tmp_path / "plain", tmp_path / "rated"
     assert main([*world(PROFILE), "--out", str(plain)]) == 0
@@ -279,6 +281,7 @@ def test_importance_goes_from_profile_to_route(world, no_page, tmp_path, capsys)
     assert again.read_bytes() == (rated / "routing.json").read_bytes() and b'"importance"' in again.read_bytes()
 
 
+@pytest.mark.slow
 def test_one_frame_of_one_pixel_works(world, no_page, tmp_path, capsys):
     assert main(["profile", *world("--model @model --data @dot.mkv --out"), str(tmp_path / "run")]) == 0
     for name in ("out.mkv", "out.mp4", "out"):
@@ -288,6 +291,7 @@ def test_one_frame_of_one_pixel_works(world, no_page, tmp_path, capsys):
     assert output[2].endswith("identical") and any(line.startswith("attention FLOPs  1.0000 ") for line in output)
 
 
+@pytest.mark.slow
 def test_upscale_dense_and_routed(world, tmp_path, capsys):
     common = [*world("upscale @clip.mkv --model @model"), "--tile", "5x8x12"]
     assert main([*common, str(tmp_path / "dense.mkv")]) == 0
@@ -327,6 +331,7 @@ def test_upscale_in_half_precision_is_asked_for_recorded_and_close(world, tmp_pa
     assert json.loads((tmp_path / "half.mkv.json").read_text())["dtype"] == "bfloat16"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("overlap", [[], ["--decoder-overlap", "1"]])
 def test_upscale_and_estimate_with_tiles_of_the_decoder(world, tmp_path, capsys, overlap):
     command = [*world("@clip.mkv --model @wan"), str(tmp_path / "out.mkv"), "--decoder-tile", "9x9", *overlap]
@@ -342,6 +347,7 @@ def test_upscale_by_random_weights_says_so(world, tmp_path, capsys):
     assert "UNTRAINED WEIGHTS" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monkeypatch, tmp_path, capsys):
     out = tmp_path / "deep" / "run"
     assert main([*world(PROFILE), "--out", str(out), "--rule", "threshold:tau=0.5"]) == 0
@@ -472,6 +478,7 @@ def test_metrics_explains_what_score_takes(capsys):
     assert "did you mean psnr?" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_what_does_not_fit_is_refused_before_torch_is_imported(tmp_path, capsys):
     folder = str(tmp_path)
     wrong = [
@@ -537,6 +544,7 @@ def test_an_output_that_nobody_named_lies_beside_its_input(world, tmp_path):
     assert (tmp_path / "film-x4.mp4").stat().st_size
 
 
+@pytest.mark.slow
 def test_every_backend_can_be_asked_for(world, tmp_path, monkeypatch, capsys):
     used = []
 
@@ -553,6 +561,7 @@ def test_every_backend_can_be_asked_for(world, tmp_path, monkeypatch, capsys):
     assert used == list(BACKENDS)
 
 
+@pytest.mark.slow
 def test_earlier_spellings_work_and_are_not_shown(capsys):
     for command in ("study", "harm", "frontier", "redundancy", "ablate", "shards", "train", "convert"):
         with pytest.raises(SystemExit):

@@ -149,6 +149,7 @@ def test_no_script_hides_a_standard_module() -> None:
     assert [path for path in FILES if path.stem in sys.stdlib_module_names] == []
 
 
+@pytest.mark.slow
 def test_deciding_and_reporting_need_no_torch() -> None:
     imports = "; ".join(f"import oasis.{name}" for name in TORCH_FREE)
     heavy = "{'torch', 'torchvision', 'diffusers', 'pyiqa', 'lpips', 'ray'}"
@@ -212,6 +213,7 @@ def scopes(table):
         yield from scopes(child)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["oasis", "pytest_oasis", "analysis", "benchmarks"])
 def test_every_global_name_is_defined(folder):
     """Ruff and mypy do not check this here, because they take the shapes of jaxtyping for names."""

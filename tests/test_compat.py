@@ -201,6 +201,7 @@ def test_every_module_of_0134afc_can_be_imported() -> None:
     assert len([importlib.import_module(name) for name in names]) > 300
 
 
+@pytest.mark.slow
 def test_moved_modules_and_names_are_attributes_without_an_import_of_their_own() -> None:
     program = """
 import oasis.score, oasis.studies, oasis.video.containers as containers

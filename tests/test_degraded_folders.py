@@ -21,6 +21,7 @@ def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.mark.slow
 def test_degrade_names_what_it_replaces_and_what_stays_beside_it(capsys: pytest.CaptureFixture[str]) -> None:
     def degrade(arguments: str) -> tuple[str, str]:
         assert main(["degrade", *arguments.split(), "--workers", "1"]) == 0

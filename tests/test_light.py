@@ -149,6 +149,7 @@ def test_every_package_that_it_leaves_out_can_be_named_when_it_is_missing() -> N
         assert canonicalize_name(package) in map(canonicalize_name, installed[module])
 
 
+@pytest.mark.slow
 def test_the_gate_runs_on_what_the_light_package_brings(tmp_path: Path) -> None:
     python(WITHOUT + GATE, *PACKAGES_OF_MODULES, folder=tmp_path)
     assert (tmp_path / "runs" / "verify-new" / "changed.png").exists()

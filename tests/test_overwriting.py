@@ -87,6 +87,7 @@ def test_a_profiler_replaces_no_file_of_a_user(
     assert (workspace / "notes.csv").read_text() == NOTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["route heads.csv --dense-layers 1 --out new/a.json", "flops --csv new/b.csv"])
 def test_what_a_command_made_is_made_anew(workspace: Path, command: str) -> None:
     (workspace / "new").mkdir()

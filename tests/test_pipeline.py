@@ -30,6 +30,7 @@ def pipe(tmp_path: Path) -> OasisPipeline:
     return OasisPipeline.from_pretrained(checkpoint(tmp_path / "model"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["tiny", "tiny-routed"])
 def test_it_gives_the_pixels_of_the_command(model: str, tmp_path: Path) -> None:
     clip = torch.cat([moving(5, 16, 16) // 3, 160 + moving(4, 16, 16, seed=1) // 3])  # a cut, which both find

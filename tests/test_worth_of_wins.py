@@ -65,6 +65,7 @@ def ratings(shared):
     return shared("data/ratings/avt-vqdb-uhd-1-vsr.json")
 
 
+@pytest.mark.slow
 def test_the_stored_spreads_are_those_of_the_ratings(ratings):
     stored = files.read_csv(REPORTS / "wins" / "spreads.csv")
     pd.testing.assert_frame_equal(spreads.derive_from_ratings(ratings), stored, rtol=1e-3)

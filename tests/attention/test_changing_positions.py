@@ -54,6 +54,7 @@ def traced_passes(model, run):
     return watcher.locator.traced_passes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [contextlib.nullcontext, torch.inference_mode])
 @pytest.mark.parametrize(
     "shift_of",
@@ -188,6 +189,7 @@ class Block(nn.Module):
         return x + 0 * F.scaled_dot_product_attention(bands, bands, bands).reshape(x.shape)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift_of", [int, lambda _: random.randrange(4)])
 def test_a_block_that_is_traced_again_gets_positions_from_the_blocks_before_it(shift_of):
     model = nn.ModuleList([ShiftedWindows(None).embed, Block(1, lambda _: 0), Block(2, shift_of)])

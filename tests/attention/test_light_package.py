@@ -34,6 +34,7 @@ class Transformer(nn.Module):
         return F.scaled_dot_product_attention(x, x, x, mask)
 
 
+@pytest.mark.slow
 def test_every_source_file_parses_on_python_3_10() -> None:
     """Later versions accept a few forms even so, such as `x[*index]`; ruff and Python 3.10 itself do not."""
     paths = list(Path(oasis.__file__).parent.rglob("*.py"))

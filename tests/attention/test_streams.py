@@ -105,6 +105,7 @@ class Check:
             assert found.tolist() == values[0, 0].tolist()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [contextlib.nullcontext, torch.inference_mode])
 @pytest.mark.parametrize("by_blocks", [False, True])
 @pytest.mark.parametrize("as_argument", [False, True])
@@ -126,6 +127,7 @@ def test_a_stream_is_traced_only_until_its_cache_repeats(policy, as_argument, by
     assert not torch._C._len_torch_dispatch_stack()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_traced_and_replayed_passes_take_turns(seed):
     rng, check, start = random.Random(seed), Check(), 0
@@ -148,6 +150,7 @@ def traced_passes(model, run=None):
     return watcher.locator.traced_passes
 
 
+@pytest.mark.slow
 def test_a_block_without_a_cache_passes_its_positions_on():
     model = Stream(lambda _, x: x, sliding)
     assert traced_passes(model, model.forward) == 4
@@ -160,6 +163,7 @@ def test_buffers_whose_values_cannot_be_listed():
     assert traced_passes(model) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [lambda x: x, float, torch.Tensor.tolist, torch.Tensor.numpy, np.asarray])
 def test_a_cache_that_depends_on_the_content_is_traced_in_every_pass(read):
     assert traced_passes(Stream(sliding, lambda state, x: by_content(state, x, read))) == 12

@@ -124,6 +124,7 @@ def embed(clip, rng):
     return F.conv3d(clip, torch.eye(4)[..., None, None, None])[0].movedim(0, -1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_tokens_are_found_after_random_chains(mode):
     found = 0
@@ -160,6 +161,7 @@ class Shuffled(nn.Module):
         return F.scaled_dot_product_attention(x, x, x)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_attention_over_shuffled_tokens_has_their_positions(mode):
     model, calls = Shuffled(), []

@@ -212,6 +212,7 @@ def test_estimates_come_first_and_a_stopped_run_resumes(empty_folder: None) -> N
         result.save("table.pdf")
 
 
+@pytest.mark.slow
 def test_udm10_in_its_original_archive_gets_scores_and_a_module_stays_as_it_was(empty_folder: None) -> None:
     gt = clip(2)
     save(Path("SETS/udm10/archpeople/truth"), gt)
@@ -267,6 +268,7 @@ def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypat
     assert "file I/O" in Path("runs/bench/table.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_a_video_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:
     save(Path("frames"), clip(3))
     subprocess.run(
@@ -290,6 +292,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
     assert os.listdir() == ["SETS"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "message"),
     [

@@ -136,6 +136,7 @@ SIDE_BY_SIDE = [
 """Groups with at most one download of each dataset; together they hold every download."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "downloads", [[download] for download in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda item: str(item[-1])
 )
@@ -187,6 +188,7 @@ def test_doves_input_is_scored_with_doves_protocol_and_other_inputs_with_their_o
     assert "psnr@pyiqa" in caption["udm10-dove"] and "psnr@y" in caption["udm10"]
 
 
+@pytest.mark.slow
 def test_a_dataset_without_ground_truth_does_not_stop_a_run_of_psnr_alone() -> None:
     lay_out(Path("data"), ["000"], "REDS4/GT/{clip}", "VideoLQ/{clip}")
     assert bench({"mine": nearest}, data="data", metrics="psnr").values["set"].tolist() == ["reds4"]
@@ -270,6 +272,7 @@ def test_other_content_loses_the_name_and_another_size_is_stated() -> None:
     assert result.altered_clips() == ["011"] and "not the published" in PreparedDataset(result, None, Path("work")).part
 
 
+@pytest.mark.slow
 def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
     files = {("reds4", "000"): "reds4/000_input.mkv", ("reds4", "011"): "reds4/011_BasicVSRPP.mp4"}
     files |= {("vid4", "foliage"): "vid4/foliage.mkv", ("vid4", "walk"): "videolq/033.mp4"}
@@ -284,6 +287,7 @@ def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
     assert [item.name for item in datasets.find_datasets(Path("unnamed"))] == ["reds4-bi"]
 
 
+@pytest.mark.slow
 def test_methods_under_align_common_are_scored_on_the_same_pixels() -> None:
     """A method with other colours is scored uncorrected, and must still be cropped to what the others show."""
     gt = image(0, 128, 128)

@@ -136,6 +136,7 @@ def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
     assert exact["value"][0] == pytest.approx(fmean(means), abs=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_tables")
 def test_a_fixed_sample_runs_a_method_once_per_clip_however_short_its_rounds_are(monkeypatch):
     write_clips("ab")

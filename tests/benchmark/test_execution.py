@@ -148,6 +148,7 @@ def test_a_full_disk_stops_the_run_which_then_resumes(monkeypatch):
     assert calls == [3, 4, 4, 5]
 
 
+@pytest.mark.slow
 def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on():
     calls = []
     result = run({"mine": recording(calls, lambda frames: torch.empty(2**60, dtype=torch.uint8))})
@@ -168,7 +169,8 @@ def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypat
         assert scored == ["a", "b", "b", "c"]
 
 
-@pytest.mark.parametrize("align", ["", pytest.param("common", marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("align", ["", "common"])
 def test_deleted_outputs_are_made_again_only_for_a_new_metric(align):
     calls = []
     deleting = partial(

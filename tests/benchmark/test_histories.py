@@ -38,8 +38,7 @@ EDITS = {
     "script": ["code", "weights", "configuration", "package data", "checkpoint"],
     "outputs": ["outputs"],
 }
-EXHAUSTIVE = [pytest.mark.slow, pytest.mark.exhaustive]
-MARKS = {"published": [], "script": [pytest.mark.slow], "oasis": [pytest.mark.slow]}
+IN_CI = ("published", "script", "oasis")
 """The kinds of methods that CI tries. `tox -e slow` also tries the others."""
 SHARES = {"file": 0.07, "published": 0.06}
 """Fewer steps: each run of a file starts several processes, and a published network has little to edit."""
@@ -272,8 +271,11 @@ def machine_of(kind, root, counts):
     return History
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(max(1200, STEPS))
-@pytest.mark.parametrize("kind", [pytest.param(kind, marks=MARKS.get(kind, EXHAUSTIVE)) for kind in EDITS])
+@pytest.mark.parametrize(
+    "kind", [pytest.param(kind, marks=[pytest.mark.exhaustive] * (kind not in IN_CI)) for kind in EDITS]
+)
 def test_any_history_gives_the_table_of_a_fresh_folder(kind, tmp_path, monkeypatch, record_property):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8))

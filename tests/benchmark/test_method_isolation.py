@@ -53,6 +53,7 @@ def expected(clip: BenchClip) -> Tensor:
     return nearest(video.read_clip(clip.lq).frames)
 
 
+@pytest.mark.slow
 def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[BenchClip]) -> None:
     for name, change in (("vandal", "torch.vandalized = True"), ("plain", "assert not hasattr(torch, 'vandalized')")):
         Path(name).mkdir()
@@ -66,6 +67,7 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Ben
         assert torch.equal(output(method, clips[0]), expected(clips[0]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "code",
     [
@@ -83,6 +85,7 @@ def test_state_does_not_reach_the_next_clip(clips: list[BenchClip], code: str) -
         assert torch.equal(output(method, clip), expected(clip))
 
 
+@pytest.mark.slow
 def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[BenchClip]) -> None:
     Path("net.py").write_text(
         f"{HEADER}print('loaded', file=open('log', 'a'), flush=True)\n"
@@ -126,6 +129,7 @@ def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: l
         choose_method(nearest, versions=(("other", "1"),))
 
 
+@pytest.mark.slow
 def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[BenchClip]) -> None:
     assert torch.equal(
         output(choose_method(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0])

@@ -104,6 +104,7 @@ def test_a_paper_can_refer_to_the_table_and_include_the_figures(result):
     assert "U+" not in paper_table.as_latex(result.tables)
 
 
+@pytest.mark.slow
 def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_path, monkeypatch):
     gt = clip()
     other = gt.copy()

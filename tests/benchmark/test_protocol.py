@@ -157,6 +157,7 @@ def test_every_way_to_name_a_published_network_gives_its_output_for_the_whole_cl
     assert_all_give([name, loaded.model, by_file], expected[0].transpose(0, 1) / 2 + 0.5)
 
 
+@pytest.mark.slow
 def test_oasis_has_its_tiles_as_a_folder_and_as_a_module(nets):
     mini_models.checkpoint(Path("little"))
     (protocol,) = {method_of(source).protocol for source in ("little", oasis.load_model("little").model)}
@@ -187,6 +188,7 @@ def test_tile_and_dtype_reach_pixels_flops_timing_cache_and_caption(nets, monkey
     assert_mentions(capsys.readouterr().err, "protocol replaced-1")
 
 
+@pytest.mark.slow
 def test_flags_apply_to_the_method_before_them(nets, capsys):
     flags = "--tile 9x16x16 --method a=bicubic --method b=bicubic --tile whole --dtype float16 --dry-run"
     assert main(["bench", "--data", "data", *flags.split()]) == 0
@@ -196,6 +198,7 @@ def test_flags_apply_to_the_method_before_them(nets, capsys):
     assert "device" in lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "facts"),
     [

@@ -83,6 +83,7 @@ def test_a_missing_colour_correction_is_in_the_caption() -> None:
     assert "color_fix.py" not in str(published("seedvr2").caveats([REDS]))
 
 
+@pytest.mark.slow
 def test_a_special_case_runs_apart_and_editing_it_repeats_only_its_clips() -> None:
     write("clone/run.sh", COPY.replace("calls", str(Path("calls").absolute())))
     clips = make_clip("a"), make_clip("b", 3), make_clip("c")

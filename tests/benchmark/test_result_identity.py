@@ -114,6 +114,7 @@ def test_an_edit_with_the_same_size_and_modification_time_changes_the_hash():
     assert before != file_hashes.hash_if_readable(path) == files.sha256(path)
 
 
+@pytest.mark.slow
 def test_sampled_scores_follow_the_pixels_of_a_run_without_cache():
     run({"mine": frame_wise()}, sample=2)
     darker = {"mine": frame_wise(lambda frames: 0.98 * frames)}
@@ -237,6 +238,7 @@ def test_a_model_that_loads_the_newest_checkpoint_gets_no_score_from_two_of_them
     assert result.values["value"].isna().all() and "2000.json" in str(result) and "own.json" not in str(result)
 
 
+@pytest.mark.slow
 def test_supplied_outputs_that_change_during_the_run_get_no_score(gt, monkeypatch):
     def supply(bit):
         shutil.rmtree("theirs", ignore_errors=True)

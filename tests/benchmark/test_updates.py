@@ -56,6 +56,7 @@ def versions():
     return len(list(OUTPUTS.glob(".versions/*/*/a-*")))
 
 
+@pytest.mark.slow
 def test_an_update_of_code_that_did_not_run_computes_only_the_flops_again():
     score, _ = run()
     edits = {
@@ -69,7 +70,8 @@ def test_an_update_of_code_that_did_not_run_computes_only_the_flops_again():
     assert count.called
 
 
-@pytest.mark.parametrize("sample", [None, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@pytest.mark.parametrize("sample", [None, 1])
 def test_an_update_that_changes_no_pixel_is_checked_on_one_clip(sample):
     score, _ = run(sample=sample)
     with edited_code({INFERENCE: with_statement}):
@@ -78,6 +80,7 @@ def test_an_update_that_changes_no_pixel_is_checked_on_one_clip(sample):
     assert not list(Path("runs/bench").glob("replaced-*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["inference", "input"])
 def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_revert_computes_nothing(step):
     shutil.copytree("clips", "other")
@@ -115,6 +118,7 @@ def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_ou
     assert Path("calls.log").read_text().split() == ["called"]
 
 
+@pytest.mark.slow
 def test_the_outputs_of_a_release_that_hashed_folders_of_code_are_checked_and_reused():
     def with_code(parts):
         return Identity({**parts, legacy.CODE_PART: "an old hash"})
@@ -138,6 +142,7 @@ def test_what_ran_depends_on_what_it_names_and_under_another_profiler_on_all_cod
     assert f"{INFERENCE}:_ModelClock.timing" not in behind and all(behind.values())
 
 
+@pytest.mark.slow
 def test_each_name_keeps_the_outputs_of_its_last_two_versions_and_all_scores():
     scores = [run(version)[0] for version in range(3)]
     assert versions() == 2
@@ -151,6 +156,7 @@ def test_each_name_keeps_the_outputs_of_its_last_two_versions_and_all_scores():
         run(keep_versions=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_links", [True, False])
 def test_outputs_are_ordinary_files_and_the_users_files_beside_them_stay(has_links, monkeypatch):
     if not has_links:
@@ -170,6 +176,7 @@ def test_outputs_are_ordinary_files_and_the_users_files_beside_them_stay(has_lin
     assert run(8, metrics="ssim")[1] == ""
 
 
+@pytest.mark.slow
 def test_the_links_of_an_earlier_release_become_files_and_its_versions_are_never_deleted():
     run(0)
     for name in ("mine", "other"):

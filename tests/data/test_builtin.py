@@ -54,6 +54,7 @@ def test_flow_brings_the_next_frame_back_to_a_fraction_of_a_pixel(clip):
         assert 1.3 * by_flow[2].mean() < errors(2, warped_back(blurred[3], clip.flow[2] + np.float32(shift))).mean()
 
 
+@pytest.mark.slow
 def test_speeds_are_those_of_real_footage(clip):
     speed = np.linalg.norm(clip.flow, axis=-1)[~clip.occluded]
     assert 0.3 < np.median(speed) < 4

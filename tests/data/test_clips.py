@@ -229,6 +229,7 @@ def test_clips_are_called_as_rules_say():
         clips.rename_clips(result, ["{clip}_x4=c"])
 
 
+@pytest.mark.slow
 def test_the_ground_truth_is_cut_with_the_clip():
     (clip,) = clips.load_selected_clips("builtin-test", ClipSelection(frames=5, crop=(32, 48), clips=1))
     assert clip.hr is not None and clip.hr.shape == (5, 3, 128, 192) and clip.lq.shape == (5, 3, 32, 48)

@@ -141,6 +141,7 @@ def test_builtin_clips_are_written_as_they_are_rendered(tmp_path, monkeypatch):
     assert stored(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_some_builtin_clips_can_be_a_set_of_their_own(tmp_path):
     record = prepare.prepare_builtin_clips(tmp_path, dataset="builtin-test", names=["flower-turn"])
     assert (record["dataset"], list(record["clips"])) == ("builtin-test", ["flower-turn"])

@@ -82,6 +82,7 @@ def calls(monkeypatch):
     return sessions
 
 
+@pytest.mark.slow
 def test_the_outermost_methods_that_generalise_become_parts(deployed):
     _, deployment, modules = deployed
     assert {graph.file for graph in deployment.graphs} == {"trunk.main", "sized.conv", "pair", "reconstruct"}

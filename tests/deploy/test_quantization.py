@@ -97,6 +97,7 @@ def test_the_simulation_equals_rounding_by_hand_and_is_near_the_float_layer(kind
         assert parameters.weight.abs().max() <= 63
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signed", [True, False])
 @pytest.mark.parametrize("kind", LAYERS)
 def test_both_runtimes_compute_the_simulation(kind, signed, onnxruntime):

@@ -95,6 +95,7 @@ def test_crops_share_the_declared_graph_if_it_takes_them(free, expected, monkeyp
     assert compiled == expected
 
 
+@pytest.mark.slow
 def test_threads_get_their_own_results():
     layer = nn.Conv2d(3, 4, 3).requires_grad_(False)
     session, images = Session(exported(layer, layer)), [torch.rand(1, 3, 8, 8 + n % 7) for n in range(600)]
@@ -103,6 +104,7 @@ def test_threads_get_their_own_results():
             torch.testing.assert_close(output, layer(image))
 
 
+@pytest.mark.slow
 def test_threads_share_neither_state_nor_patches():
     class Streaming(nn.Module):
         previous = 0
@@ -189,6 +191,7 @@ def test_a_trace_that_holds_for_one_size_only_is_caught():
         exported(lambda image: torch.from_numpy(image.numpy() + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_nothing_is_sent_or_changed_on_a_machine_that_has_not_opted_out(tmp_path):
     opt_outs = ("CI", "NNCF_CI", "ORT_DISABLE_TELEMETRY", "TF_BUILD", "JENKINS_URL")

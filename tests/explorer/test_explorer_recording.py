@@ -79,6 +79,7 @@ def two_passes() -> heads.HeadExplorer:
     return explore(PlantedModel(), (0, 500))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("max_bytes", "recordings"), [(10**7, 2), (500_000, 2), (60_000, 1)])
 def test_thinned_maps_fit_and_keep_every_head(two_passes, max_bytes: int, recordings: int) -> None:
     maps = two_passes._explorer().maps
@@ -88,6 +89,7 @@ def test_thinned_maps_fit_and_keep_every_head(two_passes, max_bytes: int, record
     assert thinned is maps if max_bytes == 10**7 else 0.6 * max_bytes < size < 1.05 * max_bytes
 
 
+@pytest.mark.slow
 def test_a_cell_stays_within_its_limit(two_passes, monkeypatch) -> None:
     monkeypatch.setattr("oasis.heads.notebook.MAX_CELL_BYTES", 400_000)
     assert "<iframe" not in two_passes._repr_html_()

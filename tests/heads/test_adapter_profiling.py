@@ -48,6 +48,7 @@ def finished(model, clips, tmp_path_factory):
     return out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, ThreadPoolExecutor(2)])
 def test_two_runs_write_the_same_bytes_also_with_clips_side_by_side(finished, model, clips, tmp_path, no_page, pool):
     request = ProfileRequest(model=str(model), data=str(clips), patterns=("frame", "window-4x4"))
@@ -58,6 +59,7 @@ def test_two_runs_write_the_same_bytes_also_with_clips_side_by_side(finished, mo
     assert sorted(path.name for path in tmp_path.iterdir()) == ["again"]  # no temporary beside it
 
 
+@pytest.mark.slow
 def test_a_run_holds_all_its_files(finished):
     names = {path.name for path in finished.iterdir()}
     assert {*WRITTEN, "index.html", "kl-frame.png", "kl-window-4x4.png", "looks.png"} <= names
@@ -72,12 +74,14 @@ def test_a_run_holds_all_its_files(finished):
         assert looks["frames"].shape == (2, 64, 64, 3) and looks["attention"].shape[1:] == (2, 8, 8)
 
 
+@pytest.mark.slow
 def test_densities_are_written_as_others_read_them(finished):
     steps = densities.read(finished / "density.csv")
     assert steps.shape == (2, 2, 2) and (steps[0] != steps[1]).any()
     assert (finished / "density.csv").read_text().startswith("Step,Layer,Head,Sparsity\n1,0,0,0.")
 
 
+@pytest.mark.slow
 def test_the_table_belongs_to_the_statistics_and_the_weights(finished, model):
     table = RoutingTable.load(finished / "routing.json")
     assert table.probe["heads_csv_sha256"] == files.sha256(finished / "heads.csv")
@@ -85,12 +89,14 @@ def test_the_table_belongs_to_the_statistics_and_the_weights(finished, model):
     assert table.rule["name"] == "budget" and table.rule["attention_flops_ratio"] <= 0.5
 
 
+@pytest.mark.slow
 def test_the_page_of_random_weights_says_so_first(finished):
     body = (finished / "index.html").read_text().partition("<body>")[2]
     lines = [line.strip() for line in re.sub(r"<[^>]*>", "\n", body).splitlines() if line.strip()]
     assert lines[0].startswith(BANNER)
 
 
+@pytest.mark.slow
 def test_the_record_says_how_it_was_made(finished, model, clips):
     record = json.loads((finished / "run.json").read_text())
     assert record["trained"] is False and record["model"] == "little"
@@ -104,6 +110,7 @@ def test_the_record_says_how_it_was_made(finished, model, clips):
     assert {"oasis", "python", "numpy", "pandas"} <= set(record["versions"])
 
 
+@pytest.mark.slow
 def test_a_checkpoint_says_whether_it_was_trained(clips, tmp_path, no_page):
     model = checkpoint(tmp_path / "model")
     profile(ProfileRequest(model=str(model), data=str(clips / "a.mkv"), patterns=("frame",)), tmp_path / "run")
@@ -124,6 +131,7 @@ def test_one_head_one_frame_one_pixel(tmp_path):
     assert (tmp_path / "run" / "index.html").stat().st_size > 0
 
 
+@pytest.mark.slow
 def test_one_frame_is_measured(model, clips, tmp_path, no_page):
     request = ProfileRequest(
         model=str(model), data=str(clips), frames=1, crop=(12, 14), patterns=("window-4x4", "frame")
@@ -136,6 +144,7 @@ def test_one_frame_is_measured(model, clips, tmp_path, no_page):
     assert heads.loc[heads["pattern"] == "window-4x4", "kl_mean"].min() > 1e-3
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.* results of another run")
 def test_a_run_replaces_one_of_the_same_name_and_leaves_other_files(model, clips, tmp_path, no_page):
     out = tmp_path / "run"

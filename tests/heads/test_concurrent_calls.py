@@ -126,6 +126,7 @@ def test_a_table_of_threads_has_every_forward_pass():
     assert threaded.dataframe().equals(serial.dataframe())
 
 
+@pytest.mark.slow
 def test_threads_for_which_the_forward_pass_waits_may_do_anything_but_attend():
     model, tokens = Network(), torch.ones(1, 64, 16)
     with restricted(model), ThreadPoolExecutor(1) as pool:

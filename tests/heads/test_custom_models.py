@@ -71,6 +71,7 @@ def test_patterns_that_no_table_can_hold_are_refused_before_the_model_runs() -> 
             HeadTable(Causal(), patterns=names)
 
 
+@pytest.mark.slow
 def test_the_lines_of_the_readme_run_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     code, *_ = re.findall(r"```python\n(.*?heads\.HeadExplorer.*?)```", README.read_text(encoding="utf-8"), re.S)
     assert len(code.split("\n")) - code.split("\n").count("") <= 10

@@ -113,6 +113,7 @@ def test_rotary_positions_are_the_references(case: str, shared: Shared) -> None:
         torch.testing.assert_close(ours, theirs, rtol=0, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("exact")
 @pytest.mark.parametrize("kind", KINDS)
 def test_statistics_are_those_of_the_matrices_that_diffusers_makes(kind: str) -> None:

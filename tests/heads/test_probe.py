@@ -70,6 +70,7 @@ def test_uniform_attention_scores_one_relative_to_itself(loaded: LoadedWeights) 
     np.testing.assert_allclose(rows["entropy_mean"], np.log(3 * 5 * 7), atol=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns_output", [False, True])
 def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None:
     adapter = OasisAdapter(load_model("random-tiny"))

@@ -61,6 +61,7 @@ def assert_like_torch(attend, plain=None, **layout):
     assert not [name for name in count.uncounted if "kernel" in name or "attention" in name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pair", [False, True])
 @pytest.mark.parametrize(
     "name",
@@ -91,6 +92,7 @@ def test_the_dense_kernel_runs_once_at_most_and_is_not_counted(module_named):
     assert len(module.calls) == 1 and len(set(totals)) == 1
 
 
+@pytest.mark.slow
 def test_a_pair_is_counted_from_shapes(module_named):
     kernel = module_named("_flash_attn4_cuda_7654321", "(attend(q, k, v), None)").flash_attn_func
 
@@ -150,6 +152,7 @@ def stand_ins():
         return SimpleNamespace(**{name.rpartition(".")[2]: importlib.import_module(name) for name in names.split()})
 
 
+@pytest.mark.slow
 def test_the_stand_ins_of_further_kernels(stand_ins):
     assert_like_torch(lambda *x: stand_ins.cute.flash_attn_func(*x, softmax_scale=0.2)[0], by_torch(scale=0.2))
     assert_like_torch(stand_ins.flash_attn_interface.flash_attn_func)
@@ -160,6 +163,7 @@ def test_the_stand_ins_of_further_kernels(stand_ins):
             kernel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", [{}, {"tokens": {"video": GRID}}])
 @pytest.mark.parametrize("by_gather", [False, True])
 def test_attention_between_the_padding_helpers(stand_ins, layout, by_gather):

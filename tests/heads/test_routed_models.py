@@ -93,6 +93,7 @@ def pairs_of(model: nn.Module, inputs: dict[str, Any]) -> int:
     return pairs.count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "method"),
     [
@@ -122,6 +123,7 @@ def test_the_kernels_get_the_pairs_that_are_priced(name: str, method: Any) -> No
         adapters.unroute(model)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model_type", GRID_LAST)
 def test_known_token_layouts_are_those_that_the_hook_finds(model_type: str) -> None:
     is_video = model_type in ("videomae", "vivit")
@@ -145,9 +147,8 @@ MORE: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", ["dinov2", *(pytest.param(name, marks=pytest.mark.slow) for name in ("wan", "cogvideox-1.0"))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["dinov2", "wan", "cogvideox-1.0"])
 def test_a_routed_model_is_exported(name: str) -> None:
     model, inputs, table, options = case(name)
     adapters.route(model, table, **options)

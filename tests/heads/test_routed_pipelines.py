@@ -84,6 +84,7 @@ def masked_by(table: RoutingTable, grid: Grid) -> Callable[[int, Tensor, Tensor,
     return attend
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("exact")
 @pytest.mark.parametrize(("method", "fused"), [("processor", False), ("processor", True), ("hook", False)])
 @pytest.mark.parametrize("kind", KINDS)
@@ -141,6 +142,7 @@ def test_torch_compile_changes_nothing_before_or_after_routing(method: Any, fold
         assert torch.equal(run(torch.compile(model, backend="eager"), inputs), routed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_watching_leaves_the_output_bit_identical_and_shows_what_diffusers_attends_to(

@@ -44,6 +44,7 @@ def routed_oasis() -> Oasis:
     return model
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["wan", "cogvideox-1.0", "dinov2", "padded-bert"])
 def test_summaries_lie_between_plain_patterns_and_dense_attention(name: str) -> None:
     model, inputs, table, options = case_of(name)

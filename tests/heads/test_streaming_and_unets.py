@@ -67,6 +67,7 @@ CACHES: dict[str, Keep] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cache", CACHES)
 @pytest.mark.parametrize(("windows", "whole"), [(False, True), (True, False)])
 def test_planted_heads_of_a_stream_are_recovered(cache: str, windows: bool, whole: bool, tmp_path: Path) -> None:
@@ -180,6 +181,7 @@ def table_of(
     return table
 
 
+@pytest.mark.slow
 def test_one_table_holds_all_resolutions_of_a_unet(tmp_path: Path) -> None:
     model, image = UNet().eval(), moving(1, 16, 24) / 255
     table = table_of(model, image)

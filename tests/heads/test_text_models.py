@@ -32,6 +32,7 @@ def padded(texts: Tensor) -> dict[str, Tensor]:
     return {"input_ids": ids, "attention_mask": mask, "position_ids": positions}
 
 
+@pytest.mark.slow
 def test_padding_changes_neither_heads_nor_recall(model: nn.Module, tmp_path: Path) -> None:
     result = []
     for inputs in ([{"input_ids": text[None]} for text in TEXTS], [padded(TEXTS)]):

@@ -77,6 +77,7 @@ def test_a_change_is_what_the_layer_says_that_it_writes(adapter: Any) -> None:
     assert (dense.changed(every) - dense.latents).abs().max() > 1e-4
 
 
+@pytest.mark.slow
 def test_uneven_layers_are_cut_into_equal_ones(tmp_path: Path) -> None:
     adapter = heads.load(write_weights(tmp_path, DRCT, gc=4))
     assert adapter.description.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
@@ -116,6 +117,7 @@ def test_a_position_bias_does_not_hide_the_grid_of_flat_tokens() -> None:
     assert list(grids.values()) == [Grid(1, 4, 8), Grid(1, 8, 4)] * 3
 
 
+@pytest.mark.slow
 def test_changed_heads_are_differentiable() -> None:
     model, image = small_dat(), (FRAMES[:1] / 255).requires_grad_()
     gates = torch.ones(6, requires_grad=True)
@@ -220,6 +222,7 @@ def test_windows_of_several_frames_get_frame_as_a_candidate(tmp_path: Path) -> N
     assert set(rows["pattern"]) == {"frame", "window-4x4", "window-1x1"} and set(rows["T"]) == {3}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "hook", [lambda x: x if x.isfinite().all() else None, lambda x: x[x[:, 0, 0, 0].isnan().long()]]
 )

@@ -40,6 +40,7 @@ def run(model: nn.Module, arguments: Mapping[str, Any]) -> Tensor:
         return model(**arguments, return_dict=False)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TRANSFORMERS)
 def test_video_transformers_are_watched_without_a_line_for_their_class(name: str) -> None:
     sizes, more, layers, parts = TRANSFORMERS[name]
@@ -59,6 +60,7 @@ def test_video_transformers_are_watched_without_a_line_for_their_class(name: str
         torch.testing.assert_close(call.scores().softmax(-1) @ call.value, call.output(), rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", UPSCALERS)
 def test_upscalers_are_watched_and_changed_without_a_line_for_their_class(name: str) -> None:
     sizes, expected = UPSCALERS[name]

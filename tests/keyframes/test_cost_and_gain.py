@@ -52,6 +52,7 @@ def run(gt, **settings):
     return [output.computed for output in stream.outputs()], whole
 
 
+@pytest.mark.slow
 def test_a_fast_network_gets_busy_frames_whole_and_easy_ones_are_still_transferred():
     busy = pan(17, spots=2)
     assert sum(share < 1 for share in run(busy, overhead=0.02)[0]) >= 4
@@ -82,6 +83,7 @@ def test_the_search_resumes_when_the_video_calms_down():
     assert set(shares[:17]) == {1} and shares[17:].count(1) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flashes", [(), (4,), (2, 5, 6), (9, 10, 12, 15), range(1, 25, 2)])
 def test_the_network_runs_once_on_each_key_frame(flashes):
     gt = pan(25)

@@ -45,6 +45,7 @@ def run(lq, known, settings=SELF_FITTING):
 DARK, RED = (-0.7, -0.7, -0.7), (0.7, -0.357, 0.0)  # red has no luma
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fence",
     [(18, 0, DARK, 5), (11, 0, DARK, 4), (16, 90, DARK, 1), (20, 40, DARK, 5), (18, 0, RED, 5), (26, 90, RED, 6)],

@@ -122,6 +122,7 @@ def test_shadows_and_shapes_on_black_are_no_bars():
     assert {active_area(grey_levels(clip)) for clip in (shadow, black, shape, line)} == {(0, 96, 0, 96)}
 
 
+@pytest.mark.slow
 def test_the_receptive_field_is_measured_once_for_all_chunks():
     frames = video.from_network(downscaled(pan(70, speed=0)))
     frames[:, :, 0, 0] = torch.arange(70)[:, None]
@@ -231,6 +232,7 @@ def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
     assert torch.equal(forward_clip(oasis.load_model(fast, key_frames=False).model, lq).clamp(-1, 1), expected)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_regions_get_no_graph_for_their_size_which_a_resumed_run_might_lack():
     model = oasis.load_model(Convolution(), layout="bchw", value_range="0..1").model

@@ -40,6 +40,7 @@ def run(gt, settings, degrade=lambda lq: lq):
     return errors, [output.computed for output in outputs]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("regions", [True, False])
 @pytest.mark.parametrize("colour", [(-0.3, -0.3, -0.3), (0.5, -0.255, 0.0)], ids=["dark", "no luma"])
 def test_a_small_drawn_mouth_before_a_detailed_background_opens(colour, regions):

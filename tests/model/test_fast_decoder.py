@@ -53,6 +53,7 @@ def test_gradients_reach_latents_clip_and_every_weight() -> None:
     assert all(x.grad is not None and x.grad.abs().max() > 0 for x in (z, lq, *vae.parameters()))
 
 
+@pytest.mark.slow
 def test_the_preset_differs_in_the_decoder_alone_and_costs_little() -> None:
     assert dataclasses.replace(WAN_1_3B_FAST, name=WAN_1_3B.name, vae=WAN_1_3B.vae) == WAN_1_3B
     assert 2e6 < parameter_counts(network_without_values(WAN_1_3B_FAST))["decoder"] < 5e6
@@ -123,6 +124,7 @@ def test_every_stage_runs_from_shards_that_hold_latents(tmp_path: Path, monkeypa
     assert changed == {"dit", "prompt", "vae"}
 
 
+@pytest.mark.slow
 def test_one_command_trains_it_on_the_latents_of_an_encoder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = small_oasis(vae=FAST, skip=False)
     alone = dataclasses.replace(config, dit=dataclasses.replace(config.dit, layers=0))

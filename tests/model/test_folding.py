@@ -81,6 +81,7 @@ def test_folded_constants_are_computed_once() -> None:
     assert calls == []
 
 
+@pytest.mark.slow
 @few
 @given(st.data())
 def test_routed_network_equals_the_mask_on_heads_in_checkpoint_order(data: st.DataObject) -> None:

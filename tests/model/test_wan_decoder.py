@@ -52,6 +52,7 @@ def expected(vae: Any, z: Tensor) -> Tensor:
     return clip
 
 
+@pytest.mark.slow
 @given(st.sampled_from([1, 2]), st.integers(1, 5), st.integers(1, 4), st.integers(1, 4), st.integers(1, 2))
 def test_any_clip_is_what_diffusers_decodes(blocks: int, t: int, h: int, w: int, b: int) -> None:
     decoder, vae = PAIRS[blocks]
@@ -141,6 +142,7 @@ def test_checkpointed_steps_have_the_same_gradients() -> None:
     assert all(torch.allclose(one, other, rtol=1e-10, atol=1e-12) for one, other in zip(plain, again, strict=True))
 
 
+@pytest.mark.slow
 def test_half_precision_is_as_good_as_diffusers() -> None:
     decoder, vae = ours(width=16), theirs(ours(width=16))
     z = latents(3, 3, 4).bfloat16()
@@ -226,6 +228,7 @@ def test_without_attention_tiles_are_exact_beyond_the_reach_of_the_convolutions(
     assert error[8 * 20 : 8 * 24].max() > 1e-3
 
 
+@pytest.mark.slow
 def test_tiles_of_half_precision_are_mixed_in_float32() -> None:
     latents = Z.to(torch.bfloat16)
     single, half = copy.deepcopy(DECODER).float(), copy.deepcopy(DECODER).to(torch.bfloat16)

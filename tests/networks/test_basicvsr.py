@@ -56,6 +56,7 @@ def loaded(request: pytest.FixtureRequest) -> LoadedWeights:
     return LoadedWeights(network, "0" * 64)
 
 
+@pytest.mark.slow
 def test_pixels_are_those_of_the_official_code(loaded: LoadedWeights) -> None:
     scene = rearrange(video.to_network(moving(3, 36, 44)), "t c h w -> 1 c t h w")
     with torch.inference_mode():
@@ -100,6 +101,7 @@ def expected(loaded: LoadedWeights, clip: Path) -> Tensor:
         return video.from_network(loaded.model(lq.movedim(1, 0)[None])[0].movedim(1, 0))
 
 
+@pytest.mark.slow
 def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedWeights, tmp_path: Path) -> None:
     first, *others = (Image.fromarray(frame.numpy()) for frame in rearrange(moving(3, 12, 16), "t c h w -> t h w c"))
     first.save(tmp_path / "in.webp", save_all=True, append_images=others, duration=[40, 120, 300], lossless=True)
@@ -108,6 +110,7 @@ def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedWeights, tmp_path:
     assert [1000 * pts * info.time_base for pts, _ in info.times] == [0, 40, 160]
 
 
+@pytest.mark.slow
 def test_chunks_of_a_whole_clip_are_the_clip(
     loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path
 ) -> None:
@@ -182,6 +185,7 @@ def test_strips_change_neither_pixels_nor_counted_flops(shallow: nn.Module, monk
     assert set(sizes) == {(10, 10)} and after.get_total_flops() == before.get_total_flops()
 
 
+@pytest.mark.slow
 def test_only_large_features_go_to_the_temporary_folder(
     shallow: nn.Module, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,7 @@ class Dressed(Plain):
         return RESULTS[self.result](rearrange(output, f"t c h w -> {self.axes}"), lq)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("layout", "value_range"), list(itertools.product(AXES, RANGES)))
 def test_every_convention_gives_the_output_of_plain_torch(layout: str, value_range: str) -> None:
     for channels, (scale, result) in itertools.product(("rgb", "bgr"), zip((2, 3, 4), RESULTS, strict=True)):
@@ -119,6 +120,7 @@ def test_window_padding(padding: str, first: list[int], last: list[int]) -> None
     assert custom.window_indices(0, 1, convention) == [0] * 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("accepts", "limits"),
     [
@@ -233,6 +235,7 @@ def test_a_spec_loads_the_same_model_without_a_trial(monkeypatch: pytest.MonkeyP
     assert lq.grad is not None and lq.grad.any()
 
 
+@pytest.mark.slow
 def test_the_range_of_published_weights_is_detected(shared: Callable[[str], Path]) -> None:
     for name, file, value_range in (("rlfn", "rlfn_x4_ntire.pth", "0..255"), ("imdn", "imdn_x4_ntire.pth", "0..1")):
         weights, clip = shared(f"data/weights/{file}"), detection.trial_clip(1, 16, 20)

@@ -112,6 +112,7 @@ def test_pixels_and_costs_are_those_of_the_official_code(
     assert deformable == (2 * 4 * 3 * 64 * 70 * 128 * 64 * 9 if name == "basicvsrpp" else 0)  # 4 passes of 3 steps
 
 
+@pytest.mark.slow
 def test_all_passes_keep_to_one_budget_and_to_the_forecast(shallow: nn.Module, monkeypatch: pytest.MonkeyPatch) -> None:
     clip = noise(5, 6, 7)
     expected = shallow(clip)[0]

@@ -69,6 +69,7 @@ def window_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return export(Net(window=5), tmp_path_factory.mktemp("onnx") / "window.onnx", (1, 15, 8, 8))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "shape", "free"),
     [
@@ -135,6 +136,7 @@ def graph_of(nodes: list[onnx.NodeProto], inputs: dict[str, Any], **weights: np.
     return helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8)
 
 
+@pytest.mark.slow
 def test_damaged_and_unsuitable_files_are_errors(tmp_path: Path, window_file: Path) -> None:
     image, content = [1, 3, "h", "w"], window_file.read_bytes()
     graphs = {
@@ -151,6 +153,7 @@ def test_damaged_and_unsuitable_files_are_errors(tmp_path: Path, window_file: Pa
             loader.load(tmp_path / "bad.onnx")
 
 
+@pytest.mark.slow
 def test_external_weights_are_read_and_missed(tmp_path: Path, window_file: Path) -> None:
     path = tmp_path / "split.onnx"
     onnx.save(onnx.load(window_file), path, save_as_external_data=True, location="split.data")
@@ -181,6 +184,7 @@ class Mixed(nn.Module):
         return self.head(torch.einsum("bnc,bnd->bcd", attended, tokens)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mixed", "rlfn"])
 def test_flops_of_a_graph_are_those_of_torch(tmp_path: Path, name: str) -> None:
     module = Mixed() if name == "mixed" else networks.build(name).network
@@ -204,6 +208,7 @@ def test_quantised_convolutions_are_counted_and_unknown_work_is_named() -> None:
     assert cost.uncounted == {"QuantizeLinear": 1, "DequantizeLinear": 1, "onnx::Fused": 1}
 
 
+@pytest.mark.slow
 def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video.write_clip(tmp_path / "lq", moving(6, 21, 45), 25)
     model = ["--model", str(window_file), "--device", "cpu"]
@@ -326,7 +331,8 @@ class Calibration(quantization.CalibrationDataReader):
         return next(({"input": (frame.numpy() + 1) / 2} for frame in self.frames), None)
 
 
-@pytest.mark.parametrize("kind", ["QOperator", *(pytest.param(k, marks=pytest.mark.slow) for k in ("QDQ", "dynamic"))])
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["QOperator", "QDQ", "dynamic"])
 def test_a_graph_that_onnx_runtime_quantised_runs_and_is_counted_fully(tmp_path: Path, kind: str) -> None:
     net, path, image = Attentive(), tmp_path / "int8.onnx", (clip()[:, :, 0] + 1) / 2
     source = export(net, tmp_path / "float.onnx", (1, 3, 8, 8))

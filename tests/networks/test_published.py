@@ -23,11 +23,10 @@ PIXELS = {
     "realesr-animevideov3": (179.0, 94.04, 12.28, 192.76, -12.97, 147.04, 258.81, 216.51, 69.62),
     "realesrgan-x4plus": (211.76, 200.4, 10.97, 152.78, 4.41, 161.53, 246.68, 212.89, 20.32),
 }
-LARGE = ("realesr-general-x4v3", "realesr-animevideov3", "realesrgan-x4plus")
-"""Networks whose packages have more than 40 MB."""
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in LARGE)) for name in PIXELS])
+@pytest.mark.slow
+@pytest.mark.parametrize("name", PIXELS)
 def test_output_matches_reference_implementations(
     name: str, published: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -40,6 +40,7 @@ def write(path: Path, **code: str) -> str:
     return f"{path}:Net"
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::FutureWarning")
 @pytest.mark.parametrize(
     "code",

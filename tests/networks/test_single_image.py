@@ -60,6 +60,7 @@ def test_an_image_too_small_for_rlfn_is_rejected() -> None:
         networks.build("rlfn")(torch.zeros(1, 3, 1, 14, 30))
 
 
+@pytest.mark.slow
 def test_published_weights_gain_on_bicubic_what_is_stated(published: None, shared: Callable[[str], Path]) -> None:
     for frame in itertools.islice(video.frame_tensors(shared("data/peers/vid4_calendar/gt.mkv")), 0, 9, 8):
         small = _tensor(

@@ -46,6 +46,7 @@ def doubts(network: nn.Module, option: str, **declared: object) -> list[str]:
     return [line for line in oasis.load_model(network, **declared).assumed if "is assumed" in line and option in line]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("network", "layout"),
     [(stacked(3), "bcthw"), (stacked(5), "bcthw"), (whole_clip(5), "bcthw"), (whole_clip(4), "cthw")],

@@ -15,6 +15,7 @@ ARGUMENTS = {"embed_dim": 8, "depths": [2], "num_heads": [2], "window_size": 8, 
 SWINIR = f"spandrel.architectures.SwinIR:SwinIR(upscale=2, {', '.join(f'{k}={v!r}' for k, v in ARGUMENTS.items())})"
 
 
+@pytest.mark.slow
 def test_swinir_named_as_code_has_its_own_output_and_heads(tmp_path: Path) -> None:
     from spandrel.architectures.SwinIR import SwinIR
 

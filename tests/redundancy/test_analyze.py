@@ -46,6 +46,7 @@ def redundant(counted_time):
     return model, copy.deepcopy(model.state_dict()), analyze(model)
 
 
+@pytest.mark.slow
 def test_planted_redundancy_is_found(redundant):
     report = redundant[2]
     best = strongest_within_tolerance(report.variants).set_index("variant")
@@ -59,12 +60,14 @@ def test_planted_redundancy_is_found(redundant):
     assert hidden.nsmallest(4).max() < 1e-3 * hidden.nlargest(4).min()
 
 
+@pytest.mark.slow
 def test_ranking_beats_the_controls(redundant):
     rows = redundant[2].variants.query("axis == 'channels' and level == 0.25").set_index("selection")
     assert set(rows.index) == {"importance", "random", "magnitude"}
     assert rows["psnr_to_original"].idxmax() == "importance"
 
 
+@pytest.mark.slow
 def test_nothing_is_claimed_for_a_network_without_redundancy():
     report = analyze(planted.Net(gain=0.4), axes="channels,blocks,frames,regions")
     assert set(report.variants["axis"]) >= {"channels", "blocks", "frames", "regions"}
@@ -73,6 +76,7 @@ def test_nothing_is_claimed_for_a_network_without_redundancy():
         assert report.reduce().state_dict().keys() == planted.Net().state_dict().keys()
 
 
+@pytest.mark.slow
 def test_the_reduced_model_is_a_plain_module_with_the_users_call(redundant):
     model, _, report = redundant
     fast, clip = report.reduce(), planted.clips(1, frames=2, side=24, seed=5)[0][None]
@@ -86,6 +90,7 @@ def test_the_reduced_model_is_a_plain_module_with_the_users_call(redundant):
         assert torch.equal(torch.load(io.BytesIO(buffer.getvalue()), weights_only=False)(clip), fast(clip))
 
 
+@pytest.mark.slow
 def test_the_users_module_is_unchanged(redundant):
     model, before, _ = redundant
     assert model.training and all(item.requires_grad and item.grad is None for item in model.parameters())
@@ -114,6 +119,7 @@ def test_distillation_lets_more_go():
     assert after > before + 0.2
 
 
+@pytest.mark.slow
 def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
     monkeypatch.setattr(precision, "has_kernels", lambda dtype, _: dtype == "bfloat16")
     report = analyze(planted.Net(), axes="precision")
@@ -123,6 +129,7 @@ def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
     assert 45 < rows.loc["bfloat16", "psnr_to_original"] < rows.loc["float16", "psnr_to_original"] < 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bfloat16_time", [1.0, 0.5])
 def test_a_lower_precision_joins_pruning_only_if_it_saves_time(bfloat16_time, monkeypatch):
     counted = execution.seconds_of
@@ -205,6 +212,7 @@ def test_short_clips_and_failed_distillation_cost_only_themselves():
     assert report.reduce(finetune=0)(LQ[0][None]).shape == (1, 3, 3, 32, 32)
 
 
+@pytest.mark.slow
 def test_a_function_gets_the_axes_that_need_only_inputs_and_outputs():
     net = planted.Net(temporal=False).requires_grad_(False)
     report = analyze(lambda clip: net(clip), axes="channels,blocks,heads,frames,regions")

@@ -139,6 +139,7 @@ def test_a_changed_dependency_is_named(tmp_path: Path, monkeypatch: pytest.Monke
     del sys.modules["layers_of_others"]
 
 
+@pytest.mark.slow
 def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
     write({"net.py": PLAIN})
     first, expected = save("net.py:Net")
@@ -154,6 +155,7 @@ def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
     torch.testing.assert_close(output(moved), forward_clip(original.model, LQ))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize(
     "source",

@@ -164,6 +164,7 @@ EXACT = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_one_module", [True, False])
 @pytest.mark.parametrize("kind", EXACT)
 def test_linear_chains_become_one_convolution(kind, is_one_module):

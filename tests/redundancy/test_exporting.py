@@ -45,6 +45,7 @@ def planned(module, **convention):
     return network, exporting.plan_export(network, model, with_parts=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "convention"),
     [
@@ -142,6 +143,7 @@ def test_a_failed_export_names_the_operator_and_prints_nothing(capfd):
     assert capfd.readouterr().out == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "expected"),
     [(upscaler(3), OPENVINO), (nn.Sequential(nn.Conv2d(3, 3, 3, padding=1), Antialiased(3, 3, 1)), EAGER)],

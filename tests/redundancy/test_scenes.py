@@ -24,6 +24,7 @@ def starts(found):
     return [int(name.partition("@")[2] or 0) for name in found.frames]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [20, 31, 40, 100, 247, 1000])
 def test_the_scenes_of_one_video_span_it_and_share_no_frame(length, tmp_path):
     frames = footage(length)

@@ -313,6 +313,7 @@ def test_the_command_writes_a_table_or_compares(heads_csv, tmp_path, capsys):
     assert len(capsys.readouterr().out.splitlines()) == 1 + 3 + 3 + 3
 
 
+@pytest.mark.slow
 def test_a_script_refuses_in_one_sentence_as_the_command_does(heads_csv, tmp_path):
     process = subprocess.run(
         [sys.executable, SCRIPT, heads_csv, "--rule", "best"], capture_output=True, text=True, check=False

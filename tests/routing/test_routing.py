@@ -49,6 +49,7 @@ def small():
     }
 
 
+@pytest.mark.slow
 @given(table=tables())
 def test_table_comes_back_from_its_file(tmp_path_factory, table):
     path = tmp_path_factory.mktemp("table") / "routing.json"

@@ -160,6 +160,7 @@ def test_a_script_is_a_source_of_its_own(tmp_path: Path) -> None:
         assert ("keep.py changed" in done.stderr) == (value == 2)
 
 
+@pytest.mark.slow
 def test_the_studies_hash_all_that_decides_their_numbers() -> None:
     needed = {"routing", "model/cost", "attention/kernels", "data", "video"}
     for module in ("oasis.studies.harm.measure", "oasis.benchmark.runner"):

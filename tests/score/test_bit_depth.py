@@ -93,6 +93,7 @@ def test_luma_ssim_pooling_and_custom_metrics():
     assert found[3] == pytest.approx(np.abs(one - other).mean(), rel=1e-3)
 
 
+@pytest.mark.slow
 def test_mixed_depths(tmp_path):
     output, gt = pair()
     assert mean(rounded(output), gt) == pytest.approx(psnr(rounded(output) / 255, gt / 65535), abs=1e-3)

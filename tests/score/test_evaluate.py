@@ -83,6 +83,7 @@ FORMS: dict[str, Callable[[np.ndarray], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_every_form_of_a_clip_has_the_psnr_of_its_pixels(clips: dict[str, np.ndarray], form: str) -> None:
     output, gt = clips["outputs"][0, :2], clips["gt"][0, :2]
@@ -116,6 +117,7 @@ def test_what_does_not_fit_gets_a_message(outputs: Any, options: dict[str, Any],
         oasis.evaluate(outputs, **options)
 
 
+@pytest.mark.slow
 def test_the_alignment_check_rejects_arrays_and_says_what_would_do(clips: dict[str, np.ndarray]) -> None:
     output, gt = clips["outputs"][0, :, :88], clips["gt"][0]
     with pytest.raises(ValueError, match="align=common"):
@@ -150,6 +152,7 @@ def test_functions_in_memory_get_frames_or_the_whole_clip(clips: dict[str, np.nd
     assert dict(table) == {"l1@own": pytest.approx(error), "colour@own-blind-clip": 6}
 
 
+@pytest.mark.slow
 def test_a_metric_in_a_file_resumes_until_it_changes(
     pairs: Path, clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -218,6 +221,7 @@ def test_verify_says_what_the_command_says(
     assert capsys.readouterr().out.splitlines()[-1] == str(of_scores)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", [oasis, evaluation, verification], ids=lambda module: module.__name__)
 def test_the_examples_in_the_help_run(module: Any) -> None:
     failed, attempted = doctest.testmod(module)

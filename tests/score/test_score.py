@@ -56,6 +56,7 @@ def same_bytes(one: Path, other: Path) -> bool:
     return [(one / name).read_bytes() for name in names] == [(other / name).read_bytes() for name in names]
 
 
+@pytest.mark.slow
 def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
     rows = tables.read_rows(whole / "scores.csv", Score)[0]
     assert [(row.clip, row.measure) for row in rows] == [
@@ -93,6 +94,7 @@ def test_a_changed_clip_is_the_only_one_scored_again(pairs: Path, whole: Path, t
     assert [row.value for row in after if row.measure == "psnr@rgb" and row.clip == "000"] == [60]
 
 
+@pytest.mark.slow
 def test_a_clip_that_a_metric_cannot_score_is_not_decoded_again(
     pairs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -123,6 +125,7 @@ def become_a_folder(path: Path) -> None:
     path.mkdir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "file", "message"),
     [
@@ -187,6 +190,7 @@ def test_a_part_of_a_dataset_is_rejected_until_the_policy_says_so(pairs: Path, t
     assert (allowed.status, allowed.align, allowed.frames) == ("ok", "common", 6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("faster", ["outputs", "gt"])
 def test_a_clip_of_twice_the_frame_rate_is_rejected_with_the_cause(tmp_path: Path, faster: str) -> None:
     """Of a nearly still clip: its frames with equal numbers look alike, and would score as if they were right."""
@@ -221,6 +225,7 @@ def test_a_larger_output_is_measured_at_its_own_size_beside_its_input(pairs: Pat
     assert [row.value for row in beside] == [row.value for row in alone]
 
 
+@pytest.mark.slow
 def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> None:
     """With ground truth, without it, and of a crop: the same part of the input is seen."""
     root = tmp_path / "clips"
@@ -266,6 +271,7 @@ def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
     assert rows == {"psnr@rgb": 60, "ewarp_excess@true-flow-x1000": 0.0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("positional", "by_option"),
     [(["outputs", "gt"], []), (["outputs"], ["--gt", "gt"]), ([], ["--outputs", "outputs", "--gt", "gt"])],
@@ -355,6 +361,7 @@ def test_datasets_are_listed_shown_and_checked(pairs: Path, capsys: pytest.Captu
     assert "missing" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("side", ["output", "reference"])
 def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: Path, side: str) -> None:
     clip = builtin.render_clip("chelsea-zoom", frames=3, height=192, width=256)
@@ -393,6 +400,7 @@ def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:
     assert 40 < values["far"] < values["near"] < 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", [False, True])
 def test_clips_larger_than_memory_are_decoded_once(
     pairs: Path, whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, late: bool
@@ -418,6 +426,7 @@ def test_clips_larger_than_memory_are_decoded_once(
     assert all("registration places the output" in row.reason for row in rows if row not in same)
 
 
+@pytest.mark.slow
 def test_one_table_is_written_where_it_is_asked_for(
     pairs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -49,6 +49,7 @@ def noise_by_method(table: str) -> dict[str, int]:
     return dict(zip(rows["method"], (255 / 10 ** (rows["psnr@rgb"] / 20)).round().astype(int), strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("paths", "line"),
     [
@@ -86,6 +87,7 @@ def test_the_ground_truth_alone_is_rejected_and_a_copy_of_it_is_called_so(
     assert_mentions(capsys.readouterr().out, "output copy truth")
 
 
+@pytest.mark.slow
 def test_baselines_share_one_table(gt_frames: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
     for clip in ("car", "park", "walk"):
         write(f"truth/{clip}", gt_frames, 0)
@@ -107,6 +109,7 @@ def test_baselines_share_one_table(gt_frames: np.ndarray, capsys: pytest.Capture
     assert not list(Path("runs").glob("*/earlier"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "second", "is_backed_up"),
     [

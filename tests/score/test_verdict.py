@@ -204,6 +204,7 @@ def drifting(root: Path, seed: int, clips: int = 4) -> str:
     return str(root)
 
 
+@pytest.mark.slow
 def test_generated_videos_are_judged_by_how_far_a_second_run_drifts(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -231,6 +232,7 @@ def test_nothing_is_aligned_among_generated_videos(tmp_path: Path) -> None:
     assert "rows 0 to 95, columns 0 to 127, frames 0 to 3" in (tmp_path / "out" / "fast" / "clips.csv").read_text()
 
 
+@pytest.mark.slow
 def test_folders_of_videos_are_enough(pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     noisy, clean = str(pairs / "outputs"), str(pairs / "gt")
     out = ["--workers", "1", "--metrics", "psnr", "--out", str(tmp_path)]

@@ -91,6 +91,7 @@ def test_one_advice_fits_all_clips_of_a_set(
         assert row.frames == len(list((ours / clip).iterdir()))
 
 
+@pytest.mark.slow
 def test_a_frame_more_leaves_out_no_frame_of_longer_clips(tmp_path: Path) -> None:
     gt = write_gt(tmp_path / "gt")
     for clip, (frames, height, width) in SIZES.items():
@@ -129,6 +130,7 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
     assert score(results, gt, "--out", tmp_path / "one.csv") == 2
 
 
+@pytest.mark.slow
 def test_clips_that_hold_the_methods_are_read_as_well(tmp_path: Path) -> None:
     gt = write_gt(tmp_path / "gt")
     for method, noise in (("ours", 2), ("theirs", 6)):
@@ -153,6 +155,7 @@ def test_single_images_are_clips_of_one_frame(tmp_path: Path) -> None:
     assert result["bird"].value == pytest.approx(10 * np.log10(255**2 / np.mean(wrong**2)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [b"\xc6\xfb\xb3\xb5", "Straße".encode("latin-1"), b"=1+1", b"-old", b"a\nb"])
 def test_a_clip_may_have_any_name(tmp_path: Path, capsys: pytest.CaptureFixture[str], name: bytes) -> None:
     """GBK and Latin-1, as old archives unpack them, formulas and line breaks."""

@@ -178,6 +178,7 @@ def test_the_loader_declares_what_a_model_can_do(kind, models):
     assert capabilities.window == ((1, 1) if kind == "window" else (0, 0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapper", [name for name in WRAPPERS if WRAPPERS[name][2]])
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_wrapper_gives_what_its_specification_gives(kind, wrapper, models):
@@ -201,6 +202,7 @@ def test_key_frames_are_those_of_the_network_and_the_others_are_close(kind, mode
     assert (pixels(outputs) - expected).square().mean().sqrt() < 0.04
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapper", WRAPPERS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_calls_of_one_stack_may_overlap(kind, wrapper, models):
@@ -287,6 +289,7 @@ def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, mo
     assert record["computed"] == pytest.approx(sum(output.computed for output in outputs) / len(frames), abs=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("find_cuts", [True, False])
 def test_no_cuts_reaches_key_frames(find_cuts, tmp_path):
     model = use_key_frames(SingleImage("image", 2, Image()), KeyFrameSettings(tolerance=1e9))

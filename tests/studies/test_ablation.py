@@ -137,6 +137,7 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     assert fewer == [row for row in rows if row.clip == "a"]
 
 
+@pytest.mark.slow
 def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
     workspace: Path, capsys: pytest.CaptureFixture
 ) -> None:
@@ -160,6 +161,7 @@ def test_rules_are_compared_at_the_cost_of_their_controls() -> None:
     assert all(0.95 * cost < arms[name].table.ratio < 1.001 * cost for name in ("budget", "threshold"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("study", "option", "value", "facts"),
     [

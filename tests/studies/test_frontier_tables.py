@@ -56,6 +56,7 @@ def test_differences_are_paired_by_clip_and_step():
     )  # clips differ by 30 dB
 
 
+@pytest.mark.slow
 def test_means_over_random_are_paired_and_harm_is_a_geometric_mean():
     table = fronts.means_by_arm(rows()).set_index(["arm", "ratio"])
     kl = table.loc[("budget KL", 0.6)]
@@ -70,6 +71,7 @@ def test_means_over_random_are_paired_and_harm_is_a_geometric_mean():
     )
 
 
+@pytest.mark.slow
 def test_equal_outputs_are_no_infinite_gain():
     same = rows(psnr_to_dense=np.inf)
     assert set(fronts.paired_differences(same).query("measure == 'psnr_to_dense'")["difference"]) == {0.0}

@@ -44,6 +44,7 @@ def request(folder, **changes):
     return profiling.ProfileRequest(model=str(model), data=str(folder / "a.mkv"), frames=5, **changes)
 
 
+@pytest.mark.slow
 def test_the_section_shows_every_head_of_a_profiled_run(undrawn, tmp_path):
     profiling.profile(request(tmp_path), tmp_path / "profile")
     run = read_run(tmp_path / "profile")

@@ -54,6 +54,7 @@ def test_the_findings_count_the_heads(make_run) -> None:
     assert means.loc[(1, 2, "frame"), "kl_std"] == pytest.approx(expected_kl.std(), rel=1e-3)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_headline_is_measured_and_does_not_depend_on_the_rule(make_run) -> None:
     folder = make_run(grid=Grid(4, 8, 12))

@@ -78,6 +78,7 @@ def test_a_stored_run_resumes_with_its_fixed_cells(tmp_path) -> None:
     assert patterns_to_resume(("frame", "window-8x8"), tmp_path / "old") == ("frame", "window-8x8")
 
 
+@pytest.mark.slow
 def test_probing_does_not_wait_for_the_libraries_of_the_page():
     program = "import sys, oasis.heads.profile.measure; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout.split()

@@ -106,6 +106,7 @@ def test_other_dtypes_are_stored_and_round_once(tmp_path: Path, dtype: torch.dty
     assert torch.equal(stored[f"dit.{name}"], transformer().state_dict()[name].to(dtype))
 
 
+@pytest.mark.slow
 def test_a_routing_is_kept_if_it_fits(tmp_path: Path) -> None:
     source, path = official(tmp_path / "wan"), tmp_path / "table.json"
 
@@ -142,6 +143,7 @@ def edit(path: Path, change: Callable[[dict[str, Any]], Any]) -> None:
 DIT, VAE = "diffusion_pytorch_model.safetensors", "Wan2.1_VAE.pth"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "change", "message"),
     [
@@ -211,6 +213,7 @@ def test_what_shapes_cannot_tell_is_read_from_configurations(
         convert(ConversionRequest(source=source, embedding="random"), tmp_path / "out")
 
 
+@pytest.mark.slow
 def test_the_command_reports_its_result_and_gives_short_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -99,6 +99,7 @@ def test_background_processes_keep_the_order_of_batches(clips: dict[str, np.ndar
         assert torch.equal(batch.lq, corpus.batch(number).lq)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 def test_crops_are_degraded_inconsistently_as_often_as_asked(
     clips: dict[str, np.ndarray], family: str, monkeypatch: pytest.MonkeyPatch
@@ -314,6 +315,7 @@ def test_training_on_a_test_set_is_pointed_out(tmp_path: Path) -> None:
     assert len(caught) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memory", [0, 2**30])
 @pytest.mark.parametrize(("height", "width", "factor"), [(1080, 1920, 2), (1080, 1440, 1), (1920, 1080, 1)])
 def test_large_videos_are_halved_only_if_the_crops_still_fit(
@@ -344,6 +346,7 @@ def test_crops_larger_than_built_in_clips_come_from_videos_alone(
         training_clips(None, "moderate", sizes=[size])
 
 
+@pytest.mark.slow
 def test_crops_are_the_same_whether_memory_holds_their_videos_or_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,6 +84,7 @@ def test_each_stage_trains_its_parts_alone(
     assert all(name.startswith(parts) for name in changed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bf16", [False, True])
 def test_a_stopped_run_continues_bit_identically(
     tmp_path: Path, clips: ClipCrops, monkeypatch: pytest.MonkeyPatch, bf16: bool
@@ -151,6 +152,7 @@ def test_a_full_disk_is_named_with_the_log(tmp_path: Path) -> None:
     log.close()
 
 
+@pytest.mark.slow
 def test_a_finished_run_is_not_trained_again(tmp_path: Path, clips: ClipCrops, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = run(tmp_path, clips)
     monkeypatch.setattr(Objective, "forward", lambda *_: pytest.fail("a step was taken"))

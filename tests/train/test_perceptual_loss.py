@@ -42,6 +42,7 @@ def test_equal_clips_are_no_distance_apart_and_worse_ones_farther(network: Featu
     assert 0 < by_noise[0] < by_noise[1] < by_noise[2] < 4
 
 
+@pytest.mark.slow
 def test_frames_count_alike_wherever_they_are(network: Features, clip: Tensor) -> None:
     other = blurred(clip, 2)
     whole = perceptual_loss(network, other, clip)

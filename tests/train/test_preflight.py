@@ -74,6 +74,7 @@ def test_counts_that_do_not_fit_are_refused(crops: str, tmp_path: Path, capsys: 
     assert count_crops(sizes_of(STAGES), 30) == {"5x48x32": 20, "5x32x32": 30}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", STAGES, ids=lambda stage: stage.name)
 def test_forecast_flops_are_near_what_torch_counts(
     stage: object, shards: Path, monkeypatch: pytest.MonkeyPatch

@@ -152,6 +152,7 @@ def test_clips_too_small_for_ms_ssim_get_the_other_metrics() -> None:
     assert len(rows) == 5 and rows["value"].notna().all()
 
 
+@pytest.mark.slow
 def test_a_model_trained_with_a_routing_is_published_even_if_the_rule_cannot_be_met(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

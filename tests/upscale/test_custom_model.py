@@ -36,6 +36,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     video.write_clip(Path("in.mkv"), moving(4, 16, 20), 24)
 
 
+@pytest.mark.slow
 def test_the_output_is_that_of_plain_torch_and_follows_edits(capsys: pytest.CaptureFixture[str]) -> None:
     lq = moving(4, 16, 20).float()
     for mode in ("nearest", "bilinear"):
@@ -49,6 +50,7 @@ def test_the_output_is_that_of_plain_torch_and_follows_edits(capsys: pytest.Capt
     assert main(["upscale", "in.mkv", "other.mkv", *MODEL[2:]]) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "label"), [("upscale", "estimated"), ("estimate", "measured")])
 def test_bfloat16_is_suggested_only_where_it_is_native(command: str, label: str, monkeypatch, capsys) -> None:
     def clock(call: partial) -> dict[str, float]:

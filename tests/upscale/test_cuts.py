@@ -46,6 +46,7 @@ def test_cuts_are_found() -> None:
     assert cuts.find_scene_cuts(flat) == cuts.find_scene_cuts(flat[:1]) == cuts.find_scene_cuts(flat[:0]) == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", DAMAGE)
 @pytest.mark.parametrize("bad", [{4}, {2, 3, 4}, {8, 9}])
 def test_bad_frames_are_no_cuts_and_hide_none(kind: str, bad: set[int]) -> None:

@@ -81,6 +81,7 @@ def test_a_resumed_run_keeps_its_tiles(tmp_path: Path) -> None:
     assert defaults.choose_tiling(tmp_path / "out.mkv", 360, 640) == Tiling()
 
 
+@pytest.mark.slow
 def test_the_command_reports_the_chosen_network(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video.write_clip(tmp_path / "video.mkv", moving(2, 8, 12), 24)
     video_file, out = str(tmp_path / "video.mkv"), tmp_path / "video-x4.mp4"

@@ -121,6 +121,7 @@ def upscaled(loaded: Any, lq: Tensor, out: Path, **options: Any) -> tuple[Tensor
     return video.read_clip(out).frames, record["restarted"], messages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NETWORKS)
 def test_drifting_frames_are_replaced(name: str, tmp_path: Path) -> None:
     loaded, lq = NETWORKS[name](), still(70)
@@ -160,6 +161,7 @@ def test_denoising_shifts_cuts_and_fades_are_no_drift(memory: float, shift: floa
     assert not restarted and torch.equal(output, upscaled(loaded, lq, tmp_path / "plain.mkv", restarts=False)[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frames", [17, 25, 27, 28, 48])
 def test_a_clip_without_drift_is_a_single_pass(frames: int, tmp_path: Path) -> None:
     loaded, lq = two_way(True, True, lambda _, age: torch.tensor(0.1 + 0.0001 * age)), still(frames)
@@ -186,6 +188,7 @@ class Sampler(nn.Module):
         return frames + strength * false_detail(frames, 25)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["torch", "seed", "numpy"])
 @pytest.mark.parametrize("layout", ["tchw", "bchw"])
 def test_a_stateless_model_that_draws_noise_is_never_restarted(source: str, layout: str) -> None:
@@ -247,6 +250,7 @@ def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
     assert notes[0] == notes[1] and notes[0][1]["restarted"]
 
 
+@pytest.mark.slow
 def test_only_the_last_checkpoints_are_kept(tmp_path: Path) -> None:
     counts = []
     video.write_clip(tmp_path / "in.mkv", still(200), 25)
@@ -258,6 +262,7 @@ def test_only_the_last_checkpoints_are_kept(tmp_path: Path) -> None:
     assert max(counts) == 1
 
 
+@pytest.mark.slow
 def test_a_check_that_fails_halfway_records_what_it_replaced(tmp_path: Path) -> None:
     lengths = []
 

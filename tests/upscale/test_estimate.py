@@ -42,6 +42,7 @@ def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch)
     assert len(output) == 2 and result.tiles == small.calls((6, 40, 40)).total()
 
 
+@pytest.mark.slow
 def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monkeypatch) -> None:
     loaded = load_model(str(checkpoint(tmp_path / "little")))
     frames = torch.cat([moving(16, 14, 20) // 3, 160 + moving(7, 14, 20, seed=1) // 3])
@@ -79,6 +80,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
     assert growth in capsys.readouterr().out.rpartition(" MiB, ")[2]
 
 
+@pytest.mark.slow
 def test_a_long_video_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:
     video.write_clip(tmp_path / "in.mkv", moving(1, 16, 24).repeat(3 * SAMPLE, 1, 1, 1), 24)
     decoded = []

@@ -108,6 +108,7 @@ def test_little_is_computed_where_little_changes() -> None:
     assert share(convolutions(4), "nothing", Tiling.of(1, 40, 40)) == pytest.approx(1 / 3)
 
 
+@pytest.mark.slow
 def test_an_interrupted_run_resumes_with_the_same_bytes(tmp_path: Path) -> None:
     clip = torch.cat([CLIPS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
     video.write_clip(tmp_path / "in.mkv", clip, 24)

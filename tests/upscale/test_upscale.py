@@ -54,6 +54,7 @@ def run(model, frames, tiling):
     return torch.stack(list(upscale(model, iter(frames), tiling)))
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     tiling=ANY_TILING,

@@ -73,6 +73,7 @@ def two_scenes(first: int, second: int) -> torch.Tensor:
     return torch.cat([moving(first, 14, 20) // 3, 160 + moving(second, 14, 20, seed=1) // 3])
 
 
+@pytest.mark.slow
 def test_frames_are_those_of_the_library(loaded: LoadedWeights, tmp_path: Path) -> None:
     frames = moving(23, 14, 20)
     source, ticks = clip(tmp_path / "in.mkv", frames), []
@@ -85,6 +86,7 @@ def test_frames_are_those_of_the_library(loaded: LoadedWeights, tmp_path: Path) 
     assert video.clip_info(tmp_path / "out.mkv").fps == 24
 
 
+@pytest.mark.slow
 def test_no_scene_bleeds_into_another(loaded: LoadedWeights, tmp_path: Path) -> None:
     frames = two_scenes(8, 7)
     source = clip(tmp_path / "in.mkv", frames)
@@ -96,6 +98,7 @@ def test_no_scene_bleeds_into_another(loaded: LoadedWeights, tmp_path: Path) -> 
     assert not torch.equal(pixels(tmp_path / "blind.mkv"), torch.cat(alone))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [1, 2, 4])
 @pytest.mark.parametrize("size", [(1, 1, 1), (3, 7, 9), (2, 1, 33)])
 def test_every_size_and_scale_is_exact(
@@ -118,6 +121,7 @@ def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded:
     assert upscale_clip(loaded, job(source, tmp_path / "out.mkv")).new  # type: ignore[union-attr]
 
 
+@pytest.mark.slow
 def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWeights, tmp_path: Path) -> None:
     whole = clip(tmp_path / "whole.mkv", moving(23, 14, 20)).read_bytes()
     source, output = tmp_path / "now.mkv", list[str]()
@@ -175,6 +179,7 @@ def segments_begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return numbers
 
 
+@pytest.mark.slow
 def test_a_stopped_run_resumes_and_ends_alike(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -189,6 +194,7 @@ def test_a_stopped_run_resumes_and_ends_alike(
     assert begun == sorted(begun) and len(begun) <= max(begun) + 1 + 4  # a stop costs one segment, no more
 
 
+@pytest.mark.slow
 def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -270,6 +276,7 @@ def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> N
     assert torch.equal(pixels(tmp_path / "out.mkv"), torch.stack(list(upscale(wan.model, frames, TILING))))
 
 
+@pytest.mark.slow
 def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -360,6 +367,7 @@ def test_nothing_is_left_of_a_run_that_failed_before_its_first_segment(loaded: L
     assert [path.name for path in tmp_path.iterdir()] == ["in.mkv"]
 
 
+@pytest.mark.slow
 def test_out_of_memory_leads_to_smaller_tiles_said_and_recorded(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -425,6 +433,7 @@ def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkey
     assert torch.equal(pixels(tmp_path / "out.mkv"), pixels(tmp_path / "plain.mkv"))
 
 
+@pytest.mark.slow
 def test_what_is_no_image_ends_the_run_and_loses_nothing(
     loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -589,6 +598,7 @@ def test_only_exchanged_tensors_need_nccl(monkeypatch: pytest.MonkeyPatch) -> No
     assert backends == ["gloo", "gloo", "cpu:gloo,cuda:nccl"]
 
 
+@pytest.mark.slow
 def test_a_full_disk_keeps_finished_segments(
     tmp_path: Path, file_size_limit: Callable[[int], AbstractContextManager[None]]
 ) -> None:

@@ -47,11 +47,13 @@ def loaded() -> LoadedWeights:
     return load_model("tiny")
 
 
+@pytest.mark.slow
 def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: LoadedWeights) -> None:
     result = list(judge(kinds(ALL)[5::60], tmp_path, loaded))
     assert len(result) > 3 and [item for item in result if item[1]] == []
 
 
+@pytest.mark.slow
 def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> None:
     video_files = {"H.264 in MP4": "yuv420p", "ProRes in MOV": "yuv422p10le", "HEVC in MP4": "yuv422p10le"}
     chosen = [Kind(name, pixels, ()) for name, pixels in video_files.items()]

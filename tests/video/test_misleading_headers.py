@@ -29,6 +29,7 @@ def test_a_recording_of_a_browser_is_transparent_only_where_its_frames_are(tmp_p
         video.describe_source(canvas)
 
 
+@pytest.mark.slow
 def test_an_image_may_lie_far_behind_the_first_audio(tmp_path: Path) -> None:
     slides = ["-f", "lavfi", "-i", "testsrc=size=64x48:rate=1/2:duration=60", "-f", "lavfi", "-i", "sine=duration=60"]
     path = write_with_ffmpeg(tmp_path / "lecture.mkv", *slides, "-c:v", "libx264", "-c:a", "aac")
@@ -110,6 +111,7 @@ def test_a_profile_may_be_called_restricted(tmp_path: Path) -> None:
     assert video.describe_source(path).profile == profile
 
 
+@pytest.mark.slow
 def test_audio_that_pauses_while_the_image_goes_on_stays_beside_it(tmp_path: Path) -> None:
     video_file = ["-f", "lavfi", "-i", "testsrc=size=32x32:rate=2:duration=14", "-f", "lavfi", "-i", "sine=duration=14"]
     path = write_with_ffmpeg(tmp_path / "a.ts", *video_file, "-af", "aselect=not(between(t\\,1\\,13))", "-c:a", "aac")

@@ -171,6 +171,7 @@ def test_network_range_is_an_exact_inverse():
     assert video.from_network(torch.tensor([-7.0, 7.0, 0.002]).reshape(1, 3, 1, 1)).flatten().tolist() == [0, 255, 128]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "count", "fps", "matrix", "full"),
     [
@@ -190,6 +191,7 @@ def test_real_files(shared, name, count, fps, matrix, full):
         assert next(video.frame_tensors(path)).shape == (3, info.height, info.width)
 
 
+@pytest.mark.slow
 def test_a_real_lossless_file(shared):
     clip = video.read_clip(shared("data/test/sintel_cgi_1024x436.mkv"))
     assert clip.frames.shape == (10, 3, 436, 1024)

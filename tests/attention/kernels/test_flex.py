@@ -26,6 +26,7 @@ def listed(count: Tensor, index: Tensor) -> Tensor:
     return is_listed.scatter_(-1, index.long(), (columns < count[..., None]).int()).bool()[0]
 
 
+@pytest.mark.slow
 @given(
     st.lists(patterns, min_size=1, max_size=3), st.builds(Grid, st.integers(1, 4), st.integers(5, 9), st.integers(5, 9))
 )

@@ -35,6 +35,7 @@ def relative_error(actual: Tensor, expected: Tensor) -> float:
     return float((actual - expected).norm() / expected.norm())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("grid", GRIDS, ids=str)
 @pytest.mark.parametrize("base", BASES)
 def test_the_fast_path_equals_the_specification(base: str, grid: Grid) -> None:

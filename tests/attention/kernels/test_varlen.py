@@ -114,6 +114,7 @@ def test_on_cuda_a_width_that_no_kernel_takes_is_refused() -> None:
         attend(q, k, v, [FRAME], Grid(1, 2, 2), backend="varlen")
 
 
+@pytest.mark.slow
 def test_no_launch_has_more_sequences_than_the_kernel_takes() -> None:
     grid, counts = Grid(1, 257, 256), []
 

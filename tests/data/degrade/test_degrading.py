@@ -128,6 +128,7 @@ def test_the_sheet_is_an_image(tmp_path, capsys, name):
     assert colours(pixels()[0, 8:15, 12:19]) <= sheet_colours  # the middle 0.3 of the first frame
 
 
+@pytest.mark.slow
 def test_what_does_not_fit_is_one_sentence_and_leaves_nothing(tmp_path, capsys):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
     (tmp_path / "file").write_text("")

@@ -37,6 +37,7 @@ def degraded(job):
     return recipe, applied(recipe, clip(seed=len(clip_name)), seed).tobytes()
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     name=st.sampled_from(NAMES),
@@ -171,6 +172,7 @@ def at(recipe, path):
     return recipe
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(data=st.data(), name=st.sampled_from(NAMES), seed=st.integers(0, 50))
 def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, name, seed):

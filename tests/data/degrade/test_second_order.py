@@ -70,6 +70,7 @@ def test_what_is_consistent_does_not_change_from_frame_to_frame(seed):
     assert changing - {"beta"} == {"quality"}
 
 
+@pytest.mark.slow
 def test_betas_lie_between_one_and_a_bound():
     for variant, lists in ((VARIANTS["dove"], 8), (VARIANTS["consistent"], 1)):
         result = [drawn(seed, variant, frames=8)["stages"] for seed in range(200)]
@@ -84,6 +85,7 @@ def test_betas_lie_between_one_and_a_bound():
         assert all(len(set(beta)) == lists for beta in betas)
 
 
+@pytest.mark.slow
 def test_a_thousand_draws_have_the_published_probabilities():
     recipes = [drawn(seed, VARIANTS["realbasicvsr"], frames=1) for seed in range(1000)]
 

@@ -23,6 +23,7 @@ def input_video(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_frames_from_the_middle_are_those_of_their_numbers(input_video: Path, tmp_path: Path) -> None:
     video.write_clip(tmp_path / "pictures", video.frame_tensors(input_video), 25)
     for name in ("recording.ts", "raw.h264"):  # without an index, and without times

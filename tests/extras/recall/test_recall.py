@@ -52,6 +52,7 @@ def rows_of(call: AttentionCall, choice: str, *blocks: int) -> list[dict[str, fl
     return list(measure.measure_call(call, parse_choice(choice), blocks, 0.9))
 
 
+@pytest.mark.slow
 def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     save_file(planted(), tmp_path / "clip.safetensors")
     arguments = ["recall", "mean:ratio=0.25", str(tmp_path / "clip.safetensors"), "--blocks", "6x8x8"]
@@ -74,6 +75,7 @@ def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys
     assert "layer 0 head 2 (retains 25%" in page and "budget for SGLang, sliding tiles" in page
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_a_folder_holds_one_run_and_keeps_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -140,6 +142,7 @@ def test_masks_are_read_as_programs_keep_them(tmp_path: Path, monkeypatch: pytes
         assert rows_of(call, "returning:keep", 64, 32) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_budgets_fit_a_run_of_which_some_steps_were_measured(tmp_path: Path) -> None:
     stored = planted()

@@ -51,6 +51,7 @@ def write_video(
     return path
 
 
+@pytest.mark.slow
 def test_opacity_is_judged_as_colours_are() -> None:
     references = [cut_out(seed) for seed in range(3)]
     assert finding_of(references, cut_out(9)).answer == "noise"
@@ -76,6 +77,7 @@ def test_opacity_is_the_same_in_every_kind_of_run(tmp_path: Path) -> None:
     assert deep and np.abs(deep.pictures.astype(int) - sketch_frames(frames[..., 3:]).pictures).max() <= 2
 
 
+@pytest.mark.slow
 def test_a_change_of_opacity_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     for seed in range(3):
@@ -87,6 +89,7 @@ def test_a_change_of_opacity_is_drawn(tmp_path: Path, monkeypatch: pytest.Monkey
     assert corners == [(255, 255, 255)] * 2  # the chequerboard
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "why"),
     [

@@ -59,6 +59,7 @@ def verify(folders: Path, *options: str) -> int:
     return cli.main([*arguments, *options])
 
 
+@pytest.mark.slow
 def test_answers_and_statuses(folders: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert verify(folders) == 0
     assert capsys.readouterr().out.splitlines()[-1].startswith("noise: 2 prompts")
@@ -78,6 +79,7 @@ def test_answers_and_statuses(folders: Path, capsys: pytest.CaptureFixture[str])
     assert (right[:, 10:-10, 0].astype(int) - right[:, 10:-10, 2]).mean() > 80  # orange all over
 
 
+@pytest.mark.slow
 def test_answers_for_programs(folders: Path, capsys: pytest.CaptureFixture[str]) -> None:
     spoil(folders / "new/hiker.npy")
     assert verify(folders, "--json") == 1
@@ -91,6 +93,7 @@ def test_answers_for_programs(folders: Path, capsys: pytest.CaptureFixture[str])
     assert len(table) == 4 and table[2].startswith(r"| a\|b/noodles | **noise** | 3 |")
 
 
+@pytest.mark.slow
 def test_it_takes_a_few_small_packages(folders: Path) -> None:
     spoil(folders / "new/hiker.npy")
     command = [sys.executable, "-c", LIGHT, "verify", "--references", "refs", "new", "--out", "out"]

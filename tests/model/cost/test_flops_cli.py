@@ -25,6 +25,7 @@ def test_the_full_size_is_counted_without_its_weights(capsys: pytest.CaptureFixt
     assert total[4] == recorded[1] == "1,492,758,099"
 
 
+@pytest.mark.slow
 def test_rows_are_written_as_they_were_counted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "costs.csv"
     table = RoutingTable(

@@ -95,11 +95,13 @@ def test_useful_flops_of_heads_are_their_mask(grid: Grid, pattern: Pattern, head
     assert work.executed == 4 * 12 * heads * cost.executed_pairs(pattern, grid, "folded")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("config", "size"), list(zip(VARIETY, itertools.cycle(SIZES), strict=False)))
 def test_every_module_costs_what_torch_counts(config: OasisConfig, size: tuple[int, int, int]) -> None:
     check_modules(config, size)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "size"), [(TINY, (9, 16, 24)), (WAN_1_3B, (9, 30, 50)), (WAN_1_3B_FAST, (9, 30, 50))], ids=PRESETS
 )
@@ -155,6 +157,7 @@ def test_the_set_up_costs_what_torch_counts(config: OasisConfig) -> None:
     assert executed(cost.operations(config, (5, 8, 8)), phase="setup") == result()[""]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [*VARIETY, *PRESETS.values()], ids=lambda config: config.name)
 def test_parameters_are_the_modules(config: OasisConfig) -> None:
     model = network_without_values(config)
@@ -239,6 +242,7 @@ def test_only_masked_attention_writes_its_scores() -> None:
     assert masked.activations - folded.activations == 2 * 4 * 2 * tokens**2
 
 
+@pytest.mark.slow
 def test_a_clip_in_tiles_costs_what_upscale_runs() -> None:
     config, tiling = little(patch=(1, 1, 1)), Tiling(frames=6, height=10, width=8, overlap_frames=2, overlap=2)
     model = ready(config)

@@ -44,6 +44,7 @@ def leaders(table):
     return {line.method for line in table.lines if any(cell.best for cell in line.cells)}
 
 
+@pytest.mark.slow
 @exact_and_sampled
 @pytest.mark.parametrize("flaw", [FAILED, UNDEFINED], ids=["failed", "undefined"])
 def test_a_method_with_unscored_frames_leads_nowhere_and_every_format_says_why(tmp_path, folder, flaw):
@@ -72,6 +73,7 @@ def test_no_warning_is_left_out_of_the_caption(tmp_path, folder):
     assert table.caption[6].startswith("Low") and "as-is" in table.caption[6]
 
 
+@pytest.mark.slow
 @exact_and_sampled
 @pytest.mark.parametrize("busy", [False, True])
 def test_a_legend_explains_exactly_the_marks_that_appear(tmp_path, folder, busy):

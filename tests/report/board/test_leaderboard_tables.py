@@ -303,6 +303,7 @@ def write_scores(root: Path, method: str, dataset: str, values: dict[str, float]
     board_rows.scores(root, f"{method}-{dataset}.csv", result, fingerprint=fingerprint)
 
 
+@pytest.mark.slow
 def test_the_core_datasets_come_first_then_the_fullest_complete_table_and_fragments_last(tmp_path: Path) -> None:
     vid4 = cards.load("vid4").clips.names or ()
     for method, psnr in {"bicubic": 26.0, "oasis-tiny-dense": 25.0, "other": 30.0}.items():
@@ -430,6 +431,7 @@ def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
     assert len(loaded.problems) == 1 and "Inner" in table.caveats[0]
 
 
+@pytest.mark.slow
 def test_real_video_comes_first_with_its_main_metrics_and_time_per_frame(tmp_path: Path) -> None:
     root = board_rows.board(tmp_path, {})
     clips = {

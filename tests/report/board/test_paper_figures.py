@@ -33,6 +33,7 @@ def overlaps(figure: Figure) -> list[tuple[str, str]]:
     return outside + [(a, b) for (a, one), (b, other) in itertools.combinations(boxes, 2) if one.overlaps(other)]
 
 
+@pytest.mark.slow
 def test_nothing_overlaps_in_the_committed_numbers() -> None:
     results = REPORTS / "results"
     reported = rows._read_published_values(results)

@@ -62,6 +62,7 @@ def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path)
     assert table_rows(text) == ["| Two | 5.00 | 21.00 | 9.00 s |", "| One | 6.00 | 30.50 | 3.00 s |"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
 def test_a_column_without_rows_is_refused(column: str, reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (reports.parent / "README.md").write_text(README.replace("own-set:psnr", column))

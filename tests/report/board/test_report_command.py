@@ -33,6 +33,7 @@ def test_only_the_svg_version_of_a_png_figure_may_be_missing(tmp_path: Path) -> 
     assert [bool(_compare_files(tmp_path / "out" / name, tmp_path / name)) for name in names] == [True, False, True]
 
 
+@pytest.mark.slow
 def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(board) == 0
     lines = capsys.readouterr().out.split()
@@ -70,6 +71,7 @@ def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: 
     assert (board / "out" / "leaderboard.md").read_text(encoding="utf-8") == "edited"
 
 
+@pytest.mark.slow
 def test_rows_and_cards_may_lie_in_folders_of_other_names(board: Path, tmp_path: Path) -> None:
     shutil.copytree(board / "results", tmp_path / "mine" / "rows")
     shutil.copytree(board / "methods", tmp_path / "mine" / "cards")
@@ -78,6 +80,7 @@ def test_rows_and_cards_may_lie_in_folders_of_other_names(board: Path, tmp_path:
     assert (tmp_path / "out" / "leaderboard.csv").read_bytes() == (board / "out" / "leaderboard.csv").read_bytes()
 
 
+@pytest.mark.slow
 def test_a_report_replaces_no_folder_that_it_did_not_write(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     mine = board / "out" / "data" / "film.mkv"
     mine.parent.mkdir(parents=True)

@@ -190,6 +190,7 @@ def test_reported_numbers_say_what_they_mean(tmp_path: Path) -> None:
     assert result["measure"].isna().tolist() == [True, False]
 
 
+@pytest.mark.slow
 def test_the_committed_rows_load_and_every_reported_value_has_its_cell() -> None:
     committed = load(Path(__file__).parents[3] / "reports")
     papers = published_tables(committed)

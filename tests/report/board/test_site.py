@@ -24,6 +24,7 @@ NAMES = st.lists(st.text(max_size=100) | st.sampled_from(["a", "A", "..", "a/b",
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.mark.slow
 def test_equal_rows_give_equal_bytes_in_any_folder(site: Path, rows, tmp_path: Path) -> None:
     written = write_site(rows, tmp_path, site / "frames", tmp_path)
     assert len(written) > 25
@@ -108,6 +109,7 @@ def test_a_failure_leaves_the_old_page_whole(tmp_path: Path, monkeypatch: pytest
     assert {path.name: path.read_text(encoding="utf-8") for path in out.iterdir()} == {"index.html": "old"}
 
 
+@pytest.mark.slow
 def test_a_page_of_reported_values_alone_or_of_infinite_values_is_written(rows, tmp_path: Path) -> None:
     for name, scores in {
         "a": rows.scores.head(0),

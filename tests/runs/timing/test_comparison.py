@@ -29,6 +29,7 @@ def simulate(ratio, noise, generator):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", [0.01, 0.05, 0.2])
 def test_an_unchanged_model_is_rarely_faster_and_the_interval_covers_wherever_timing_stops(noise):
     generator = np.random.default_rng(0)

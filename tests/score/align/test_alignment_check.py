@@ -69,6 +69,7 @@ def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
             check.check_alignment(shifted, parse_policy(f"shift:x={x + 1},y={y}"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("width", "height"), [(324, 192), (320, 184), (160, 96), (480, 288)])
 def test_a_resize_is_distinguished_from_a_crop(width, height):
     output = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip().hr[:5]]

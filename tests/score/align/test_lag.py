@@ -29,6 +29,7 @@ def certain_lag(output, reference, placement=HERE):
     return result.lag if result and result.is_certain else None
 
 
+@pytest.mark.slow
 @settings(max_examples=8, deadline=None)
 @given(st.sampled_from(["ihc-pan", "coffee-turn"]), st.integers(-8, 8), st.integers(0, 9))
 def test_a_delay_is_found(name, delay, seed):

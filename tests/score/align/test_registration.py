@@ -28,6 +28,7 @@ def resampled(luma, scale_x, scale_y, x, y, width, height):
     return cv2.warpAffine(luma, matrix, (width, height), flags=flags, borderMode=cv2.BORDER_REFLECT)
 
 
+@pytest.mark.slow
 @settings(max_examples=8, deadline=None)
 @given(st.sampled_from(TEXTURED), st.floats(0, 48), st.floats(0, 30))
 def test_a_part_of_the_image_is_found_to_a_tenth_of_a_pixel(name, x, y):
@@ -40,6 +41,7 @@ def test_a_part_of_the_image_is_found_to_a_tenth_of_a_pixel(name, x, y):
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=6, deadline=None)
 @given(st.sampled_from(TEXTURED), st.floats(-2.5, 2.5), st.floats(-2, 2))
 def test_a_stretch_is_measured_at_the_borders(name, drift_x, drift_y):

@@ -13,6 +13,7 @@ from oasis.cli import main
 from oasis.video import frames_to_tensor
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plane", ["all planes", "luma"])
 def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     random = np.random.default_rng(0)

@@ -72,6 +72,7 @@ def test_less_contrast_around_the_same_mean_is_a_shift():
     assert values(halves(45, 55), halves(40, 60)) == pytest.approx([5, 0], abs=0.2)
 
 
+@pytest.mark.slow
 def test_neither_size_nor_sharpness_counts():
     lq = make_image()
     larger = np.stack([cv2.resize(frame, (512, 384), interpolation=cv2.INTER_CUBIC) for frame in lq])

@@ -69,6 +69,7 @@ def random_dists():
         return randomise(architecture(pretrained=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "size"), [("photograph", (67, 45)), ("black bars", (48, 34)), ("flat", (17, 33))])
 def test_dists_equals_pyiqas(kind, size):
     pair = [make_frame(kind, *size, reduced).tensor for reduced in (32, 1)]

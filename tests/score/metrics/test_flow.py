@@ -71,6 +71,7 @@ def test_the_published_files_names_become_torchvisions(shared):
     assert mapped.count(None) == 10
 
 
+@pytest.mark.slow
 def test_published_weights_give_the_official_flow(shared, tmp_path, monkeypatch, recipe):
     config, mapping = (
         json.loads(shared(f"golden/raft/large/{name}.json").read_text()) for name in ("config", "mapping")

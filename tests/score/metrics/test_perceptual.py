@@ -53,6 +53,7 @@ def save_trunk(recipe: SimpleNamespace, mapping: dict[str, str], shapes: dict[st
     save_file({name: value.contiguous() for name, value in state.items()}, path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("net", "file"), [("alex", "alexnet_features.safetensors"), ("vgg", "vgg16_features.safetensors")]
 )
@@ -155,6 +156,7 @@ def test_pyiqas_brisque_equals_piqs(folder: Path, monkeypatch: pytest.MonkeyPatc
     assert result == pytest.approx(float(piq.brisque(Frame(smooth).tensor, data_range=1.0)), abs=0.02)
 
 
+@pytest.mark.slow
 def test_pi_is_made_of_nrqm_and_niqe_of_matlabs_luma(folder: Path, shared: Shared) -> None:
     save_nrqm(folder / "NRQM_model.mat")
     for file in ("niqe_pris_params.npz", "niqe_modelparameters.mat"):
@@ -257,6 +259,7 @@ def test_attention_pooling_of_clip_iqa_equals_pyiqas(size) -> None:
     torch.testing.assert_close(perceptual._pool_by_attention(pool, features), pool(features))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")
 @pytest.mark.parametrize("file", ["clip-rn50-openai.safetensors", "RN50.pt"])
 def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.MonkeyPatch, file: str) -> None:

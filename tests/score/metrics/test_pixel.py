@@ -341,6 +341,7 @@ def ms_ssim(output: Frame, reference: Frame) -> float:
     return measure_frames(pixel.make, "ms_ssim@pyiqa", [output.rgb], [reference.rgb])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "noise"),
     [

@@ -92,6 +92,7 @@ def plain_musiq(net, rgb):
     return float(net.linear("head", net.norm("transformer_encoder.encoder_norm", x, 1e-6)[0]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("height", "width"), [(40, 70), (97, 64)])
 def test_musiq_equals_its_paper(height, width):
     from pyiqa.archs.musiq_arch import MUSIQ

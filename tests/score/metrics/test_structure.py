@@ -32,6 +32,7 @@ def luma(frame: Frame) -> Image:
     return frame.y_full.round()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_more_noise_scores_worse_and_no_change_scores_perfect(family: str, seed: int) -> None:

@@ -55,6 +55,7 @@ def test_tof_of_whole_frames_is_its_formula(pair):
     assert measured(["tof@farneback"], output, reference)["tof@farneback"].series == pytest.approx(expected, rel=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::UserWarning:torchvision")
 def test_tlp_is_tecogans_and_stablevsrs(pair, shared, monkeypatch, recipe):
     import lpips

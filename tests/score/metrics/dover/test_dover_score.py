@@ -82,6 +82,7 @@ def test_frames_one_by_one_give_what_the_whole_clip_gives(
     assert scores(whole) == pytest.approx({name: statistics.fmean(item) for name, item in expected.items()}, abs=1e-6)
 
 
+@pytest.mark.slow
 def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alone(here: Stand) -> None:
     whole = clip(2, 240, 330)
     torch.manual_seed(0)
@@ -96,6 +97,7 @@ def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alo
     assert np.array_equal(np.random.get_state()[1], states[1])
 
 
+@pytest.mark.slow
 def test_networks_run_in_full_float32(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(torch.backends.cudnn, "allow_tf32", True)  # torch's default, which would move scores on a GPU
     recorded = []
@@ -105,6 +107,7 @@ def test_networks_run_in_full_float32(here: Stand, monkeypatch: pytest.MonkeyPat
     assert recorded and not any(recorded)
 
 
+@pytest.mark.slow
 def test_equal_views_and_branches_nobody_asked_for_are_not_computed(here: Stand) -> None:
     scores(clip(2, 240, 330))
     assert sorted(here.passes) == ["aesthetic"] + ["technical"] * 15
@@ -122,6 +125,7 @@ def test_fusion_equals_the_authors(shared: Callable[[str], Path]) -> None:
         assert dover.fuse_scores("dover@aesthetic", raw) == pytest.approx(row["set"]["aesthetic"], abs=1e-14)
 
 
+@pytest.mark.slow
 def test_numbers_that_are_none_are_rejected(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dover_network, "load_dover", lambda path: Stand(scale=float("nan")))
     with raises_about("calendar technical nan"):
@@ -168,6 +172,7 @@ OFFICIAL_MAPS = {
 OFFICIAL_SCORES = {"dover@fused": 0.157956, "dover@technical": 0.080465, "dover@aesthetic": 0.382525}
 
 
+@pytest.mark.slow
 def test_both_branches_equal_the_official_code(seeded_file: Path) -> None:
     network = dover_network.load_dover(seeded_file)
     small = torch.from_numpy(moving_pattern(8, 64, 96)).permute(3, 0, 1, 2)
@@ -201,6 +206,7 @@ def test_doves_protocol_equals_its_released_code(seeded_file: Path, monkeypatch:
     assert value == pytest.approx(0.161637, abs=2e-5)
 
 
+@pytest.mark.slow
 def test_doves_protocol_is_one_draw_from_seed_0_beside_other_protocols(here: Stand, monkeypatch) -> None:
     pixels = clip(2, 240, 330)
     monkeypatch.setattr(dover, "draw_seeds", lambda clip: (0,) if clip == "zero" else (7,))
@@ -209,6 +215,7 @@ def test_doves_protocol_is_one_draw_from_seed_0_beside_other_protocols(here: Sta
     assert together["dover@dove-released"] == scores(pixels, name="zero")["dover@fused"] != together["dover@fused"]
 
 
+@pytest.mark.slow
 def test_the_meter_takes_draws_and_a_network_as_in_7fc0f93(here: Stand) -> None:
     def make(names, setting):
         return dover.Views(names, setting, [draw_views(2, 240, 330, 0)], here)

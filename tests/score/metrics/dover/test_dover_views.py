@@ -4,6 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
+import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
@@ -52,6 +53,7 @@ def test_frames_equal_the_authors(shared: Callable[[str], Path]) -> None:
     assert len(cases) == 20
 
 
+@pytest.mark.slow
 def test_fragments_equal_the_authors(shared: Callable[[str], Path]) -> None:
     enlarged = load_file(shared("golden/dover/fragments_upsampled.safetensors"))["case5_frame0"].transpose(1, 2, 0)
     for case in json.loads(shared("golden/dover/fragments.json").read_text())["cases"]:
