@@ -142,7 +142,7 @@ def _is_grey_format(pixels: VideoFormat) -> bool:
 def convert_pixel_format(frame: VideoFrame, colour: Colour, target: str) -> VideoFrame:
     """Convert a frame to another pixel format; `colour` describes the non-RGB side of the conversion."""
     if colour.matrix is None:
-        return frame.reformat(format=target, threads=1)
+        return frame.reformat(format=target)
     range_ = ColorRange.JPEG if colour.full_range else ColorRange.MPEG
     return frame.reformat(
         format=target,
