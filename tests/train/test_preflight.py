@@ -14,7 +14,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.model.configs import WAN_1_3B, WAN_SMALL
 from oasis.model.loading import build
-from oasis.model.memory import _TensorMemory
+from oasis.profiling.memory import MemoryRecorder
 from oasis.train import loop, memory_estimate, state
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.forecast import Forecast, repeats_per_crop
@@ -111,7 +111,8 @@ def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkey
 def test_fake_tensors_predict_the_peak_of_real_steps(stage: object, shards: Path, tmp_path: Path) -> None:
     estimate = Forecast(preset=SMALL, stages=[stage], table=None, crops=COUNTS).peak_bytes[stage.name]
     run = loop.TrainingRun(source=Shards(shards), schedule=SMALL.schedule, stages=(stage,), folder=tmp_path, seed=0)
-    with _TensorMemory() as memory:
+    recorder = MemoryRecorder()
+    with recorder.recording():
         trainer = loop.Trainer(build(WAN_SMALL), run, 0, stage, None)
         for step in range(2):
             assert trainer.train_step(step, loop.make_corpus(run, 0).batch(step))["loss"] > 0
