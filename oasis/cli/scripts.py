@@ -67,7 +67,15 @@ def _check_options(args: argparse.Namespace, always: Collection[str], with_model
 
 def count_script(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a script."""
-    _check_options(args, (*_FLOPS, *["--frames"] * (args.script is not None)), ["--size"])
+    if args.gpu and args.script is not None:
+        raise UserError(
+            "with --gpu, a command after -- would write meaningless frames over its outputs; pass it with "
+            "placeholders, as in --model 'python infer.py {input} {output}'"
+        )
+    if args.gpu and isinstance(args.routing, Path):
+        raise UserError(f"--gpu cannot apply {args.routing} to a script, whose weights have no values; leave it out")
+    _check_options(args, (*_FLOPS, *["--frames"] * (args.script is not None)), ["--size", "--gpu"])
+    from oasis.profiling.gpu.devices import load_gpu
     from oasis.profiling.table import is_profile_file
     from oasis.scripts.cost_table import measure_cost
     from oasis.scripts.jobs import Job
@@ -80,6 +88,7 @@ def count_script(args: argparse.Namespace) -> None:
         routing=RoutingTable.load(args.routing) if isinstance(args.routing, Path) else None,
         parts=PartChoice(args.exclude, args.include),
         formulas=args.formulas,
+        gpu=load_gpu(args.gpu) if args.gpu else None,
     )
     with _programs(args, _clip_to_count(args)) as (program,):
         outputs = CostFiles(args, program.title)

@@ -12,8 +12,9 @@ from torch import Tensor
 
 from oasis.errors import UserError, one_line
 from oasis.profiling.flops import FlopCount
+from oasis.profiling.meta_device import Answers, NeedsValues
 from oasis.profiling.scaling import SiteCounter, scale
-from oasis.profiling.shapes import Answers, NeedsValues, ShapeCounter, TrialCounter, copy_sharing_weights
+from oasis.profiling.shapes import ShapeCounter, TrialCounter, copy_sharing_weights
 from oasis.stack.capabilities import capabilities_of
 
 Size: TypeAlias = tuple[int, int, int]

@@ -151,6 +151,11 @@ class FlopCounter(OperatorRecorder):
         with self._following_modules(), eager_mode(), intercepting_kernels(), self.recording():
             yield
 
+    @property
+    def is_in_module(self) -> bool:
+        """Whether a module is running."""
+        return bool(self._use.running)
+
     def result(self) -> FlopCount:
         """Return the count so far."""
         parameters = Counter(dict.fromkeys(self._by_module, 0))

@@ -5,6 +5,7 @@
     model_rule    which calls of a script are its model
     costs         its parameters and FLOPs by part; `cost_table` presents all costs for `oasis flops`
     times         its warm time; `rounds` repeats that beside a control, and `kinds` splits it
+    forecast      its estimate for a GPU, from a run on shapes that `read_only` keeps from writing
     head_tables   the statistics and maps of heads; `head_profile` writes them for `oasis profile`
     inside/       the other side, which `oasis.probe.models` loads into the script's process
 

@@ -12,6 +12,7 @@ from oasis.profiling.kinds import KINDS
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, with_attention
 from oasis.runs.timing.machine import processor_name
 from oasis.scripts.costs import PartCount, ScriptCount
+from oasis.scripts.forecast import ScriptForecast
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.kinds import ScriptKinds, measure_kinds
 from oasis.scripts.programs import Program
@@ -26,7 +27,7 @@ def measure_cost(program: Program, job: Job, *, time: bool, rounds: int = 1, tra
 
     Args:
         program: The script.
-        job: Has the device, the routing and the user's choice of parts.
+        job: Has the device, the GPU to estimate for, the routing and the user's choice of parts.
         time: Whether to time it.
         rounds: The number of timed runs.
         trace: Whether to keep the events of the profiler.
@@ -39,11 +40,16 @@ def measure_cost(program: Program, job: Job, *, time: bool, rounds: int = 1, tra
         tqdm.write(f"running {program.title} {purpose}", file=sys.stderr)
         return program.run(job)
 
-    counted = run(replace(job, name="count"), "to count it")
+    counted = run(replace(job, name="count"), "on shapes, to estimate it" if job.gpu else "to count it")
     count = ScriptCount.of(counted, job.parts)
     if not count.parts:
         raise UserError(f"{program.title} ran only {', '.join(count.left_out)}; name its model with --include")
     cost = ScriptCost(program.title, count, None, frames=program.length)
+    if job.gpu:
+        forecast = ScriptForecast.of(counted, job.parts, job.gpu)
+        if time:
+            cost = measure_cost(program, replace(job, gpu=None), time=True, rounds=rounds, trace=trace)
+        return replace(cost, forecast=forecast)
     if job.routing:
         cost = replace(cost, conclusion=cost.costs.as_routed().conclusion)
     if counted.saves_nothing:
@@ -76,6 +82,7 @@ class ScriptCost:
     conclusion: str = ""
     rounds: Rounds | None = None
     kinds: ScriptKinds = field(default_factory=ScriptKinds)
+    forecast: ScriptForecast | None = None
 
     def rows(self, depth: int) -> Iterator[CostRow]:
         """Yield every part, each followed by its attention and by its modules down to a depth."""
@@ -132,7 +139,7 @@ class ScriptCost:
         overheads = {}
         if times := self.times:
             overheads = {LOADING: times.loading, WARM_UP: times.warm_up, REST: times.rest, "whole command": times.total}
-        return CostTable(
+        table = CostTable(
             title=self.title,
             heading=f"one run on {self.frames} frames" if self.frames else "all calls of one run",
             rows=rows,
@@ -145,6 +152,7 @@ class ScriptCost:
             is_warm=self.times is None or self.times.is_warm,
             conclusion=self.conclusion,
         )
+        return self.forecast.added_to(table) if self.forecast else table
 
     def _notes(self) -> Iterator[str]:
         yield f"The figures cover {self.count.describe_parts()}. --exclude and --include change that."

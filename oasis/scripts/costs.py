@@ -8,7 +8,7 @@ from oasis.errors import UserError
 from oasis.profiling.flops import lineage
 from oasis.scripts.jobs import Entry, Reports
 from oasis.scripts.model_rule import EXCLUDED, LOADING, ScriptModel
-from oasis.scripts.part_names import LOOSE, PartChoice
+from oasis.scripts.part_names import LOOSE, PartChoice, joined
 from oasis.scripts.times import TimingPlan
 from oasis.scripts.weights import identify_weights
 
@@ -62,7 +62,7 @@ class PartCount:
     def add(self, entry: Entry, times: int = 1) -> None:
         """Add equal calls, without their parameters."""
         for name, (flops, calls, moved) in entry["modules"].items():
-            module = _joined(entry["path"], name)
+            module = joined(entry["path"], name)
             self.calls_by_module[module] += times * calls
             for charged in [module] if name else lineage(module)[::-1]:
                 self.flops_by_module[charged] += times * flops
@@ -162,7 +162,7 @@ def _add_parameters(parts: Mapping[str, PartCount], reports: Reports, model: Scr
         for keys, module, size in entry["weights"] if entry["site"] in model.members else ():
             if (identity := frozenset(identities[key] for key in keys)) not in seen:
                 seen.add(identity)
-                parts[model.sites[entry["site"]].part].own_parameters[_joined(entry["path"], module)] += size
+                parts[model.sites[entry["site"]].part].own_parameters[joined(entry["path"], module)] += size
 
 
 def _describe_left_out(model: ScriptModel) -> Iterator[str]:
@@ -182,7 +182,3 @@ def _notes(reports: Reports, model: ScriptModel) -> Iterator[str]:
     processes = {entry["process"] for entry in reports.of("call") if entry["site"] in model.members}
     if len(processes) > 1:
         yield f"The FLOPs are the sum over {len(processes)} processes."
-
-
-def _joined(path: str, name: str) -> str:
-    return ".".join(filter(None, (path, name)))

@@ -14,6 +14,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.probe import launch, models
 from oasis.probe.private_imports import BROUGHT
+from oasis.profiling.gpu.devices import Gpu
 from oasis.routing import RoutingTable
 from oasis.scripts import call_log
 from oasis.scripts.part_names import PartChoice
@@ -41,6 +42,7 @@ class Job:
         formulas: The file with the user's FLOP formulas.
         is_control: Whether the routing is applied in every way, except that no head is restricted.
         warm_up: Whether the script gets its first clip twice, so that the first pass need not be timed.
+        gpu: With it, a "count" runs on shapes alone, and estimates the time and memory on this GPU.
     """
 
     name: Literal["time", "count", "kinds", "statistics", "summaries"] = "time"
@@ -53,6 +55,7 @@ class Job:
     formulas: Path | None = None
     is_control: bool = False
     warm_up: bool = False
+    gpu: Gpu | None = None
 
     def environment(self, base: Mapping[str, str], out: Path, *observers: str, **more: Any) -> dict[str, str]:
         """Return the environment of the script, whose reports go to `out`; see `oasis.probe.launch.environment`."""
@@ -60,7 +63,8 @@ class Job:
         variables = dict(base)
         settings = {
             "job": self.name,
-            "on_cpu": self.on_cpu,
+            "on_cpu": self.on_cpu and not self.gpu,
+            "gpu": self.gpu and vars(self.gpu),
             "routing": self.routing and str(out / "routing.json"),
             "is_control": self.is_control,
             "replays": bool(self.positions),
@@ -79,7 +83,7 @@ class Job:
             files.write_text(out / f"{name}.json", json.dumps(value))
         if not settings["compiles"]:
             variables["TORCHDYNAMO_DISABLE"] = "1"  # compiled code hides its modules and its attention
-        if self.on_cpu:
+        if self.on_cpu or self.gpu:
             variables["CUDA_VISIBLE_DEVICES"] = ""
         return launch.environment(variables, out, [*observers, "models"], **settings, **more)
 
@@ -127,6 +131,11 @@ class Reports:
     def gpus(self) -> str:
         """The names of the GPUs that a timed run used."""
         return " and ".join(sorted({entry["name"] for entry in self.of("gpu")}))
+
+    @property
+    def lines_with_zeros(self) -> list[str]:
+        """The lines at which a run on shapes read zeros in place of values."""
+        return list(dict.fromkeys(entry["line"] for entry in self.of("zeros")))
 
     def of(self, kind: str) -> list[Entry]:
         """Return the entries of one kind."""

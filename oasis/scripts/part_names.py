@@ -32,3 +32,8 @@ class PartChoice(NamedTuple):
     def includes(self, name: str, *classes: str) -> bool:
         """Return whether a module is included."""
         return any(matches(wanted, name, *classes) for wanted in self.include)
+
+
+def joined(*names: str) -> str:
+    """Return the full name of a module from its parts, of which some may be empty."""
+    return ".".join(filter(None, names))

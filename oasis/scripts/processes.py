@@ -1,6 +1,7 @@
 """Run a command to its end, and leave none of its processes behind if the user interrupts it."""
 
 import contextlib
+import functools
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -10,6 +11,7 @@ from typing import BinaryIO
 import psutil
 
 from oasis.probe.reports import VARIABLE
+from oasis.scripts import read_only
 
 GRACE_SECONDS = 3
 """How long interrupted processes get to end by themselves."""
@@ -17,7 +19,13 @@ _ECHO_SECONDS = 0.2
 
 
 def run_to_end(
-    arguments: Sequence[str], folder: Path, environment: Mapping[str, str], log: Path, *, echo: bool = False
+    arguments: Sequence[str],
+    folder: Path,
+    environment: Mapping[str, str],
+    log: Path,
+    *,
+    echo: bool = False,
+    writable: Path | None = None,
 ) -> int:
     """Run a command whose `environment` starts the probe, and return its exit status.
 
@@ -27,11 +35,21 @@ def run_to_end(
         environment: From `oasis.probe.launch.environment`.
         log: The file for all that it prints.
         echo: Also copy that to stderr.
+        writable: If given, the only folder into which it can write.
     """
+    if writable:
+        environment = {**environment, **read_only.variables(writable)}
     with log.open("wb") as stream, log.open("rb") as printed:
-        process = subprocess.Popen(
-            arguments, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream
+        start = functools.partial(
+            subprocess.Popen,
+            arguments,
+            cwd=folder,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=stream,
+            stderr=stream,
         )
+        process = read_only.call(start, writable) if writable else start()
         try:
             if echo:
                 _echo_until_end(process, printed)

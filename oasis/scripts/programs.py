@@ -61,6 +61,8 @@ class Program(ABC):
         if status:
             needs_cuda = not job.on_cpu and any(lines_in_log(log, _NEEDS_CUDA))
             advice = ". To run it without a GPU, pass --device cpu" if needs_cuda else ""
+            if job.gpu:
+                advice = _explain_failed_forecast(reports)
             raise UserError(f"{self.title} exited with status {status}. It printed: {describe_log(log)}{advice}")
         if not_shared:
             raise UserError(f"{self.title}: {not_shared}; set XDG_CACHE_HOME to a folder that both machines share")
@@ -69,6 +71,14 @@ class Program(ABC):
         if job.routing:
             reports.check_routed(self.title, job.routing)
         return reports
+
+
+def _explain_failed_forecast(reports: Reports) -> str:
+    zeros = f", so it read zeros at {', '.join(reports.lines_with_zeros)}" if reports.lines_with_zeros else ""
+    return (
+        f". With --gpu, its CUDA tensors have no values{zeros}, and it can neither download nor write outside "
+        "{output}; see docs/gpu-estimates.md"
+    )
 
 
 def _shared_folder() -> Path | None:
@@ -102,4 +112,6 @@ class CommandLine(Program):
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the command. A terminal shows what it prints."""
         environment = job.environment(os.environ | UNCHANGED_CLONE, scratch / "probe")
-        return run_to_end(self.arguments, Path.cwd(), environment, log, echo=sys.stderr.isatty())
+        return run_to_end(
+            self.arguments, Path.cwd(), environment, log, echo=sys.stderr.isatty(), writable=job.gpu and scratch
+        )

@@ -9,10 +9,12 @@ import torch
 from PIL import Image
 
 from oasis.errors import UserError
+from oasis.profiling.gpu.devices import load_gpu
 from oasis.scripts.cost_table import measure_cost
 from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.programs import CommandLine
+from oasis.scripts.read_only import landlock_version
 
 pytestmark = [pytest.mark.slow, *([pytest.mark.exhaustive] if sys.version_info >= (3, 11) else [])]
 MINIATURES = Path(__file__).with_name("miniatures")
@@ -87,3 +89,10 @@ def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(monkeypatch: pyt
     assert cost.times.is_warm and cost.times.seconds.keys() == cost.count.parts.keys()
     assert cost.times.rest >= 2 * 0.2
     assert cost.kinds.parts["pipe.dit.projection"][""]["convolution"] > 0
+
+
+@pytest.mark.skipif(not landlock_version(), reason="needs Landlock")
+def test_a_script_has_the_same_flops_on_shapes() -> None:
+    command = CommandLine([sys.executable, *TORCHRUN, "--nproc-per-node=1", str(MINIATURES / "ranks_script.py")])
+    count = ScriptCount.of(command.run(Job(name="count", gpu=load_gpu("a100"))))
+    assert (count.flops, count.parameters) == (2 * 48 * 3 * 48 + 4 * 16 * (32**2 + 16**2), 4 * 48)

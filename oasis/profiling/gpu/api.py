@@ -16,8 +16,9 @@ from oasis.profiling import kinds
 from oasis.profiling.breakdown import Split, seconds_by_kind
 from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of
 from oasis.profiling.gpu.devices import Gpu, load_gpu
-from oasis.profiling.gpu.simulation import INPUTS, WEIGHTS, WORKSPACE, GpuCount, GpuCounter
-from oasis.profiling.shapes import NeedsValues, is_of_model
+from oasis.profiling.gpu.recording import INPUTS, WEIGHTS, WORKSPACE
+from oasis.profiling.gpu.simulation import GpuCount, GpuCounter
+from oasis.profiling.meta_device import NeedsValues, is_of_model
 from oasis.profiling.table import CostRow, CostTable
 
 LARGEST_ALIVE = 5
@@ -94,9 +95,10 @@ class Forecast:
 
         rows = [estimated(row, prefix + row.module, row.peak_bytes) for row in table.rows]
         total = estimated(table.total, "", self.peak_bytes)
-        return replace(table, rows=rows, total=total, gpu=self.gpu.title, gpu_notes=tuple(self._notes(prefix)))
+        return replace(table, rows=rows, total=total, gpu=self.gpu.title, gpu_notes=tuple(self.notes(prefix)))
 
-    def _notes(self, prefix: str) -> Iterator[str]:
+    def notes(self, prefix: str = "") -> Iterator[str]:
+        """Yield the sentences below the table, whose names of modules leave out a prefix."""
         seconds = "{:,g} s ({:,g} to {:,g})".format(*map(_rounded, (self.seconds, *self.seconds_range)))
         sizes = (size / 2**30 for size in (self.peak_bytes, *self.peak_bytes_range))
         memory = "{:,.2f} GiB ({:,.2f} to {:,.2f})".format(*sizes)

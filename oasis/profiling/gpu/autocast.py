@@ -36,8 +36,8 @@ class Autocast(TorchFunctionMode):
         return self._dtypes[-1]
 
     @contextlib.contextmanager
-    def installed(self) -> Iterator[None]:
-        """Apply it in a block, in which `torch.autocast` changes only this mode."""
+    def following_blocks(self) -> Iterator[None]:
+        """Let `torch.autocast` change only this mode."""
 
         def create(block: Any, device_type: str, dtype: Any = None, enabled: bool = True, *_: Any, **__: Any) -> None:
             block.device, block.fast_dtype, block._enabled = device_type, dtype, enabled
@@ -51,7 +51,7 @@ class Autocast(TorchFunctionMode):
             if not any(self._dtypes):
                 self._cached.clear()
 
-        with patched(torch.autocast, {"__init__": create, "__enter__": enter, "__exit__": leave}), self:
+        with patched(torch.autocast, {"__init__": create, "__enter__": enter, "__exit__": leave}):
             yield
 
     def cast(self, value: Any, dtype: torch.dtype | None) -> Any:

@@ -4,7 +4,8 @@
     calls      passes every call that the script makes to torch to the job; `spans` names these calls
     parts      names the part of the model that a module belongs to
     cpu        runs a script that assumes CUDA on the CPU
-    counting, timing, kinds, statistics, summaries, routing    the jobs
+    meta_cuda  runs it on tensors without values instead
+    counting, forecasting, timing, kinds, statistics, summaries, routing    the jobs
     watching   finds the parts that may attend, and watches them
     positions  keeps traced token positions for a timed run
 

@@ -65,11 +65,12 @@ class OutermostCalls:
         self._intercept_modules()
         self._intercept_compiled_functions()
         self._intercept_graphs()
+        undo.enter_context(self.meter.in_thread())
         undo.enter_context(self._functions)
         run_thread = threading.Thread._bootstrap_inner  # type: ignore[attr-defined]
 
         def run_with_mode(thread: threading.Thread) -> None:
-            with self._functions:
+            with self.meter.in_thread(), self._functions:
                 run_thread(thread)
 
         threading.Thread._bootstrap_inner = run_with_mode  # type: ignore[attr-defined]

@@ -40,7 +40,7 @@ class Origin(NamedTuple):
 class _ThreadState(threading.local):
     def __init__(self) -> None:
         self.attention = AttentionFlops()
-        self.counter: _SpanCounter | None = None
+        self.counter: SpanCounter | None = None
         self.compiled = ""
         """The site of the compiled function that is running as plain Python."""
 
@@ -85,7 +85,7 @@ class PartCounter(Meter):
     def _count(self, span: Span, call: Call) -> Any:
         entry = self._describe(span)
         model = self._no_module if span.module is None else self._parts.original(span.module)
-        counter = self._thread.counter = _SpanCounter(model, span, self, self._parts)
+        counter = self._thread.counter = self._counter_for(model, span)
         counter.attention = self._thread.attention  # scores and values may be multiplied in different spans
         start = self._log.now()
         with counter.recording() if span.module is None else counter.counting():
@@ -101,6 +101,9 @@ class PartCounter(Meter):
             self._notes = notes
             report(self._settings, "notes", process=self._log.process, notes=notes)
         return result
+
+    def _counter_for(self, model: nn.Module, span: Span) -> "SpanCounter":
+        return SpanCounter(model, span, self, self._parts)
 
     def _replay(self, span: Span) -> None:
         """Count what a CUDA graph has captured. That is unknown if a module captured it within its own call."""
@@ -167,7 +170,7 @@ class PartCounter(Meter):
         return self._keys[weight]
 
 
-class _SpanCounter(FlopCounter):
+class SpanCounter(FlopCounter):
     """Counts one span, and notes the sites whose results it reads."""
 
     def __init__(self, model: nn.Module, span: Span, shared: PartCounter, parts: PartFinder) -> None:

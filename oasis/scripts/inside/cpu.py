@@ -24,19 +24,25 @@ _ANSWERS = {
 
 @contextlib.contextmanager
 def without_cuda() -> Iterator[None]:
-    """Redirect CUDA to the CPU and NCCL to Gloo, and provide stand-ins for the attention kernels that are missing."""
+    """Redirect CUDA and its autocast to the CPU."""
+    autocast = {"__init__": _with_cpu_arguments(torch.autocast.__init__)}
+    with without_driver(), patched(torch.autocast, autocast), redirected(torch.device("cpu")):
+        yield
+
+
+@contextlib.contextmanager
+def without_driver() -> Iterator[None]:
+    """Load files on the CPU, redirect NCCL to Gloo, and provide stand-ins for missing attention kernels."""
     answers = {name: functools.partial(_answer, answer) for name, answer in _ANSWERS.items()}
     replacements: list[tuple[ModuleType | type, dict[str, Any]]] = [
         (torch.cuda, answers),
         (torch, {"load": _with_cpu_arguments(torch.load), "Generator": _Generator}),
-        (torch.autocast, {"__init__": _with_cpu_arguments(torch.autocast.__init__)}),
     ]
     if dist.is_available():
         replacements.append((dist, {"init_process_group": _with_cpu_arguments(dist.init_process_group)}))
     with contextlib.ExitStack() as stack:
         for owner, attributes in replacements:
             stack.enter_context(patched(owner, attributes))
-        stack.enter_context(redirected(torch.device("cpu")))
         stack.enter_context(stand_ins())
         yield
 

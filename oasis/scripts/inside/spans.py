@@ -76,6 +76,10 @@ class Meter:
         """Make the call of a span, and return its result."""
         return call()
 
+    def in_thread(self) -> contextlib.AbstractContextManager[None]:
+        """Return the block in which each thread of the script runs."""
+        return contextlib.nullcontext()
+
     def untimed(self) -> contextlib.AbstractContextManager[None]:
         """Return a block for our own work within a span."""
         return contextlib.nullcontext()

@@ -43,6 +43,10 @@ def _meter_of_job(settings: Settings, calls: OutermostCalls) -> Meter:
         from oasis.scripts.inside.kinds import KindMeter
 
         return KindMeter(settings, _UNTIL_EXIT)
+    if settings["gpu"]:
+        from oasis.scripts.inside.forecasting import PartForecaster
+
+        return PartForecaster(settings, calls.parts, _UNTIL_EXIT)
     from oasis.scripts.inside.counting import PartCounter
 
     return PartCounter(settings, calls.parts)

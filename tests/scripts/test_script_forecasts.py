@@ -1,0 +1,153 @@
+"""`oasis flops --gpu` for scripts. `oasis.forecast` of the same module is the oracle."""
+
+import sys
+import textwrap
+from pathlib import Path
+
+import pandas as pd
+import pytest
+import torch
+
+import oasis
+from oasis.cli import main
+from oasis.errors import UserError
+from oasis.profiling.gpu.devices import load_gpu
+from oasis.scripts import read_only
+from oasis.scripts.cost_table import measure_cost
+from oasis.scripts.jobs import Job
+from oasis.scripts.programs import CommandLine
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not read_only.landlock_version(), reason="needs Landlock")]
+NETWORK = """
+import sys
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.first = nn.Conv2d(3, 512, 16, 16)
+        self.norm = nn.GroupNorm(8, 512)
+        self.a, self.b = nn.Linear(512, 512), nn.Linear(512, 512)
+        self.b.weight = self.a.weight
+
+    def forward(self, x):
+        x = self.a(self.norm(self.first(x)).flatten(2).mT).unflatten(-1, (8, 64)).transpose(1, 2)
+        return self.b(F.scaled_dot_product_attention(x, x, x).transpose(1, 2).flatten(2))
+
+net = Net().eval()
+SIZE = 8, 3, 2160, 3840
+"""
+STYLES = {
+    "cuda": "net.cuda()(torch.rand(SIZE).cuda())",
+    "asking": """
+        device = torch.device("cuda:0" if torch.cuda.is_available() else "cpu")
+        weight = next(net.to(device).parameters())
+        assert weight.is_cuda and weight.device == device
+        torch.cuda.Event(enable_timing=True).record()
+        with torch.inference_mode(), torch.cuda.device(0):
+            net(torch.rand(SIZE, device=weight.device))
+        torch.cuda.synchronize()
+        """,
+    "autocast": """
+        with torch.autocast("cuda", torch.bfloat16):
+            net.to(0)(torch.rand(SIZE).to("cuda"))
+        """,
+    "offloaded": """
+        idle = [nn.Linear(9000, 9000).cuda().to(place) for place in ("cpu", "meta")]
+        with torch.device("meta"):
+            unloaded = nn.Linear(9000, 9000)
+        net.cuda()(torch.rand(SIZE).cuda())
+        """,
+    "thread": """
+        from concurrent.futures import ThreadPoolExecutor
+        ThreadPoolExecutor().submit(torch.no_grad()(lambda: net.cuda()(torch.rand(SIZE).cuda()))).result()
+        """,
+}
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def write_script(code):
+    Path("infer.py").write_text(f"{NETWORK}torch.set_grad_enabled(False)\n{textwrap.dedent(code)}")
+
+
+def estimate(code):
+    write_script(code)
+    return measure_cost(CommandLine([sys.executable, "infer.py"]), Job(gpu=load_gpu("a100")), time=False)
+
+
+@pytest.mark.usefixtures("warm_processes")
+@pytest.mark.parametrize("style", STYLES)
+def test_a_script_has_the_estimate_of_its_module(style):
+    names = {}
+    exec(NETWORK, names)
+    autocast = torch.bfloat16 if style == "autocast" else None
+    with torch.inference_mode(style == "asking"):
+        expected = oasis.forecast(names["net"], torch.empty(names["SIZE"], device="meta"), autocast=autocast)
+    cost = estimate(STYLES[style])
+    assert (cost.count.flops, cost.count.parameters) == (expected.count.total, expected.count.parameters)
+    assert cost.costs.total.estimated_seconds == pytest.approx(expected.seconds, rel=1e-3)
+    assert cost.costs.total.estimated_peak_bytes == expected.peak_bytes
+    assert cost.costs.total.seconds is None
+
+
+@pytest.mark.usefixtures("warm_processes")
+def test_a_schedule_keeps_its_values_and_other_reads_are_stated():
+    cost = estimate("""
+        for step in torch.tensor([2, 1, 0], device="cuda"):
+            if step > 0:
+                y = net.cuda()(torch.rand(1, 3, 64, 64).cuda())
+        assert not y.isnan().any()
+        assert not y.cpu().numpy().any()""")
+    last = len(Path("infer.py").read_text().splitlines())
+    assert cost.count.parts["net"].calls == 2
+    assert cost.forecast.lines_with_zeros == [f"infer.py:{last - 1}", f"infer.py:{last}"]
+    assert f"infer.py:{last}" in cost.table()
+
+
+@pytest.mark.usefixtures("warm_processes")
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [
+        ("net.cuda()(torch.rand(SIZE).cuda()).nonzero()", r"line 22 of .*infer.py"),
+        ("int(net.cuda()(torch.rand(SIZE).cuda()).argmax())", r"line 22 of .*infer.py"),
+        ("net(torch.rand(SIZE))", "on the CPU"),
+    ],
+)
+def test_what_cannot_be_estimated_is_refused(code, message):
+    with pytest.raises(UserError, match=message):
+        estimate(code)
+
+
+def test_the_command_writes_a_table_and_the_script_only_its_output(capsys):
+    Path("cache.pt").write_text("mine")
+    write_script("""
+        import contextlib, os
+        y = net.cuda()(torch.rand(1, 3, 64, 64).cuda()).cpu()
+        torch.save(y, sys.argv[2] + "/y.pt")
+        for name in ("cache.pt", "new.pt"):
+            with contextlib.suppress(RuntimeError, OSError):
+                torch.save(y, name)
+        with contextlib.suppress(OSError):
+            os.remove("cache.pt")
+        """)
+    options = ["--size", "1x16x16", "--gpu", "h100", "--csv", "cost.csv"]
+    assert main(["flops", "--model", "infer.py {input} {output}", *options]) == 0
+    assert "ESTIMATE for the H100" in capsys.readouterr().out
+    assert pd.read_csv("cost.csv").estimated_seconds[0] > 0
+    assert {path.name for path in Path().iterdir()} == {"infer.py", "cache.pt", "cost.csv", "runs"}
+    assert Path("cache.pt").read_text() == "mine"
+
+
+def test_nothing_runs_where_files_could_be_overwritten(monkeypatch, capsys):
+    monkeypatch.setattr(read_only, "landlock_version", lambda: 0)
+    with pytest.raises(UserError, match="Landlock"):
+        estimate("open('ran', 'w')")
+    assert main(["flops", "--gpu", "a100", "--", sys.executable, "infer.py"]) != 0
+    assert "{output}" in capsys.readouterr().err
+    assert not Path("ran").exists()
