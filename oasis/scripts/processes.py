@@ -4,9 +4,9 @@ import contextlib
 import functools
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import psutil
 
@@ -40,7 +40,7 @@ def run_to_end(
     if writable:
         environment = {**environment, **read_only.variables(writable)}
     with log.open("wb") as stream, log.open("rb") as printed:
-        start = functools.partial(
+        start: Callable[[], subprocess.Popen[Any]] = functools.partial(
             subprocess.Popen,
             arguments,
             cwd=folder,

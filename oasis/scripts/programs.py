@@ -113,5 +113,10 @@ class CommandLine(Program):
         """Run the command. A terminal shows what it prints."""
         environment = job.environment(os.environ | UNCHANGED_CLONE, scratch / "probe")
         return run_to_end(
-            self.arguments, Path.cwd(), environment, log, echo=sys.stderr.isatty(), writable=job.gpu and scratch
+            self.arguments,
+            Path.cwd(),
+            environment,
+            log,
+            echo=sys.stderr.isatty(),
+            writable=scratch if job.gpu else None,
         )

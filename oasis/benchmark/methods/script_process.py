@@ -201,7 +201,9 @@ class Script:
             environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(folder), os.environ.get("PYTHONPATH"))))
         frames = [os.path.realpath(scratch / name) for name in ("input", "output")]
         environment = (job or Job()).environment(environment, scratch / "probe", "file_access", ignored=frames)
-        return run_to_end(arguments, workdir, environment, log, echo=echo, writable=job and job.gpu and scratch)
+        return run_to_end(
+            arguments, workdir, environment, log, echo=echo, writable=scratch if job and job.gpu else None
+        )
 
     def is_harmless(self, log: Path) -> bool:
         """Return whether a log ends with the error that the recipe knows to be harmless."""
