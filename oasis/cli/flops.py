@@ -53,7 +53,7 @@ def add(commands: Commands) -> None:
         --rounds N          number of timed calls (default: until the median is stable, for up to 10 s; at least 6), or
                             of timed runs of a script (default: 1; 6 give a confidence interval)
         --gpu NAME          also estimate the time and memory on a100, h100, rtx3090, rtx4090, rtx5090, rtxpro6000, or
-                            the GPU of a YAML file; not for scripts
+                            the GPU of a YAML file; a script needs a recipe or placeholders
         --autocast float16|bfloat16  with --gpu, the model runs under torch.autocast
         --plot PLACE        PNG file for the figure of --time or --gpu (default: runs/flops-NAME.png)
         --trace OUT.json    with --time, also write a trace with the names of the parts, for Perfetto
