@@ -233,6 +233,18 @@ def default_allocator(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def default_tf32() -> Iterator[None]:
+    """Give TF32 torch's default settings, which GPU estimates follow. The commands of earlier tests turn it off."""
+    import torch
+
+    from oasis.runs.precision import exact_float32
+
+    with exact_float32():
+        torch.backends.cudnn.allow_tf32 = True
+        yield
+
+
+@pytest.fixture
 def no_subnormals() -> Iterator[None]:
     """Flush subnormal numbers to zero. Attention that masks with -100 yields them, and some CPUs are slow with them."""
     import torch

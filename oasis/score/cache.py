@@ -16,8 +16,8 @@ from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
 ACCEPTED_CODE = (
-    "2cfc4e696893 2d3a9ab3d5da 30abec001b2a 57b75ba25b1b 779f9b9ff3ba "
-    "a837c18b59a3 a9131bc51521 c5ff6310dd01 e5e675b5c70f ea58d50ec1d0"
+    "0ebf33fd4d71 2cfc4e696893 57b75ba25b1b 779f9b9ff3ba a837c18b59a3 "
+    "a9131bc51521 c5ff6310dd01 de57522dfdfa e5e675b5c70f ea58d50ec1d0"
 )
 """How `provenance.hash_of_code` starts for today's metrics. Their records outlive changes that are registered here.
 

@@ -17,6 +17,7 @@ from oasis.profiling.flops import count_flops
 from oasis.profiling.gpu.devices import CARDS, load_gpu
 from oasis.profiling.latency import _peak_allocation
 
+pytestmark = pytest.mark.usefixtures("default_tf32")
 FORECASTS = Path(__file__).parents[2] / "reports" / "results" / "gpu" / "forecasts.csv"
 
 

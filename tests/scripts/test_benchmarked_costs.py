@@ -179,6 +179,6 @@ def test_every_option_of_a_calling_convention_is_in_the_key():
     keys = {str(convention_of(loaded.model))}
     for field in dataclasses.fields(Convention):
         loaded.model.convention = copy.copy(original)
-        object.__setattr__(loaded.model.convention, field.name, "other")
+        object.__setattr__(loaded.model.convention, field.name, 7 if "int" in str(field.type) else "other")
         keys.add(str(convention_of(loaded.model)))
     assert len(keys) == 1 + len(dataclasses.fields(Convention))

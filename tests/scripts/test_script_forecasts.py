@@ -68,7 +68,7 @@ STYLES = {
 
 
 @pytest.fixture(autouse=True)
-def in_empty_folder(tmp_path, monkeypatch):
+def in_empty_folder(tmp_path, monkeypatch, default_tf32):
     monkeypatch.chdir(tmp_path)
 
 
