@@ -7,6 +7,7 @@ root. A deeper module is a part if the script calls one of its own methods.
 
 import contextlib
 import functools
+import gc
 import inspect
 import itertools
 import sys
@@ -27,6 +28,8 @@ from oasis.scripts.part_names import is_metric
 _NOT_THE_SCRIPT = ("torch.", "oasis._", "_oasis_probe", "contextlib", "importlib")
 _STARTS_WORKERS = ("threading", "multiprocessing.process")
 _CONTAINERS = (nn.ModuleList, nn.ModuleDict, nn.Sequential)
+_FEW_ROOTS = 4
+"""More living roots of one class are the blocks of a model, and a collection for each would take too long."""
 Lineage = Sequence[tuple[str, nn.Module]]
 """The modules from a root down to one of its descendants, each with its name in its parent."""
 
@@ -118,8 +121,16 @@ class PartFinder:
     def _keep_name(self, root: nn.Module) -> None:
         with self._naming:
             name = self.name_of_root(root)
+            if "#" in name and name not in self._roots:
+                self._collect_unreachable(type(root))
+                name = self.name_of_root(root)
             self._roots[name] = root
             self._classes[name] = type(root).__name__
+
+    def _collect_unreachable(self, kind: type) -> None:
+        """Free the dropped roots of a class now, so that names do not depend on when the garbage collector runs."""
+        if 0 < sum(type(root) is kind for root in self._roots.values()) <= _FEW_ROOTS:
+            gc.collect()
 
     def lineage(self, module: nn.Module) -> Lineage:
         """Return a module with its ancestors, without the wrappers of torch."""
