@@ -116,7 +116,7 @@ def test_fake_tensors_predict_the_peak_of_real_steps(stage: object, shards: Path
         trainer = loop.Trainer(build(WAN_SMALL), run, 0, stage, None)
         for step in range(2):
             assert trainer.train_step(step, loop.make_corpus(run, 0).batch(step))["loss"] > 0
-    assert estimate == pytest.approx(memory.peak, rel=0.05)
+    assert estimate == pytest.approx(recorder.memory.peak, rel=0.05)
 
 
 @pytest.mark.parametrize(("parallel", "hosts", "fits"), [("ddp", 1, False), ("ddp", 4, True), ("fsdp", 1, True)])
