@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import oasis
+from oasis.cli import main
 from oasis.heads.profile.answer import read_answer, routing_hash
 from oasis.heads.savings import DENSE, time_against_dense
 from oasis.routing import RoutingTable
@@ -66,3 +67,14 @@ def test_the_answer_of_a_run_has_those_digits(tmp_path, spread: float | None, ce
     record = {"device": "CPU", "comparison": comparison | {"routings": {"routed": routed, "random": routed}}}
     (tmp_path / "run.json").write_text(json.dumps(record))
     assert read_answer(tmp_path).rows[2][2:4] == cells
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("quick", "undrawn")
+@pytest.mark.parametrize(("data", "columns"), [("builtin", 16), ("builtin-test", 32)])
+def test_a_cpu_compares_fewer_columns_only_of_the_default_clips(tmp_path, monkeypatch, data, columns) -> None:
+    monkeypatch.setattr("oasis.heads.profile.measure.BUILTIN_SAMPLE_WIDTH", 16)
+    options = ["--frames", "5", "--crop", "16x32", "--rounds", "1", "--explorer-detail", "0", "--device", "cpu"]
+    assert main(["profile", "--data", data, "--out", str(tmp_path), *options]) == 0
+    comparison = json.loads((tmp_path / "run.json").read_bytes())["comparison"]
+    assert comparison["size"] == [5, 16, columns]
