@@ -1,6 +1,7 @@
 """Compare the speed of two commits of OASIS with pytest-benchmark, on one thread.
 
 Both run today's benchmarks/pytest_benchmarks/test_analysis.py. The exit status is 1 if the second is slower.
+Use an idle machine, because other work can slow a benchmark by more than the tolerance.
 
 Arguments:
     base COMMIT          the earlier commit
@@ -32,6 +33,8 @@ def export(commit: str, folder: Path) -> None:
     folder.mkdir()
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     (folder / BENCHMARKS.name).write_bytes(BENCHMARKS.read_bytes())
+    # pytest-benchmark ends a failed comparison with an exception, whose traceback would bury the table.
+    (folder / "conftest.py").write_text("import sys\n\nsys.tracebacklimit = 0\n", encoding="utf-8")
 
 
 def compare_commits(base: str, new: str, select: str | None, tolerance: int) -> None:
