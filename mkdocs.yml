@@ -4,6 +4,7 @@ site_description: Benchmarking and redundancy analysis for video super-resolutio
 site_dir: build/site
 use_directory_urls: false
 hooks: [docs/site_hooks.py]
+extra_css: [docs/site.css]
 watch: [README.md, reports]
 
 validation:
@@ -68,9 +69,9 @@ nav:
       - Upscaling videos: docs/upscaling.md
   - Results:
       - Summary: docs/results.md
-      - Redundancy atlas: reports/redundancy.md
-      - Efficiency: reports/efficiency.md
       - Leaderboard: reports/leaderboard.md
+      - Efficiency: reports/efficiency.md
+      - Redundancy atlas: reports/redundancy.md
       - The paper, claim by claim: reports/paper.md
       - All reports: reports/README.md
   - Extras:

@@ -52,6 +52,7 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
 
 def _linked_files() -> set[Path]:
     pending = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(ROOT / "reports").rglob("*")]
+    pending.append(ROOT / "docs" / "site.css")
     pages = {ROOT / "reports" / "index.html"}  # written by `oasis report`; reports/README.md takes this address
     while pending:
         path = pending.pop()

@@ -11,7 +11,8 @@ from oasis.report.escaping import escape_latex, escape_markdown
 
 def full_caption(table: BoardTable) -> str:
     """Return all that is to be said about a table that stands alone, as in a paper."""
-    return _sentences([*table.caveats, *table.remarks, *_metric_definitions(table), *legend([table])])
+    definitions = [*_metric_definitions(table), *table.cost_units]
+    return _sentences([*table.caveats, *table.remarks, *definitions, *legend([table])])
 
 
 def _metric_definitions(table: BoardTable) -> Iterator[str]:

@@ -132,6 +132,12 @@ class BoardTable:
         return [*self.caveats[len(self.caption) :], *self.remarks]
 
     @property
+    def cost_units(self) -> list[str]:
+        """What its times and FLOPs refer to, such as the frame size and the device."""
+        costs = (column for column in self.columns if column.key in ("time", "flops"))
+        return [f"{column.name}: {column.note}" for column in costs if column.note]
+
+    @property
     def main_indices(self) -> list[int]:
         """The indices of the columns that are always shown."""
         return [index for index, column in enumerate(self.columns) if column.main]

@@ -1,7 +1,6 @@
 """Warnings come first in exact and sampled tables alike, and a terminal gets only what fits."""
 
 from dataclasses import asdict
-from types import SimpleNamespace
 
 import board_rows
 import pytest
@@ -132,5 +131,6 @@ def test_exported_tables_state_the_variant_and_the_unit_of_each_metric():
     names = ("psnr@y", "lpips@alex", "ewarp@dis-output-full-occ-x1000")
     columns = tuple(Column(name[:4], name, measure=registry.find(name)) for name in names)
     assert [column.unit for column in columns] == ["in dB", "", "in units of 1e-3"]
-    table = SimpleNamespace(columns=columns, lines=(), caveats=(), remarks=(), main_indices=())
-    assert_mentions(full_caption(table), " ".join([*names, "dB", "1e-3"]))
+    time = Column("Time", "time", note="seconds per frame")
+    table = BoardTable(name="set", title="Set", columns=(*columns, time), lines=())
+    assert_mentions(full_caption(table), " ".join([*names, "dB", "1e-3", "seconds"]))

@@ -358,6 +358,7 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
         ("REDS4", ["quality-time"]),
         ("Video", ["quality-time-2"]),
     ]
+    assert all("80x48 input frame" in section for section in sections)
     assert "another run" in leaderboard.markdown(loaded, "leaderboard-notes.md.j2")
 
 
