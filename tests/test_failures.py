@@ -41,6 +41,7 @@ def fail_in_doctor(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> Non
     monkeypatch.setattr(cli, "_doctor", doctor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("error", "status", "unexpected"), ERRORS, ids=[type(case[0]).__name__ for case in ERRORS])
 def test_an_error_is_one_line_unless_a_traceback_is_requested(monkeypatch, capsys, error, status, unexpected):
     fail_in_doctor(monkeypatch, error)

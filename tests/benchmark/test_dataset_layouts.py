@@ -237,6 +237,7 @@ REDS4 = ("000", "011", "015", "020")
 THIRTY = [f"{number:03d}" for number in range(30)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "names", "gt_pattern", "lq", "expected"),
     [

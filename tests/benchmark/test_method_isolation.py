@@ -196,6 +196,7 @@ def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Be
         bench(lambda frames: F.interpolate(frames, scale_factor=2), data="data")
 
 
+@pytest.mark.slow
 def test_a_bug_of_oasis_in_a_child_process_is_not_a_user_error() -> None:
     with pytest.raises(ValueError, match=r"TypeError.*formatting\.py") as raised:
         isolation.call_isolated("context", format_duration, "not a number")

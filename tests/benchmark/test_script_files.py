@@ -76,6 +76,7 @@ READERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", READERS)
 def test_what_a_script_uses_counts_and_nothing_else(tmp_path, reader: str) -> None:
     contents, used = READERS[reader]

@@ -82,6 +82,7 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
     assert run() == (before, "")
 
 
+@pytest.mark.slow
 def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_outputs(monkeypatch):
     def flops(counter):
         monkeypatch.setattr(script_profiler, "hash_of_counter", lambda: counter)

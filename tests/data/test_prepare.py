@@ -33,6 +33,7 @@ def run(out, recipe="bi", seed=0, dataset="set", **clips):
     return prepare.prepare_dataset(clips, out, dataset=dataset, recipe=recipe, seed=seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recipe", recipes.NAMES)
 def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
     video.write_clip(tmp_path / "a.mkv", tensor(clip()), 25)

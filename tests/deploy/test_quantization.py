@@ -78,6 +78,7 @@ def with_weights(layer, weight, bias, inputs):
     return twin(inputs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signed", [True, False])
 @pytest.mark.parametrize("kind", LAYERS)
 def test_the_simulation_equals_rounding_by_hand_and_is_near_the_float_layer(kind, signed):
@@ -119,6 +120,7 @@ def test_signed_transposed_layers_have_even_weights_of_at_most_62():
     assert (unsigned % 2).any() and unsigned.abs().max() <= 63
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signed", [True, False])
 @pytest.mark.parametrize("kind", ["3x3", "reflect", "depthwise", "transposed", "3d", "linear"])
 def test_symmetric_layers_meet_the_rules_of_tensorrt_and_are_exact_on_any_cpu(kind, signed):

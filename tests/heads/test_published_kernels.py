@@ -106,6 +106,7 @@ def test_a_pair_is_counted_from_shapes(module_named):
     assert profile.flops == 4 * 3 * (200 * 300) ** 2 and not profile.estimated
 
 
+@pytest.mark.slow
 def test_the_operator_in_which_diffusers_wraps_flash_attention_3(module_named, monkeypatch):
     from diffusers.models import attention_dispatch
 

@@ -77,6 +77,7 @@ def test_a_fruitless_search_takes_at_most_a_fiftieth_of_the_time(monkeypatch, sh
     assert 0 < len(matched) * MATCHING_SHARE * share <= 33 / 50
 
 
+@pytest.mark.slow
 def test_the_search_resumes_when_the_video_calms_down():
     gt = torch.cat([pan(8, spots=60), pan(33)[8:]])
     shares, _ = run(gt, overhead=0.2)

@@ -193,6 +193,7 @@ def test_state_that_cannot_be_reset_is_rejected_but_noise_is_not() -> None:
     assert load(lambda frames: up(frames + 0.01 * torch.randn(frames.shape, generator=generator))).model.scale == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "options", "remedy"),
     [

@@ -96,11 +96,13 @@ def test_a_file_gives_the_output_and_flops_of_its_network(
     assert (counted.flops, counted.parameters, counted.estimated) == (expected.flops, expected.parameters, False)
 
 
+@pytest.mark.slow
 def test_a_float16_file_runs(tmp_path: Path) -> None:
     loaded = loader.load(export(Net().half(), tmp_path / "half.onnx", (1, 3, 8, 8)))
     torch.testing.assert_close(loaded.model(clip()), loader.load(Net()).model(clip()), atol=4e-3, rtol=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [(24, 32), (25, 33), (61, 70), (9, 70)], ids=str)
 def test_a_fixed_size_is_padded_or_tiled_without_seams(tmp_path: Path, size: tuple[int, int]) -> None:
     loaded = loader.load(export(Net(), tmp_path / "fixed.onnx", (1, 3, 24, 32), free=()))

@@ -123,6 +123,7 @@ def test_the_last_line_counts_only_what_a_routing_makes_cheaper(attend, kind, fa
     assert_mentions(count.table().splitlines()[-1], facts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shares", "tiling"), [(None, Tiling.of(5, 32, 32)), (THIRDS, None)])
 def test_the_formulas_of_oasis_equal_the_record(shares, tiling):
     table = shares and read_or_build_table(shares, TINY.name, TINY.dit.layers, TINY.dit.heads)

@@ -58,6 +58,7 @@ MACS_BY_HAND = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MACS_BY_HAND)
 def test_published_networks_match_a_count_by_hand(name):
     size, macs = MACS_BY_HAND[name]
@@ -81,6 +82,7 @@ def test_shapes_give_the_count_of_a_real_pass_with_window_attention():
     assert real.by_operator["bmm"] == 2 * 2 * (16 * 20) * 4 * 16 * 12  # frames, blocks, tokens, FLOPs per token
 
 
+@pytest.mark.slow
 def test_the_general_counter_agrees_with_the_one_for_oasis():
     profile = profile_model("tiny", (9, 48, 80), device="cpu")
     total = cost.sums_by_level(cost.operations(TINY, (9, 48, 80)))[cost.SumLevel("total")]
@@ -162,6 +164,7 @@ def test_norms_and_activations_are_no_large_part_of_the_work():
     assert "linalg_vector_norm" in profile.uncounted and profile.missing_operators == []
 
 
+@pytest.mark.slow
 def test_timing_leaves_out_the_warm_up_and_finds_the_peak():
     warm = set()
 
@@ -200,6 +203,7 @@ class Net(nn.Module):
 """
 
 
+@pytest.mark.slow
 def test_the_command_counts_and_times_a_file_with_a_checkpoint(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("net.py").write_text(NET)
@@ -220,6 +224,7 @@ def test_the_command_counts_and_times_a_file_with_a_checkpoint(tmp_path, monkeyp
     assert main([*command.split(), "mine.csv"]) == 2 and Path("mine.csv").read_text() == "module,notes\n"
 
 
+@pytest.mark.slow
 def test_the_command_times_an_oasis_model_with_its_own_routing(capsys, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(["flops", "--model", "tiny-routed", "--size", "5x16x16", "--time", "--rounds", "1"]) == 0

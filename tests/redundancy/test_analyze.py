@@ -220,6 +220,7 @@ def test_a_function_gets_the_axes_that_need_only_inputs_and_outputs():
     assert report.variants.query("axis == 'regions'")["time_ratio"].isna().all()
 
 
+@pytest.mark.slow
 def test_a_model_that_returns_nan_is_rejected():
     model = planted.Net()
     nn.init.constant_(model.tail.bias, math.nan)

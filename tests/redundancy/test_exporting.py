@@ -103,6 +103,7 @@ def wrapped(cause):
     return error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "place"),
     [

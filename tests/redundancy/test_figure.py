@@ -13,6 +13,7 @@ from oasis.redundancy.ranking.axis import merge_units
 from oasis.redundancy.ranking.planning import plan_axes
 
 
+@pytest.mark.slow
 def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():
     network = planted.network(planted.Branched())
     plans = plan_axes(network, ["channels", "blocks"])

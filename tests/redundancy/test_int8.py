@@ -56,6 +56,7 @@ def test_the_kernel_agrees_with_rounding_by_hand(kind, options):
     assert (layer(x) - plain(x)).square().mean() <= 1e-3 * plain(x).square().mean()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_kernel", [pytest.param(True, marks=needs_kernel), False])
 def test_it_saves_compiles_counts_and_follows_its_weights(has_kernel, monkeypatch):
     monkeypatch.setattr(dynamic_int8, "has_kernel", lambda: has_kernel)

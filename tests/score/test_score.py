@@ -146,6 +146,7 @@ def test_a_clip_that_cannot_be_scored_is_a_failed_row_and_the_mean_says_so(
     assert all(message in row.reason for row in failed)
 
 
+@pytest.mark.slow
 def test_weights_that_are_missing_are_a_row_of_their_own(pairs: Path, tmp_path: Path) -> None:
     done, rows = scored(pairs, tmp_path / "out", metrics="psnr@rgb,lpips@alex,dover@fused")
     assert not done.complete

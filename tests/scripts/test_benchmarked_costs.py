@@ -173,6 +173,7 @@ def key_of(kind=None, name="", *, of_model=False):
     return method.output_key(prepared.clips[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", OTHER_VALUES)
 def test_every_option_that_can_change_an_output_is_in_its_key(kind):
     options = {field.name for field in dataclasses.fields(kind)}

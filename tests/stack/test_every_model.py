@@ -224,6 +224,7 @@ def test_calls_of_one_stack_may_overlap(kind, wrapper, models):
     assert list(stream([])) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "key_frames"), [(kind, None) for kind in KINDS if KINDS[kind][0] != "clip"] + [("window", KEYS)]
 )

@@ -28,6 +28,7 @@ class Window(nn.Module):
         return F.interpolate(sum(frames[:, index] * (index + 1) / 15 for index in range(5)), scale_factor=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("padding", ["replicate", "reflection", "reflection_circle"])
 @pytest.mark.parametrize("target", [0, 2, 4])
 @pytest.mark.parametrize("tiling", [None, TILES, Tiling(frames=1, overlap_frames=0)])

@@ -36,6 +36,7 @@ def test_the_page_is_whole_needs_no_network_and_repeats_to_the_byte(make_run) ->
     assert {path: files.sha256(path) for path in folder.iterdir()} == first
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("undrawn")
 def test_the_findings_count_the_heads(make_run) -> None:
     folder = make_run(trained=False)

@@ -110,6 +110,7 @@ def test_every_size_and_scale_is_exact(
     assert pixels(tmp_path / "out.mkv").shape == (t, 3, scale * h, scale * w)
 
 
+@pytest.mark.slow
 def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded: LoadedWeights, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
     first = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))

@@ -119,6 +119,7 @@ def test_audio_that_pauses_while_the_image_goes_on_stays_beside_it(tmp_path: Pat
     assert max(after - before for before, after in itertools.pairwise(times)) > 11
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("audio", [True, False])
 def test_an_image_that_pauses_is_no_new_clock(tmp_path: Path, audio: bool) -> None:
     pause = ["-vf", "select=not(between(t\\,1\\,19.9))", "-fps_mode", "vfr"]

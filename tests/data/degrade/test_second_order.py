@@ -46,6 +46,7 @@ def rounds(recipe):
     return recipe["stages"][:end], recipe["stages"][end:]
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(seed=st.integers(0, 2**32))
 def test_walks_stay_in_their_ranges_and_take_small_steps(seed):

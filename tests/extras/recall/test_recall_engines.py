@@ -27,6 +27,7 @@ def settings(folder: Path, rows: pd.DataFrame, *blocks: int) -> dict[str, Any]:
     return {path.stem: json.loads(path.read_text()) for path in folder.glob("*.json")}
 
 
+@pytest.mark.slow
 def test_settings_name_what_stays_dense(tmp_path: Path) -> None:
     assert format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
     result = settings(tmp_path, needs(), 64)

@@ -48,6 +48,7 @@ def test_rows_are_written_as_they_were_counted(tmp_path: Path, capsys: pytest.Ca
     )
 
 
+@pytest.mark.slow
 def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
     path = tmp_path / "costs.csv"
     rule = "random:seed=3,frame=0.5,global=0.25,window-4x4=0.25"

@@ -16,6 +16,7 @@ def timed_on(folder, hardware, busy=False):
     return rows.load(folder / "results", folder / "methods")
 
 
+@pytest.mark.slow
 def test_the_plot_leaves_out_a_time_from_other_hardware(tmp_path):
     loaded = timed_on(tmp_path, {"one": "A100", "one-reduced": "A100", "two": "A100", "two-reduced": "H100"})
     (axes,) = figures.draw_quality(figures.quality_and_time(loaded)).axes

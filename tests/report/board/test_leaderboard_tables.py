@@ -181,6 +181,7 @@ def test_escaped_markdown_has_no_live_character(text: str) -> None:
     assert re.findall(r"(?<!\\)(?:\\\\)*[|`*_\[\]]", result) == []
 
 
+@pytest.mark.slow
 @given(st.text(max_size=20))
 def test_escaped_latex_has_no_live_character(text: str) -> None:
     result = escaping.escape_latex(text)
@@ -362,6 +363,7 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
     assert "another run" in leaderboard.markdown(loaded, "leaderboard-notes.md.j2")
 
 
+@pytest.mark.slow
 def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
     for method, psnr, seconds in (("one", 30.0, 4.0), ("one-reduced", 29.9, 1.0), ("two", 31.0, 9.0)):
         board_rows.card(tmp_path, method)

@@ -80,6 +80,7 @@ def test_a_resize_is_distinguished_from_a_crop(width, height):
         check.check_alignment(result, parse_policy("shift:x=0,y=0;frames:start=0,count=5"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shift", [0.5, 0.3])
 def test_a_sub_pixel_shift_is_rejected_unless_accepted(shift):
     matrix = np.array([[1, 0, shift], [0, 1, 0]])
@@ -128,6 +129,7 @@ def test_swapped_channels_are_rejected(degraded):
     assert result.colour.mistake == "red and blue swapped" and is_advised(result, "as-is")
 
 
+@pytest.mark.slow
 def test_a_wrong_range_is_rejected_against_ground_truth_only():
     output = (16 + clip().hr[:5] * (219 / 255)).round().astype(np.uint8)
     assert is_advised(inspect(output, clip().hr[:5]), "as-is")

@@ -98,6 +98,7 @@ def test_clips_resnet_equals_pyiqas(size):
     torch.testing.assert_close(cpu_networks.clip_embedding(resnet, image), resnet(image))
 
 
+@pytest.mark.slow
 def test_musiq_equals_pyiqas():
     plain = loading.pyiqa_class("MUSIQ")(pretrained=False, num_layers=2, hidden_size=48).eval()
     reduced = copy.deepcopy(plain)

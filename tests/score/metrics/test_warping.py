@@ -88,6 +88,7 @@ def test_occlusion_is_that_of_its_definition(data, size):
     assert np.array_equal(warping.occlusion_mask(forward, backward), plain_occluded(forward, backward))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["translation", "zoom"])
 def test_masks_and_errors_of_both_published_scripts(shared, case):
     inputs, outputs = (load_file(shared(f"golden/ewarp/{case}/{name}.safetensors")) for name in ("inputs", "outputs"))
@@ -205,6 +206,7 @@ def test_ground_truth_has_little_error_and_blur_has_less(name):
         assert soft[excess].value == pytest.approx(soft[plain].value - true[plain].value)
 
 
+@pytest.mark.slow
 def test_errors_by_dis_are_those_of_plain_code():
     clip = builtin.render_clip("chelsea-zoom", frames=2, height=64, width=96).hr
     soft = [cv2.GaussianBlur(frame, (0, 0), 1) for frame in clip]
