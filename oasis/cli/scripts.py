@@ -164,6 +164,9 @@ def profile_script(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
     from oasis.routing.heads import PATTERNS
     from oasis.scripts import head_profile
 
+    rounds = 1 if args.rounds is None else args.rounds
+    if args.script is not None:  # a run with a routing would overwrite the outputs of a command without placeholders
+        rounds = 0
     request = head_profile.ScriptProfileRequest(
         patterns=args.patterns or PATTERNS,
         rule=args.rule,
@@ -173,7 +176,7 @@ def profile_script(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
         summaries=args.summaries,
         part=args.part,
         on_cpu=args.device == "cpu",
-        rounds=0 if args.script is not None else 1 if args.rounds is None else args.rounds,
+        rounds=rounds,
         command=args.command,
         bench=_bench_command(args),
     )
@@ -225,9 +228,9 @@ def _comparing_command(args: argparse.Namespace, typed: "TypedCommand") -> str:
     options["patterns"] = args.patterns and ",".join(args.patterns)
     options["statistic"] = args.statistic if "--statistic" in args.typed_options else None
     words = [word for name, value in options.items() if value for word in (f"--{name}", str(value))]
-    return shlex.join(
-        ["oasis", "profile", "--model", typed.with_placeholders(), *words, *["--summaries"] * args.summaries]
-    )
+    if args.summaries:
+        words.append("--summaries")
+    return shlex.join(["oasis", "profile", "--model", typed.with_placeholders(), *words])
 
 
 def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:

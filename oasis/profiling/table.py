@@ -57,12 +57,12 @@ class CostRow(NamedTuple):
 
     @property
     def estimated_seconds(self) -> float | None:
-        """Its estimated time on a GPU."""
+        """The estimated time on a GPU."""
         return sum(self.estimated_kinds.values()) if self.estimated_kinds else None
 
     @property
     def macs(self) -> int | None:
-        """Its multiply-adds."""
+        """The number of multiply-adds."""
         return None if self.flops is None else self.flops // 2
 
     def with_share_of(self, whole: "CostRow") -> "CostRow":

@@ -2,13 +2,15 @@
 
 import math
 import statistics
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from oasis.routing import RoutingTable
 from oasis.runs.timing.comparison import ratios_of
 from oasis.runs.timing.machine import processor_name
-from oasis.runs.timing.rounds import MIN_ROUNDS, median_bounds
+from oasis.runs.timing.rounds import MIN_ROUNDS, in_rounds, median_bounds
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.times import ScriptTimes, TimingPlan
 
@@ -78,7 +80,8 @@ class Rounds:
         for variant in self.times:
             warmth = "" if self.is_warm(variant) else " with warm-up"
             times.append(f"{variant} {statistics.median_high(self.seconds(variant)):.3g} s{warmth}")
-        yield f"{', '.join(times)} ({ABOUT_CONTROL}){f'; {REPLAY_DIFFERS}' * self.replay_differs}"
+        warning = f"; {REPLAY_DIFFERS}" if self.replay_differs else ""
+        yield f"{', '.join(times)} ({ABOUT_CONTROL}){warning}"
         if self.is_warm(CONTROL) != self.is_warm(ROUTED):
             yield "no speed-up is stated, because only one of the control and the routed time is warm"
             return
@@ -103,31 +106,30 @@ def time_rounds(
         NotTimed: If a run does not show the counted work.
     """
     job = timed_job(job, plan)
-    jobs = {ROUTED if job.routing else PLAIN: job}
+    given = ROUTED if job.routing else PLAIN
+    jobs = {given: job}
     if job.routing and compare:
         jobs = {name: replace(job, routing=table) for name, table in (others or {}).items()} | jobs
         jobs = {PLAIN: replace(job, routing=None), CONTROL: replace(job, is_control=True), **jobs}
     times: dict[str, list[ScriptTimes]] = {variant: [] for variant in jobs}
-    for number in range(1, rounds + 1):
-        for variant, purpose in _turns(list(jobs), number, rounds):
-            reports = run(jobs[variant], purpose)
-            if obstacle := plan.obstacle(reports):
-                raise NotTimed(obstacle)
-            times[variant].append(ScriptTimes.of(reports, plan, warmed_up=job.warm_up))
-    return Rounds(times, reports, reports.differs_from_trace(job.positions))
 
-
-def _turns(variants: Sequence[str], number: int, rounds: int) -> Iterator[tuple[str, str]]:
-    """Yield the variants of one round, each with the purpose that the user is told.
-
-    The order alternates, and the last variant ends the last round, so that its outputs remain.
-    """
-    is_reversed = (rounds - number) % 2 == 1
-    for variant in reversed(variants) if is_reversed else variants:
-        purpose = f"to time it, {variant}" if len(variants) > 1 else "to time it"
+    def time_once(variant: str) -> Reports:
+        purpose = f"to time it, {variant}" if len(jobs) > 1 else "to time it"
         if rounds > 1:
-            purpose += f", round {number} of {rounds}"
-        yield variant, purpose
+            purpose += f", round {len(times[variant]) + 1} of {rounds}"
+        reports = run(jobs[variant], purpose)
+        if obstacle := plan.obstacle(reports):
+            raise NotTimed(obstacle)
+        times[variant].append(ScriptTimes.of(reports, plan, warmed_up=job.warm_up))
+        return reports
+
+    # Each round starts one variant later. The given job must end the last round, so that its outputs remain.
+    order = deque(jobs)
+    order.rotate(rounds - 1)
+    all_rounds = in_rounds({variant: partial(time_once, variant) for variant in order}, rotate=True)
+    for _ in range(rounds):
+        reports = next(all_rounds)[given]
+    return Rounds(times, reports, reports.differs_from_trace(job.positions))
 
 
 def timed_job(job: Job, plan: TimingPlan) -> Job:

@@ -19,6 +19,7 @@ from oasis.scripts.jobs import Job
 from oasis.scripts.part_names import PartChoice
 from oasis.scripts.programs import CommandLine
 from oasis.scripts.rounds import CONTROL, PLAIN, ROUTED, time_rounds
+from oasis.scripts.times import TimingPlan
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_processes")]
 PRELUDE = """
@@ -336,6 +337,23 @@ def test_a_routing_is_credited_only_with_its_own_part_and_never_charged_for_our_
     cost = measure_cost(script(ROUTABLE), Job(routing=routing), time=True, rounds=2)
     assert [cost.rounds.seconds(variant) for variant in (PLAIN, CONTROL, ROUTED)] == [[16, 16], [4, 4], [4, 4]]
     assert_mentions(cost.table().splitlines()[-1], "1.00x control range")
+
+
+@pytest.mark.parametrize("rounds", [2, 3])
+def test_variants_take_turns_and_the_routed_one_runs_last(rounds):
+    routing = RoutingTable(model="Net", weights_sha256="0", patterns={"G": GLOBAL, "F": FRAME}, layers=("GF",))
+    reports = script("Layer()(lq)").run(Job(name="time"))
+    order = []
+
+    def run(job, purpose):
+        order.append(CONTROL if job.is_control else ROUTED if job.routing else PLAIN)
+        assert order[-1] in purpose
+        return reports
+
+    timed = time_rounds(run, Job(routing=routing), TimingPlan(), rounds)
+    assert [len(timed.seconds(variant)) for variant in (PLAIN, CONTROL, ROUTED)] == [rounds] * 3
+    assert order[-1] == ROUTED
+    assert len(set(order[::3])) == min(rounds, 3)
 
 
 @pytest.mark.usefixtures("undrawn")

@@ -59,7 +59,8 @@ class Script:
             raise UserError(f"--clone {spec.clone} is a file; pass the folder of the method's code")
         self.folder = self.clone or Path.cwd()
         self.workdir = self.folder / self.recipe.workdir
-        self.python = _interpreter(spec.python) if spec.python else (sys.executable if recipe else None)
+        default_python = sys.executable if recipe else None
+        self.python = _interpreter(spec.python) if spec.python else default_python
         program, *arguments = [*_split(recipe.command), *rest] if recipe else [first, *rest]
         texts = [*self.assignments, *arguments, *self.recipe.links.values()]
         self.placeholders = set(_PLACEHOLDER.findall(" ".join(texts)))

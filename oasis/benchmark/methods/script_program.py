@@ -51,7 +51,8 @@ class ScriptOnClip(Program):
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the script. Raises UserError if it went on after an error that its recipe knows."""
         (scratch / "output").mkdir()
-        for name in [CLIP] + [WARM_UP_CLIP] * job.warm_up:
+        names = [CLIP, WARM_UP_CLIP] if job.warm_up else [CLIP]
+        for name in names:
             write_input(self._source, self.size, self.padded, scratch / INPUTS[self.script.input].format(name))
         values = self.script.values(self.padded)
         status = self.script.run(scratch, values, log, job, echo=sys.stderr.isatty(), variables=UNCHANGED_CLONE)

@@ -321,7 +321,10 @@ def _safe_softmax(operator: Operator) -> list[Kernel]:
 
 
 def _nearest(operator: Operator) -> list[Kernel]:
-    """Its channels-last kernel needs four channels. With fewer, it writes a contiguous result and copies that."""
+    """Return the kernels of nearest-neighbour upsampling.
+
+    The channels-last kernel needs four channels. With fewer, torch writes a contiguous result and copies that.
+    """
     (output,) = operator.results
     copies = _contiguous(output, kinds.COPIES) if output.shape[1] < 4 else []
     return [_elementwise(operator, kinds.ELEMENTWISE), *copies]

@@ -27,7 +27,7 @@ from oasis.profiling.trace.model import EXTRAPOLATED, SCALED, SUMMED, Metadata, 
 SUFFIX = ".trace"
 VERSION = 1
 MAX_RECORDS = 20_000_000
-"""That is about five million operators, or 100 times as many as DOVE's script runs on 33 frames."""
+"""The records of about five million operators, or 100 times as many as DOVE's script runs on 33 frames."""
 MAX_BYTES = 2**30
 """The limit for the file, and for its content once it is decompressed."""
 MAX_LINE_BYTES = 2**22

@@ -78,7 +78,7 @@ class Recording:
 
     @functools.cached_property
     def run(self) -> Run:
-        """Its steps and storages."""
+        """The steps and storages of these records."""
         return Run.of(self.records)
 
     def times(self, weight: float) -> Recording:

@@ -110,7 +110,7 @@ class Step:
 
     @property
     def flops(self) -> int:
-        """Its FLOPs. Products of weights with each other have none, because deployment computes them once."""
+        """The step's FLOPs. Products of weights with each other have none, because deployment computes them once."""
         return 0 if self.is_on_weights else self.operator.flops or 0
 
 

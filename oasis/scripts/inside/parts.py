@@ -60,7 +60,7 @@ class ModulePlace:
 
     @property
     def name(self) -> str:
-        """Its full name."""
+        """The name of the part, followed by the module's path within it."""
         return f"{self.part}.{self.path}" if self.path else self.part
 
 
