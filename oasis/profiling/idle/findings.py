@@ -156,7 +156,11 @@ def find_idle_memory(trace: Trace, scopes: Sequence[Scope], other_bytes: int = 0
     idle = {kind: _bytes_by_step((span for span in spans if span.kind == kind), len(in_use)) for kind in kinds.KINDS}
     needed = in_use - sum(idle.values())
     free = _bytes_by_step((span for span in spans if span.needed_again != kinds.NEXT_CLIP), len(in_use))
-    findings = tuple(_findings(_grouped(spans, stages), in_use, needed, usages))
+    groups = _grouped(spans, stages)
+    by_group = _findings(groups, in_use, needed, usages)
+    if len(by_edit := _joined_by_edit(groups, by_group)) < len(groups):
+        by_group = _findings(by_edit, in_use, needed, usages)
+    findings = tuple(by_group.values())
     reader = PeakReader(scope, stages)
     peak = reader.device_peak(in_use, int(in_use.argmax()), other_bytes) if len(in_use) else NO_PEAK
     remedies = _remedies(usages, reader, spans, in_use, other_bytes) if len(in_use) else []
@@ -239,9 +243,25 @@ def _grouped(spans: Iterable[Span], stages: Stages) -> dict[_Group, list[Span]]:
     return groups
 
 
+def _joined_by_edit(
+    groups: Mapping[_Group, list[Span]], findings: Mapping[_Group, Finding]
+) -> dict[_Group, list[Span]]:
+    """Join the groups that one edit frees, because they have the same holder, last read and advice."""
+    joined = dict(groups)
+    first_groups: dict[object, _Group] = {}
+    for group, finding in findings.items():
+        if finding.kind == kinds.HELD and finding.holder and not group.is_weight:
+            edit = (finding.part, finding.holder, finding.last_read_at, finding.advice)
+            first = first_groups.setdefault(edit, group)
+            if first != group:
+                joined[first] = joined[first] + joined.pop(group)
+    return joined
+
+
 def _findings(
     groups: Mapping[_Group, Sequence[Span]], in_use: np.ndarray, needed: np.ndarray, usages: Usages
-) -> Iterator[Finding]:
+) -> dict[_Group, Finding]:
+    findings = {}
     is_above = in_use > _peak(needed)
     is_on_gpu = usages.scope.run.device == GPU
     for group, at, peak_after in _in_useful_order(groups, in_use):
@@ -249,7 +269,7 @@ def _findings(
         idle = _bytes_by_step(spans, len(in_use))
         at_peak = sorted((span for span in spans if at in span.steps), key=lambda span: -span.bytes)
         holders = () if group.is_weight else advice.holders_of(spans, at, usages.scope.run)
-        yield Finding(
+        findings[group] = Finding(
             kind=group.kind,
             part=group.name,
             bytes=max(_peak(idle[is_above]), int(idle[at])),
@@ -261,6 +281,7 @@ def _findings(
             advice=advice.advice_on(at_peak[0], group.part, holders, is_on_gpu=is_on_gpu),
             spans=spans,
         )
+    return findings
 
 
 def _lines_of(span: Span) -> dict[str, Line | None]:
@@ -315,6 +336,8 @@ def _warnings(trace: Trace, usages: Usages, in_use: np.ndarray, *, has_unseen_th
     yield from (note for note in trace.metadata.notes if note.startswith("Warning"))
     if not run.snapshots and _peak(in_use) >= 2**20:
         yield "This trace has neither holders nor the host's RAM. To see them, record it again with `oasis memory`."
+    for line in trace.assumed_at(records.INCOMPLETE_SEARCH)[:1]:
+        yield f"At {line}, the variables hold too many objects to search them all, so some holders may be missing."
     if has_unseen_threads:
         yield "The module uses threads whose reads are not recorded, so nothing is called idle. Run it as a script."
     if run.opaque_steps:

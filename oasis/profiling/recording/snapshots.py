@@ -20,7 +20,7 @@ from ..trace.records import HOST, Holder, Journal
 from . import host_objects
 from .lines import is_users, line_of, running_lines
 from .storages import LiveStorage, Storages
-from .variables import find_below, locals_of, members_of, reads_own_locals
+from .variables import MAX_OBJECTS, find_below, locals_of, members_of, reads_own_locals
 
 UNEXPLAINED_SHARE = 0.02
 """The share of the memory at a high that may have come to life since the last snapshot."""
@@ -41,6 +41,7 @@ class Snapshots:
         self._storages = storages
         self._highs: dict[object, int] = defaultdict(int)
         self._crossed_bytes = 0
+        self._was_complete = True
 
     def at_operator(self, results: Sequence[LiveStorage], stage: object) -> None:
         """Take a snapshot at a new high of some stage, unless that is far below the highest of all."""
@@ -77,7 +78,11 @@ class Snapshots:
             if holders != storage.holders and storage.weight == records.NONE:
                 self._journal.add(records.Held(storage.number, holders))
             storage.holders = holders
-        self._journal.add(records.Snapshot(self._journal.number_of(running_lines()[1]), search.switch))
+        line = self._journal.number_of(running_lines()[1])
+        self._journal.add(records.Snapshot(line, search.switch))
+        if self._was_complete and not search.is_complete:
+            self._was_complete = False
+            self._journal.add(records.Assumption(records.INCOMPLETE_SEARCH, line))
 
 
 def _some(holders: Sequence[Holder]) -> list[Holder]:
@@ -92,11 +97,13 @@ class _Search:
     Attributes:
         holders: Those of each storage.
         switch: The call that would make a running module work in tiles, or "".
+        is_complete: Whether no function or file held too many objects to open them all.
     """
 
     def __init__(self, storages: Storages) -> None:
         self.holders: dict[LiveStorage, list[Holder]] = defaultdict(list)
         self.switch = ""
+        self.is_complete = True
         self._storages = storages
         self._wanted = (Tensor, *host_objects.array_class(), *host_objects.image_class())
         self._shared = storages.shared_by_address()
@@ -130,8 +137,11 @@ class _Search:
 
     def _search(self, variables: Mapping[str, Any], scope: str) -> None:
         own = {name: value for name, value in variables.items() if not str(name).startswith("__")}
+        opened_before = len(self._seen)
         for path, value in find_below(own, self._wanted, self._seen):
             self._add(value, Holder(path, scope))
+        if len(self._seen) - opened_before >= MAX_OBJECTS:
+            self.is_complete = False
 
     def _search_call(self, variables: dict[str, Any]) -> None:
         callee = type(variables["self"]).__name__ if "self" in variables else ""

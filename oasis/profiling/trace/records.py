@@ -71,6 +71,8 @@ COMPILED = "compiled"
 """A function or a module that torch would compile ran eagerly."""
 NOT_MOVED = "not moved"
 """An assignment to `.data` could not move a tensor to another device."""
+INCOMPLETE_SEARCH = "incomplete search"
+"""The variables of a function or a file held more objects than the search for holders opens."""
 FILE = "trace-{}-{}.jsonl"
 """The journal of a script's process, by the time of its start in nanoseconds and a random name."""
 _GATHERS = ("index", "index_select", "gather", "embedding")
