@@ -24,7 +24,7 @@ from oasis.profiling.presets import preset_without_values
 from oasis.profiling.trace.file import save_trace
 from oasis.profiling.trace.model import Trace
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.scripts.efficiency import GPU, SIZES, path_of_trace
+from oasis.scripts.efficiency import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES, path_of_trace
 
 TRACES = Path(__file__).resolve().parents[2] / "reports" / "traces"
 PRESETS = {
@@ -59,11 +59,21 @@ def our_modules() -> Iterator[tuple[str, nn.Module]]:
     yield "RealBasicVSR", network.to(memory_format=torch.contiguous_format)
 
 
-def efficiency(clones: Path | None, out: Path) -> None:
+def record_scripts(clones: Clones) -> None:
     for name, size in SIZES.items():
-        for method, options in SCRIPTS.items() if clones else ():
-            trace = Clones(Path(str(clones)), out).trace(size=size, gpu=GPU, **options)
+        for method, options in SCRIPTS.items():
+            trace = clones.trace(size=size, gpu=GPU, **options)
             save_trace(trace.with_metadata(title=method), path_of_trace(TRACES, method, name), is_compact=True)
+    for method, added in FITTING_OPTIONS.items():
+        trace = clones.trace(SCRIPTS[method]["recipe"], SIZES[MEMORY_SIZE], GPU, added=added)
+        path = path_of_trace(TRACES / FITTING, method, MEMORY_SIZE)
+        save_trace(trace.with_metadata(title=method), path, is_compact=True)
+
+
+def efficiency(clones: Path | None, out: Path) -> None:
+    if clones:
+        record_scripts(Clones(clones, out))
+    for name, size in SIZES.items():
         for method, module in our_modules():
             trace = trace_module(module, size).with_metadata(title=method, is_routed="routed" in method)
             save_trace(trace, path_of_trace(TRACES, method, name), is_compact=True)

@@ -35,9 +35,10 @@ from oasis.profiling.gpu.api import forecast
 from oasis.profiling.gpu.devices import Gpu, load_gpu
 from oasis.profiling.gpu.rates import RATES, RATES_FILE, Rates, seconds_of
 from oasis.profiling.module_costs import scope_of
+from oasis.profiling.trace.model import Trace as ScriptTrace
 from oasis.report import gpu_accuracy
 from oasis.scripts import efficiency
-from oasis.scripts.cost_table import table_of_trace
+from oasis.scripts.cost_table import redundancy_of_trace, table_of_trace
 
 LIMITS = Rates(
     memory_share=1,
@@ -124,17 +125,35 @@ def accuracy_of(rows: pd.DataFrame) -> Accuracy:
     return Accuracy(factors("seconds"), factors("gib"), gpus, precisions, rows["seconds"].min())
 
 
+def bytes_before(recorded: ScriptTrace, gpu: Gpu, part: str) -> int:
+    """Return the memory that is in use when a part of a script first runs."""
+    memory = redundancy_of_trace(recorded, [gpu]).memory
+    start = next(steps.start for name, steps in memory.stages if name == part)
+    return int(memory.in_use[start - 1])
+
+
+def figures_of_script(row: Row, out: Path) -> tuple[float, float, float]:
+    """Return the seconds, the peak bytes and the FLOPs of a script, or of the `part` that its options name.
+
+    With the option `increase`, the peak leaves out what is in use before that part.
+    """
+    size = tuple(map(int, row["input"].split("x")[2:]))
+    options = json.loads(row["options"])
+    name, repeats, is_increase = options.pop("part", ""), options.pop("repeats", 1), options.pop("increase", False)
+    recorded = Clones(row["clones"], out).trace(size=size, gpu=row["gpu"], **options)
+    table = table_of_trace(recorded, [row["device"]])
+    if not name:
+        figures = efficiency.figures_of(table, repeats)
+        return figures["estimated_seconds"], table.total.estimated_peak_bytes or 0, figures["flops"]
+    part = next(part for part in table.parts() if part.module == name)
+    before = bytes_before(recorded, row["device"], name) if is_increase else 0
+    return part.estimated_seconds or 0, (part.estimated_peak_bytes or 0) - before, part.flops or 0
+
+
 def figures_of(row: Row, out: Path) -> list[float]:
     """Return the `FIGURES` of a measurement."""
     if row["builder"] == "script":
-        size = tuple(map(int, row["input"].split("x")[2:]))
-        options = json.loads(row["options"])
-        part, repeats = options.pop("part", ""), options.pop("repeats", 1)
-        recorded = Clones(row["clones"], out).trace(size=size, gpu=row["gpu"], **options)
-        table = table_of_trace(recorded, [row["device"]])
-        figures = efficiency.figures_of(table, repeats)
-        time, flops = figures["estimated_seconds"], figures["flops"]
-        peak = next((x for x in table.parts() if x.module == part), table.total).estimated_peak_bytes or 0
+        time, peak, flops = figures_of_script(row, out)
     else:
         traced = cached_trace(row, out)
         time, peak, flops = seconds(traced, row["device"]), traced["peak"], traced["flops"]

@@ -20,6 +20,12 @@ MEMORY_SIZE = "720p"
 EDITED = "edited"
 """The subfolder with the traces of scripts in which the largest `FOLLOWED_FINDINGS` were removed."""
 FOLLOWED_FINDINGS = {"DOVE": 4, "SeedVR2-3B": 3}
+SMALL_GPU = "rtx4090"
+"""The GPU with 24 GB for which the report names a setting."""
+FITTING = "24gb"
+"""The subfolder with the traces of methods that need `FITTING_OPTIONS` for that GPU."""
+FITTING_OPTIONS = {"DOVE": "--is_vae_st --is_cpu_offload"}
+SHOWN_HOLDERS = 3
 CARDS_BY_SIZE = ("rtx3060", "rtx4080", "rtx4090", "rtx5090", "l40s", "a100", "h200")
 STAGES = {
     "encoder": r"\bencoder|LQ_proj",
@@ -46,8 +52,23 @@ def rows_of_traces(folder: Path) -> list[dict[str, Any]]:
             if (edited := folder / EDITED / path.name).is_file():
                 with reading(edited):
                     row["edited_gib"] = row_of(load_trace(edited))["estimated_gib"]
+            if (fitting := folder / FITTING / path.name).is_file():
+                with reading(fitting):
+                    row["fitting"] = _fitting_setting(load_trace(fitting))
             rows.append(row)
     return rows
+
+
+def _fitting_setting(trace: Trace) -> dict[str, Any] | None:
+    """Return the options of a trace and what they cost, or None unless it fits the `SMALL_GPU`."""
+    _, (forecast,) = estimate_trace(trace, [load_gpu(GPU)])
+    if not load_gpu(SMALL_GPU).holds(forecast.peak_bytes):
+        return None
+    return {
+        "options": FITTING_OPTIONS[trace.metadata.title],
+        "gib": forecast.peak_bytes / 2**30,
+        "seconds": forecast.seconds + forecast.transfer_seconds,
+    }
 
 
 def row_of(trace: Trace, *, with_memory: bool = False) -> dict[str, Any]:
@@ -68,6 +89,9 @@ def _memory_of(forecast: Forecast, followed: int) -> dict[str, Any]:
     return {
         **{f"{name}_gib": size / 2**30 for name, size in peaks.items()},
         **{f"{name}_card": _smallest_card(size) for name, size in peaks.items()},
+        "fits_small_gpu": load_gpu(SMALL_GPU).holds(memory.peak_bytes),
+        "peak_module": memory.peak.module,
+        "holders": [(row.holder, row.bytes / 2**30) for row in memory.peak.rows[:SHOWN_HOLDERS]],
         "findings": [(finding.kind, finding.part, finding.bytes / 2**30) for finding in largest],
         "promised_gib": memory.peak_without(largest[:followed]) / 2**30,
         "redundant_share": find_work(forecast.scopes, forecast.gpu).redundant_share,

@@ -16,6 +16,7 @@ from oasis.cli import main
 from oasis.profiling.flops import record_call
 from oasis.profiling.idle import remedies
 from oasis.profiling.latency import _peak_allocation
+from oasis.profiling.recording import variables
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.model import Metadata, Trace
 from oasis.scripts.cost_table import redundancy_of_trace
@@ -122,6 +123,73 @@ def test_the_advice_says_when_a_call_holds_its_argument(has_variable):
     assert ("`wide`" in finding.holder) == has_variable and "Drop" not in finding.advice
 
 
+def analyze(network, x):
+    """Return the analysis of a run on real tensors."""
+    recording = record_call(Recorder(finds_holders=True), network, [x])
+    return redundancy_of_trace(Trace(Metadata("program"), [recording])).memory
+
+
+def widen(x):
+    return x.repeat(64, 1)
+
+
+def passing_a_variable(self, x):
+    wide = widen(x)
+    return self.body(wide)
+
+
+def passing_a_list(self, x):
+    return self.popping([widen(x)])
+
+
+def passing_a_temporary(self, x):
+    return self.body(widen(x))
+
+
+def calling_one_by_one(self, x):
+    x = widen(x)
+    for layer in self.body:
+        x = layer(x)
+    return x
+
+
+@pytest.mark.parametrize(
+    ("function", "words", "edited"),
+    [(passing_a_variable, "list pop", passing_a_list), (passing_a_temporary, "one by one", calling_one_by_one)],
+)
+def test_following_the_advice_on_an_argument_gives_the_promised_peak_on_real_tensors(function, words, edited):
+    reduce, expand = Function(lambda _, x: x[:4] + x.mean()), Function(lambda _, x: x.repeat(256, 1).sum())
+    popping = Function(lambda _, items: expand(reduce(items.pop())))
+    before, after = (Function(x, body=nn.Sequential(reduce, expand), popping=popping) for x in (function, edited))
+    x = torch.rand(4, 1024)
+    (finding,) = analyze(before, x).findings
+    assert_mentions(finding.advice, words)
+    assert torch.equal(after(x), before(x))
+    assert measured_peak(after, x) == pytest.approx(finding.peak_after, rel=0.02)
+    assert measured_peak(before, x) - measured_peak(after, x) == pytest.approx(finding.bytes, rel=0.02)
+
+
+def test_tensors_that_one_edit_frees_are_one_finding():
+    def function(_, x):
+        pyramid = [x.repeat(1, 8, 1, 1)]
+        pyramid.append(x.repeat(1, 4, 1, 1))
+        x = x + sum(level.mean() for level in pyramid)
+        return x.repeat(1, 32, 1, 1).sum()
+
+    finding = estimate(function).findings[0]
+    assert finding.holder.startswith("`pyramid`") and round(finding.bytes / MIB) == 48
+
+
+@pytest.mark.parametrize("objects", [10, variables.MAX_OBJECTS])
+def test_a_search_that_meets_too_many_objects_says_so(objects):
+    def function(_, x):
+        index = [[number] for number in range(objects)]
+        return x.repeat(64, 1).sum() + len(index)
+
+    warnings = analyze(Function(function), torch.rand(4, 1024)).warnings
+    assert any("too many objects" in warning for warning in warnings) == (objects > 10)
+
+
 def test_a_free_edit_comes_before_a_larger_one_that_costs_time():
     def function(self, x):
         x = self.encoder(x.reshape(-1, 4096)).reshape(x.shape)
@@ -172,8 +240,29 @@ def test_memory_in_use_gets_a_remedy_of_its_kind(function, kind, mib, is_exact):
     assert found[kind].line.function == function.__name__
 
 
-def test_fused_attention_stores_no_scores():
-    assert remedies.SCORES not in {remedy.kind for remedy in estimate(fused).remedies}
+def test_fused_attention_frees_the_scores_on_real_tensors_and_changes_only_the_rounding():
+    def scaled(_, x):
+        return fused(_, x.view(1, 1, -1, 256) * 16**0.5) / 16**0.5
+
+    x = torch.rand(1, 2, 512, 512, generator=torch.Generator().manual_seed(0)) / 8
+    (remedy,) = (found for found in analyze(Function(attending), x).remedies if found.kind == remedies.SCORES)
+    assert remedies.SCORES not in {found.kind for found in analyze(Function(fused), x).remedies}
+    saved = measured_peak(Function(attending), x) - measured_peak(Function(fused), x)
+    assert saved == pytest.approx(remedy.bytes, rel=0.15)
+    torch.testing.assert_close(scaled(None, x)[0], attending(None, x))
+
+
+def parking(_, x):
+    skip = x.repeat(1, 16, 1, 1).cpu()
+    for step in range(120):
+        x = x + (x.repeat(1, 32, 1, 1).sum() if step == 60 else 1)
+    return x + skip.to(x.device).sum()
+
+
+def test_moving_a_waiting_tensor_to_the_host_lowers_the_peak_by_its_bytes():
+    before = estimate(waiting)
+    (remedy,) = (found for found in before.remedies if found.kind == remedies.WAITING)
+    assert before.peak_bytes - estimate(parking).peak_bytes == remedy.bytes
 
 
 @pytest.mark.parametrize("is_tiled", [False, True])

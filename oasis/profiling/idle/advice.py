@@ -9,6 +9,7 @@ from oasis.profiling.idle import spans as kinds
 from oasis.profiling.idle.spans import Span, Usages
 from oasis.profiling.trace.records import Holder
 from oasis.profiling.trace.steps import Run
+from oasis.runs.formatting import list_names
 
 MAX_NAMES = 2
 """How many holders or layers a finding names."""
@@ -92,7 +93,7 @@ def holders_of(spans: Sequence[Span], at: int, run: Run) -> list[Holder]:
 def describe_holders(holders: Sequence[Holder]) -> str:
     """Return the first variables among some holders, or else the call."""
     variables = [holder for holder in holders if not holder.is_call]
-    return _some([str(holder) for holder in variables or holders])
+    return list_names([str(holder) for holder in variables or holders], MAX_NAMES)
 
 
 def layers_of(spans: Sequence[Span], usages: Usages) -> str:
@@ -106,9 +107,4 @@ def layers_of(spans: Sequence[Span], usages: Usages) -> str:
     for span in spans:
         if layer := stages.layer_of(span.storage):
             sizes[re.sub(r"\b\d+\b", "*", layer)] += span.bytes
-    return _some([name for name, _ in sizes.most_common() if name != "*"])
-
-
-def _some(names: Sequence[str]) -> str:
-    shown = ", ".join(names[:MAX_NAMES])
-    return f"{shown} and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else shown
+    return list_names([name for name, _ in sizes.most_common() if name != "*"], MAX_NAMES)

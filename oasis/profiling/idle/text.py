@@ -13,6 +13,7 @@ from oasis.profiling.idle.peak import Peak, PeakRow, short_line
 from oasis.profiling.idle.work import SMALLEST_SHARE, Work, find_work
 from oasis.profiling.trace.model import Trace
 from oasis.profiling.trace.records import Line
+from oasis.runs.formatting import counted
 
 SHOWN_ROWS = 5
 """How many holders of the peak a terminal shows."""
@@ -70,10 +71,10 @@ class ExactRedundancy:
         memory = self.memory
         peak, needed = self.format_bytes(memory.peak_bytes), self.format_bytes(memory.needed_bytes)
         frames = f" on {self.size[0]} frames" if self.size and self.size[0] > 1 else ""
-        place = "of GPU memory" if memory.is_on_gpu else "in tensors"
+        memory_kind = "of GPU memory" if memory.is_on_gpu else "in tensors"
         source = "an ESTIMATE from shapes" if self.estimates else "counted from its tensors"
         yield (
-            f"{self.title}{frames} holds {peak} {place} at its peak ({source}). With the same operators in the same "
+            f"{self.title}{frames} holds {peak} {memory_kind} at its peak ({source}). With the same operators in the same "
             f"order, it needs {needed}."
         )
         if not memory.findings:
@@ -97,8 +98,9 @@ class ExactRedundancy:
         step = self.memory.peak.step
         if step is None:
             return "No operator ran."
-        place = f" in {self.memory.peak.module}" if self.memory.peak.module else ""
-        return f"The peak is reached by {step.operator.name}{place}, at {_with_user_line(step.line, step.user_line)}."
+        in_module = f" in {self.memory.peak.module}" if self.memory.peak.module else ""
+        line = _with_user_line(step.line, step.user_line)
+        return f"The peak is reached by {step.operator.name}{in_module}, at {line}."
 
     def on_host(self) -> Iterator[str]:
         """Yield how much a script holds in the host's RAM, unless that is the peak itself."""
@@ -159,11 +161,15 @@ class ExactRedundancy:
         yield heading
         for line, finding in zip(lines, findings, strict=False):
             yield line
-            if places := _describe_lines(finding):
-                yield f"    {places}"
+            if sources := _describe_lines(finding):
+                yield f"    {sources}"
             yield f"    {self.describe_remedy(finding)}"
         if more := findings[SHOWN_FINDINGS:]:
-            yield f"The page has {len(more)} further findings, which leave {self.format_bytes(more[-1].peak_after)}."
+            largest = max(more, key=lambda finding: finding.bytes)
+            yield (
+                f"The page has {counted(len(more), 'further finding')}, down to {self.format_bytes(more[-1].peak_after)}. "
+                f"The largest: {self.format_bytes(largest.bytes)} in {largest.part} ({largest.kind})."
+            )
 
     def __str__(self) -> str:
         findings = self._findings() if self.memory.findings else ()
@@ -200,12 +206,12 @@ def _with_largest_row(peak: Peak) -> str:
 
 def _describe_lines(finding: Finding) -> str:
     """Return where the tensors of a finding are made and last read, or "" if that is not known."""
-    places = []
+    sources = []
     if finding.made_at:
-        places.append(f"made at {_with_user_line(finding.made_at, finding.user_line)}")
+        sources.append(f"made at {_with_user_line(finding.made_at, finding.user_line)}")
     if finding.last_read_at:
-        places.append(f"last read at {_with_user_line(finding.last_read_at, finding.last_read_user_line)}")
-    return ", ".join(places)
+        sources.append(f"last read at {_with_user_line(finding.last_read_at, finding.last_read_user_line)}")
+    return ", ".join(sources)
 
 
 def _with_user_line(line: Line, user_line: Line | None) -> str:

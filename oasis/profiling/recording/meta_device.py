@@ -207,6 +207,10 @@ def _infer(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
 
     if func is torch.ops.aten.cudnn_convolution.default:  # it has no kernel for meta tensors
         func, args = torch.ops.aten.convolution.default, _as_convolution(args)
+    if name_of(func) == "torchvision::deform_conv2d":  # nor has this one, in old versions of torchvision
+        image, weight, offsets = args[:3]
+        shape = (image.shape[0], weight.shape[0], *offsets.shape[2:])
+        return torch.empty(shape, dtype=image.dtype, device="meta")
     if not kwargs and all(tensor.is_meta for tensor in tensors_in(args)) and hasattr(func, "_schema"):
         return func(*args)
     args, keywords = tree_map_only(Tensor, convert, (tuple(args), dict(kwargs)))
