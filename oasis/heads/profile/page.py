@@ -19,12 +19,13 @@ from oasis.explorer import storage
 from oasis.explorer.page import Explorer, layer_groups
 from oasis.heads.profile.answer import read_answer
 from oasis.heads.profile.attention_maps import draw_attention_maps
-from oasis.heads.profile.results import LOOKS, RUN_FILES, ProfiledRun, read_run, token_grid
+from oasis.heads.profile.results import LOOKS, RUN_FILES, ProfiledRun, read_run
 from oasis.report import charts, plotting
 from oasis.report.html import embedded_png
 from oasis.report.sections import Section, write_section
 from oasis.routing import RoutingTable, routing_ratio
 from oasis.routing.heads import clip_names
+from oasis.routing.layers import main_grid
 from oasis.routing.needs import TAU, Needs
 
 MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "dist_t", "dist_xy"]
@@ -48,7 +49,7 @@ def write_page(folder: Path) -> Section:
         UserError: If a file of the run is missing or invalid. Nothing is written in that case.
     """
     run = read_run(folder)
-    grid = token_grid(run.heads)
+    grid = main_grid(run.heads)
     measured = run.heads.fillna({"kl_rel": 0})  # undefined for a pattern that includes every token
     needs = Needs.of(measured)
     patterns = [pattern.name for pattern in needs.choices.patterns]

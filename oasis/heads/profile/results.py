@@ -17,7 +17,7 @@ from oasis.errors import UserError
 from oasis.files import records, tables
 from oasis.routing import RoutingTable, identity_of, parse_pattern
 from oasis.routing.heads import read_heads
-from oasis.routing.layers import has_names, main_grid, parts_of
+from oasis.routing.layers import has_names, parts_of
 
 AttentionMaps = Mapping[str, NDArray[Any]]
 """The arrays of looks.npz: the attention of some heads from one `query` (t, y, x) over the `frames` of a `clip`."""
@@ -98,11 +98,6 @@ def read_run(folder: Path) -> ProfiledRun:
         record=record,
         text=_read_rows(folder / "text.csv", TextMass) if table.text else None,
     )
-
-
-def token_grid(heads: pd.DataFrame) -> Grid:
-    """Return the token grid of a heads.csv, or of several the one with the most FLOPs."""
-    return main_grid(heads)
 
 
 def _read_rows(path: Path, row_type: type[_HeadOnClip]) -> pd.DataFrame:

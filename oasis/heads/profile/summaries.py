@@ -33,8 +33,8 @@ from oasis.heads.profile.output_change import OUTPUT_CHANGE, output_changes
 from oasis.heads.profile.pattern_times import relative_times
 from oasis.heads.savings import first_tensor
 from oasis.heads.weight_hash import weights_sha256
-from oasis.routing import GLOBAL, Pattern, RoutingTable
-from oasis.routing.candidates import CANDIDATES_FILE, COLUMNS, ROUTING_FILE, Candidates, budget_of, candidate_patterns
+from oasis.routing import GLOBAL, Pattern
+from oasis.routing.candidates import COLUMNS, Candidates, budget_of, candidate_patterns
 from oasis.routing.heads import IMPORTANCE
 from oasis.routing.layers import joined_rows
 from oasis.routing.rules import Rule
@@ -123,27 +123,11 @@ def profile_adapter(
 def check(
     adapter: ModelAdapter, frames: Tensor, patterns: Sequence[Pattern], rule: Rule, run_grid: Grid | None = None
 ) -> None:
-    """Raise UserError if `write_routing` would refuse this model, clip size or rule."""
+    """Raise UserError if no routing with summaries can be chosen for this model, clip size or rule."""
     budget_of(rule)
     candidates = _Layers([partial(adapter.run, frames)]).candidates(patterns, run_grid)
     if adapter.description.backend != "sdpa":  # which stands for a model's own attention
         check_summary_backend(candidates, adapter.description.backend)
-
-
-def write_routing(
-    adapter: ModelAdapter,
-    clips: Sequence[tuple[str, Tensor]],
-    patterns: Sequence[Pattern],
-    rule: Rule,
-    folder: Path,
-    run_grid: Grid | None = None,
-) -> RoutingTable:
-    """Write summaries.csv and routing-summaries.json into a folder, and return the routing."""
-    candidates = profile_adapter(adapter, clips, patterns, run_grid=run_grid)
-    table = candidates.route(budget_of(rule))
-    candidates.save(folder / CANDIDATES_FILE)
-    table.save(folder / ROUTING_FILE)
-    return table
 
 
 class _Layers:
