@@ -28,9 +28,10 @@ class Median(NamedTuple):
     spread: float | None
 
 
-def time_against_dense(
+@exact_float32()
+def rounds_against_dense(
     setups: Mapping[str, Callable[[], Forward]], rounds: int, clock: Clock
-) -> tuple[Median, dict[str, Median]]:
+) -> tuple[list[float], dict[str, list[float]]]:
     """Time forward passes in interleaved rounds, in the order given and without TF32.
 
     Args:
@@ -40,17 +41,8 @@ def time_against_dense(
         clock: The clock.
 
     Returns:
-        The seconds of the dense pass, and by name the time as a share of the dense time in the same round.
+        For every round, the seconds of the dense pass, and by name the time as a share of those.
     """
-    seconds, ratios = rounds_against_dense(setups, rounds, clock)
-    return median_of(seconds), {name: median_of(values) for name, values in ratios.items()}
-
-
-@exact_float32()
-def rounds_against_dense(
-    setups: Mapping[str, Callable[[], Forward]], rounds: int, clock: Clock
-) -> tuple[list[float], dict[str, list[float]]]:
-    """Return the values of every round, of which `time_against_dense` takes the medians."""
 
     def seconds_of(setup: Callable[[], Forward]) -> float:
         return clock(setup())[TOTAL]
@@ -142,13 +134,14 @@ def compare_forwards(
 
     setups = {DENSE: partial(set_up, dense), "routed": partial(set_up, routed)}
     counts = count_forwards(*setups.values())
-    seconds, ratios = time_against_dense(setups, rounds, wall_clock(device))
+    seconds, ratios = rounds_against_dense(setups, rounds, wall_clock(device))
+    dense_time, ratio = median_of(seconds), median_of(ratios["routed"])
     return Savings(
         **counts,
-        dense_seconds=seconds.value,
-        dense_spread=seconds.spread,
-        time_ratio=ratios["routed"].value,
-        ratio_spread=ratios["routed"].spread,
+        dense_seconds=dense_time.value,
+        dense_spread=dense_time.spread,
+        time_ratio=ratio.value,
+        ratio_spread=ratio.spread,
         rounds=rounds,
         device=str(device),
     )

@@ -8,7 +8,7 @@ import pytest
 import oasis
 from oasis.cli import main
 from oasis.heads.profile.answer import read_answer, routing_hash
-from oasis.heads.savings import DENSE, time_against_dense
+from oasis.heads.savings import DENSE, median_of, rounds_against_dense
 from oasis.routing import RoutingTable
 from oasis.runs.formatting import format_measured
 from oasis.runs.timing import TOTAL
@@ -18,7 +18,8 @@ def timed(dense: list[float], routed: list[float]):
     """Time forward passes that return their own seconds."""
     series = {"routed": iter(routed), DENSE: iter(dense)}
     setups = {name: lambda seconds=seconds: seconds.__next__ for name, seconds in series.items()}
-    return time_against_dense(setups, len(dense), lambda forward: {TOTAL: forward()})
+    seconds, ratios = rounds_against_dense(setups, len(dense), lambda forward: {TOTAL: forward()})
+    return median_of(seconds), {name: median_of(values) for name, values in ratios.items()}
 
 
 def test_ratios_are_taken_within_rounds_so_that_drift_cancels() -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
+from statistics import median
 
 import torch
 
@@ -9,7 +10,7 @@ from oasis.attention.calls import AttentionCall
 from oasis.attention.candidates import candidate_calls
 from oasis.attention.patterns import Pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.heads.savings import Forward, time_against_dense
+from oasis.heads.savings import Forward, rounds_against_dense
 from oasis.runs import timing
 
 TIMED_ROUNDS = 7
@@ -22,9 +23,10 @@ def relative_times(call: AttentionCall, patterns: Sequence[Pattern], grid: Grid)
     """Return the time of each pattern on a grid as a share of dense attention's: the median of interleaved rounds."""
     setups = {name: partial(_ready, forward) for name, forward in candidate_calls(call, patterns, grid).items()}
     clock = timing.thread_clock if call.query.is_cpu else timing.device_clock(call.query.device)
-    dense, _ = time_against_dense(setups, 1, clock)  # the warm-up
-    _, ratios = time_against_dense(setups, TIMED_ROUNDS if dense.value < LONG_SECONDS else 1, clock)
-    return {name: round(ratio.value, 3) if ratio.value > 0 else 1.0 for name, ratio in ratios.items()}
+    (dense_seconds,), _ = rounds_against_dense(setups, 1, clock)  # the warm-up
+    _, ratios = rounds_against_dense(setups, TIMED_ROUNDS if dense_seconds < LONG_SECONDS else 1, clock)
+    medians = {name: median(values) for name, values in ratios.items()}
+    return {name: round(ratio, 3) if ratio > 0 else 1.0 for name, ratio in medians.items()}
 
 
 def _ready(forward: Forward) -> Forward:
