@@ -70,7 +70,7 @@ class ScoreCache:
         self._new_keys.clear()
 
     def _key_parts(self, job: ClipJob, metric: str, hashes: Mapping[str, str]) -> dict[str, Any]:
-        definition, code = registry.find(metric), provenance.hash_of_code(metric)
+        definition, code = registry.find(metric), provenance.hash_of_all_code()
         return {
             "measure": metric,
             "version": definition.version,
@@ -84,7 +84,7 @@ class ScoreCache:
 
 
 def is_accepted(code: str) -> bool:
-    """Return whether a hash of `provenance.hash_of_code` is registered as giving the values of the cached scores."""
+    """Return whether a hash of `provenance.hash_of_all_code` is registered as giving the cached scores' values."""
     return code[:12] in ACCEPTED_CODE.split()
 
 

@@ -26,11 +26,6 @@ def hash_of_all_code() -> str:
     return code_version.hash_of_package(_SCORING, _NOT_SCORING)
 
 
-def hash_of_code(metric: str) -> str:
-    """Return the hash of the code that a metric's scores are cached under. All metrics have the same."""
-    return hash_of_all_code()
-
-
 def environment(device: str, threads: int) -> dict[str, Any]:
     """Return the packages and the hardware."""
     return {

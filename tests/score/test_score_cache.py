@@ -66,11 +66,11 @@ def test_the_scoring_code_is_registered() -> None:
 )
 def test_only_the_scoring_code_invalidates_a_value(tmp_path: Path, monkeypatch, changed, is_kept) -> None:
     cache = ScoreCache(tmp_path, MACHINE, {})
-    monkeypatch.setattr(score_cache, "ACCEPTED_CODE", provenance.hash_of_code("psnr@y")[:12])
+    monkeypatch.setattr(score_cache, "ACCEPTED_CODE", provenance.hash_of_all_code()[:12])
     cache.put(JOB, "psnr@y", HASHES, RECORD)
     with edited_code({changed: with_statement}):
         assert (cache.get(JOB, "psnr@y", HASHES) == RECORD) == is_kept
-        monkeypatch.setattr(score_cache, "ACCEPTED_CODE", provenance.hash_of_code("psnr@y")[:12])
+        monkeypatch.setattr(score_cache, "ACCEPTED_CODE", provenance.hash_of_all_code()[:12])
         assert cache.get(JOB, "psnr@y", HASHES) == RECORD
 
 
@@ -82,7 +82,7 @@ def test_a_legacy_record_is_adopted_and_then_follows_the_code(commit: str, tmp_p
     cache.adopt_legacy_records()
     (path,) = tmp_path.iterdir()
     assert path.stem != key and cache.get(JOB, "psnr@y", HASHES) == RECORD
-    monkeypatch.setattr(provenance, "hash_of_code", lambda metric: "edited")
+    monkeypatch.setattr(provenance, "hash_of_all_code", lambda: "edited")
     assert cache.get(JOB, "psnr@y", HASHES) is None
 
 

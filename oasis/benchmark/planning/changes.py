@@ -32,7 +32,7 @@ def describe_changes(row: BenchRow) -> Iterator[str]:
 
 def _scoring_parts(row: BenchRow) -> dict[str, object]:
     dataset, scoring = row.prepared.original, row.scoring
-    code = {name: provenance.hash_of_code(name) for name in scoring.plan.measures}
+    code = dict.fromkeys(scoring.plan.measures, provenance.hash_of_all_code())
     return {
         "--limit": row.request.frames,
         "--align": row.request.align,
