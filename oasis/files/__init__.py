@@ -153,6 +153,14 @@ def set_aside(folder: Path, paths: Iterable[Path], backup: Path | None = None) -
     return backup
 
 
+def link_or_copy(source: Path | str, target: Path | str) -> None:
+    """Give a file a second name, or copy it if it is on another file system or on one without hard links."""
+    try:
+        os.link(os.path.realpath(source), target)
+    except OSError:
+        shutil.copyfile(source, target)
+
+
 def write_bytes(path: Path, content: bytes) -> None:
     """Write `content` to `path` atomically."""
     with replacing_file(path) as temporary:

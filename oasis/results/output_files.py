@@ -7,7 +7,6 @@
 An output is a video or a folder of frames. Its `label` is the first of these paths without a suffix.
 """
 
-import contextlib
 import os
 import re
 import secrets
@@ -169,17 +168,10 @@ def _link(source: Path, target: Path) -> None:
     temporary = target.with_name(f".{secrets.token_hex(4)}")
     try:
         if source.is_dir():
-            shutil.copytree(source, temporary, copy_function=_link_or_copy)
+            shutil.copytree(source, temporary, copy_function=files.link_or_copy)
         else:
-            _link_or_copy(source, temporary)
+            files.link_or_copy(source, temporary)
         target.unlink(missing_ok=True)
         temporary.rename(target)
     finally:
         delete_output(temporary)
-
-
-def _link_or_copy(source: Path | str, target: Path | str) -> None:
-    with contextlib.suppress(OSError):  # some file systems have no hard links
-        os.link(os.path.realpath(source), target)
-        return
-    shutil.copyfile(source, target)

@@ -5,8 +5,6 @@ The result is compared with the source. If something is missing, ffmpeg runs aga
 
 import itertools
 import math
-import os
-import shutil
 import tempfile
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
@@ -275,8 +273,5 @@ def _link_or_copy_image(frame: Path, path: Path, chunks: bytes) -> None:
     if chunks:
         content = frame.read_bytes()
         path.write_bytes(content[:33] + chunks + content[33:])  # after the header
-        return
-    try:
-        os.link(frame, path)
-    except OSError:
-        shutil.copyfile(frame, path)
+    else:
+        files.link_or_copy(frame, path)

@@ -1,6 +1,5 @@
 """The architecture of the original in a reduced folder, which needs nothing outside itself but installed packages."""
 
-import contextlib
 import os
 import shutil
 from collections.abc import Callable, Mapping
@@ -111,10 +110,9 @@ def copy_folder(source: Path, target: Path) -> None:
 
 def _link_or_copy(source: str, target: str) -> None:
     if source.endswith(".safetensors"):
-        with contextlib.suppress(OSError):  # another file system, or one without links
-            os.link(os.path.realpath(source), target)
-            return
-    shutil.copyfile(source, target)
+        files.link_or_copy(source, target)
+    else:
+        shutil.copyfile(source, target)
 
 
 def _is_built_by_spandrel(source: str) -> bool:
