@@ -14,6 +14,7 @@ from oasis.attention.patterns.grid import Grid
 from oasis.model.dit import Tokens
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.model.unshuffle import pad_clip
+from oasis.probe.patching import patched
 from oasis.routing import GLOBAL, Pattern
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.tiles import retry_in_smaller_tiles
@@ -81,9 +82,6 @@ def _try_triton(model: Any, lq: Tensor, grid: Grid) -> dict[Pattern, choice.Verd
         tried = [pattern for pattern in local if layer_of[pattern] == layer]
         verdicts.update(choice.run_trials(q, k, v, dit.patterns[layer], grid, None, tried))
 
-    make_tokens, dit.make_tokens = dit.make_tokens, Tokens
-    try:
+    with patched(dit, {"make_tokens": Tokens}):
         model.latents(padded, probe=run_trials)
-    finally:
-        dit.make_tokens = make_tokens
     return verdicts
