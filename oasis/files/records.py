@@ -16,7 +16,7 @@ from typing import Annotated, Any, Literal, NamedTuple, NoReturn, TypeVar, get_a
 
 import yaml
 
-from oasis.errors import UserError, prefixed
+from oasis.errors import UserError, one_line, prefixed
 from oasis.files import cells
 
 try:  # several times as fast, where PyYAML was built with it
@@ -327,7 +327,7 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
         else:
             data = json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
-        raise UserError(f"{path} is not a valid {syntax} file ({' '.join(str(error).split())})") from error
+        raise UserError(f"{path} is not a valid {syntax} file ({one_line(error)})") from error
     with prefixed(path):
         if version is not None:
             Field("", data).mapping().get("format", Field("format", None)).require(version)

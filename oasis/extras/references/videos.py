@@ -7,7 +7,7 @@ from av.video.frame import VideoFrame
 from jaxtyping import UInt8
 from numpy import ndarray
 
-from oasis.errors import UserError
+from oasis.errors import UserError, prefixed
 from oasis.extras.references.sketch import Content
 from oasis.video import containers, folders
 from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
@@ -44,10 +44,8 @@ def _frames(path: Path) -> Iterator[UInt8[ndarray, "h w c"]]:
     for number, frame in enumerate(open_and_decode(path)):
         if containers.display_directions(frame) != containers.UPRIGHT:
             raise UserError(f"{path}: the video has a rotation or mirroring flag; apply it and save the frames upright")
-        try:
+        with prefixed(f"{path}: frame {number}"):
             pixels = _pixels(frame)
-        except ValueError as error:
-            raise UserError(f"{path}: frame {number}: {error}") from error
         yield pixels
 
 
