@@ -33,7 +33,7 @@ TOLERANCES = {torch.float32: 1e-2, torch.bfloat16: 1e-1}
 def check_machine() -> Iterator[str]:
     """Run every check and yield one line for each. Failures are reported in the line, not raised."""
     gpu_problem = unusable_gpu()
-    has_cuda = torch.cuda.is_available()
+    devices = ("cpu", "cuda") if torch.cuda.is_available() else ("cpu",)
     compiler = shutil.which("g++") or shutil.which("c++")
     triton = importlib.util.find_spec("triton")
     checks: list[tuple[str, str, Callable[[], str]]] = [
@@ -42,7 +42,7 @@ def check_machine() -> Iterator[str]:
         ("device", "cuda", lambda: f"FAILS: A GPU CANNOT BE USED: {gpu_problem}" if gpu_problem else _describe_cuda()),
         *(
             ("attention", f"{backend} on {device}", partial(_try_backend, backend, device))
-            for device in ("cpu", "cuda")[: 1 + has_cuda]
+            for device in devices
             for backend in BACKENDS
         ),
         *(("codec", name, partial(_describe_codec, name)) for name in CODECS),

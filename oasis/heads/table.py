@@ -221,15 +221,16 @@ class HeadTable:
         except ValueError as error:
             return f"HeadTable of {self.columns['model']}: {error}"
         shapes = shapes_of(heads)
-        lines = [str(Needs.of(heads)), f"layers with {'; '.join(shapes)}" * (len(shapes) > 1), str(self.omissions)]
-        return "\n".join(filter(None, lines))
+        layers = f"layers with {'; '.join(shapes)}" if len(shapes) > 1 else ""
+        return "\n".join(filter(None, [str(Needs.of(heads)), layers, str(self.omissions)]))
 
     def _repr_html_(self) -> str | None:
         try:
             needs = Needs.of(self.dataframe())
         except ValueError:
             return None  # a notebook then shows the text, which says why
-        return html_of_needs(needs) + f"<p>{html.escape(str(self.omissions))}</p>" * bool(self.omissions)
+        note = f"<p>{html.escape(str(self.omissions))}</p>" if self.omissions else ""
+        return html_of_needs(needs) + note
 
 
 def with_common_grids(

@@ -128,7 +128,8 @@ def describe_difference(name: str, losses: Sequence[float], names: tuple[str, st
         return f"{name}: equal on {len(losses)} clips"
     clips_won = sum(loss * mean > 0 for loss in losses)
     size = f"{abs(mean):.{metric.digits}f}" + (f" {metric.unit}" if metric.unit else "")
-    return f"{name}: {names[mean < 0]} is better by {size}, on {clips_won} of {len(losses)} clips"
+    better = names[1] if mean < 0 else names[0]
+    return f"{name}: {better} is better by {size}, on {clips_won} of {len(losses)} clips"
 
 
 _FIELDS_THAT_MUST_MATCH = {

@@ -37,7 +37,7 @@ def split_by_device(metrics: Sequence[str], device: str) -> list[tuple[str, ...]
 def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *, has_gt: bool) -> Needs:
     """Estimate what a group from `split_by_device` needs for an output of `size` (frames, height, width)."""
     frames, height, width = size
-    clips = (1 + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
+    clips = (2 if has_gt else 1) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
     temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]
     temporary += [_gpu_bytes_per_pixel(name) * height * width for name in metrics if uses_gpu(name, device)]

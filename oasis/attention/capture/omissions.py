@@ -35,5 +35,6 @@ class Omissions:
             first, *others = modules
             more = f" and {len(others)} more" if others else ""
             calls = sum(modules.values())
-            parts.append(f"{calls} attention call{'s' * (calls > 1)} in {first}{more} ({reason})")
+            noun = "calls" if calls > 1 else "call"
+            parts.append(f"{calls} attention {noun} in {first}{more} ({reason})")
         return f"left out: {', '.join(parts)}" if parts else ""

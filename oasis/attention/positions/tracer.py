@@ -68,7 +68,8 @@ class Tracer(TorchDispatchMode):
         """Put this mode below those that began later, so that they can end first, or remove it. Say if it was on."""
         with self._inner_modes_lifted() as modes:
             was_on = self in modes
-            modes[:] = [self] * on + [mode for mode in modes if mode is not self]
+            others = [mode for mode in modes if mode is not self]
+            modes[:] = [self, *others] if on else others
         return was_on
 
     @contextlib.contextmanager

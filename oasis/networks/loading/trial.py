@@ -55,7 +55,9 @@ class Fit:
         if margin := convention.margin:
             output, inputs = border.trim(output, convention), inputs[..., margin:-margin, margin:-margin]
         difference = F.avg_pool2d(output, convention.scale or 1) - inputs
-        error = float((difference - centred * difference.mean(dim=(2, 3), keepdim=True)).square().mean())
+        if centred:
+            difference = difference - difference.mean(dim=(2, 3), keepdim=True)
+        error = float(difference.square().mean())
         return psnr_from_mse(error, data_range=1, max_psnr=100.0) if math.isfinite(error) else -math.inf
 
     def best_fidelity(self) -> float:

@@ -151,11 +151,11 @@ def stand_ins(*packages: str) -> Iterator[None]:
 def _stand_in(name: str, parameters: str) -> Callable[..., Tensor]:
     required, optional = (part.split() for part in parameters.removesuffix("**").partition("/")[::2])
     kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
-    signature = inspect.Signature(
-        [inspect.Parameter(word, kind) for word in required]
-        + [inspect.Parameter(word, kind, default=None) for word in optional]
-        + [inspect.Parameter("kwargs", inspect.Parameter.VAR_KEYWORD)] * parameters.endswith("**")
-    )
+    listed = [inspect.Parameter(word, kind) for word in required]
+    listed += [inspect.Parameter(word, kind, default=None) for word in optional]
+    if parameters.endswith("**"):
+        listed.append(inspect.Parameter("kwargs", inspect.Parameter.VAR_KEYWORD))
+    signature = inspect.Signature(listed)
 
     def kernel(*args: Any, **kwargs: Any) -> Any:
         if not parameters:
