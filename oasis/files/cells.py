@@ -49,4 +49,4 @@ def unescape_cell(text: Any) -> Any:
         return text
     if text[:1] == "'" and _FORMULA.match(text[1:]):
         text = text[1:]
-    return _ESCAPED.sub(lambda match: chr(int(match[1], 16) + 0xDC00 * (match[1] > "7f")), text)
+    return _ESCAPED.sub(lambda match: bytes.fromhex(match[1]).decode("ascii", "surrogateescape"), text)

@@ -43,11 +43,11 @@ class Shadow:
         """Return the numbers of a tensor as a view; None if one of its dimensions crosses axes of `sizes`."""
         unit = tensor.element_size()
         start = self._digits(int(tensor.storage_offset()) * unit)
-        steps = [self._digits(stride * unit * (n > 1)) for stride, n in zip_strict(tensor.stride(), tensor.shape)]
+        steps = [self._digits(stride * unit if n > 1 else 0) for stride, n in zip_strict(tensor.stride(), tensor.shape)]
         for axis, size in enumerate(self.sizes):
             if start[axis] + sum(step[axis] * (n - 1) for step, n in zip_strict(steps, tensor.shape)) >= size:
                 return None
-        strides = [stride * (n > 1) for stride, n in zip_strict(self.numbers.stride(), self.numbers.shape)]
+        strides = [stride if n > 1 else 0 for stride, n in zip_strict(self.numbers.stride(), self.numbers.shape)]
         offset, *moves = (sum(map(math.prod, zip_strict(digits, strides))) for digits in (start, *steps))
         return self.numbers.as_strided(tensor.shape, moves, offset)
 
