@@ -158,7 +158,7 @@ def calling_one_by_one(self, x):
     [(passing_a_variable, "list pop", passing_a_list), (passing_a_temporary, "one by one", calling_one_by_one)],
 )
 def test_following_the_advice_on_an_argument_gives_the_promised_peak_on_real_tensors(function, words, edited):
-    reduce, expand = Function(lambda _, x: x[:4] + x.mean()), Function(lambda _, x: x.repeat(256, 1).sum())
+    reduce, expand = Function(lambda _, x: x.mean(0).repeat(4, 1)), Function(lambda _, x: x.repeat(256, 1).sum())
     popping = Function(lambda _, items: expand(reduce(items.pop())))
     before, after = (Function(x, body=nn.Sequential(reduce, expand), popping=popping) for x in (function, edited))
     x = torch.rand(4, 1024)

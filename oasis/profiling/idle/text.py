@@ -74,8 +74,8 @@ class ExactRedundancy:
         memory_kind = "of GPU memory" if memory.is_on_gpu else "in tensors"
         source = "an ESTIMATE from shapes" if self.estimates else "counted from its tensors"
         yield (
-            f"{self.title}{frames} holds {peak} {memory_kind} at its peak ({source}). With the same operators in the same "
-            f"order, it needs {needed}."
+            f"{self.title}{frames} holds {peak} {memory_kind} at its peak ({source}). With the same operators in the "
+            f"same order, it needs {needed}."
         )
         if not memory.findings:
             yield "No single line holds idle memory that is worth an edit."
@@ -166,8 +166,9 @@ class ExactRedundancy:
             yield f"    {self.describe_remedy(finding)}"
         if more := findings[SHOWN_FINDINGS:]:
             largest = max(more, key=lambda finding: finding.bytes)
+            remaining = self.format_bytes(more[-1].peak_after)
             yield (
-                f"The page has {counted(len(more), 'further finding')}, down to {self.format_bytes(more[-1].peak_after)}. "
+                f"The page has {counted(len(more), 'further finding')}, after which {remaining} remain. "
                 f"The largest: {self.format_bytes(largest.bytes)} in {largest.part} ({largest.kind})."
             )
 
