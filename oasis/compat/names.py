@@ -522,7 +522,7 @@ NAMES = {
         "leading_measure": "sort_column_of",
         **{name: f"report.board.scored_dataset:{name}" for name in _MOVED_TO_SCORED_DATASET.split()},
     },
-    "report.board.scored_dataset": {"MAX_NOTES": "report.board.captions:MAX_CLIPS"},
+    "report.board.scored_dataset": {"MAX_NOTES": "report.board.captions:MAX_CLIPS", "GAPS": "report.board.cells:GAPS"},
     "report.board.statistics": {"group_by_measure": "group_by_metric"},
     "report.board.tables": {
         "Cell": "TableCell",

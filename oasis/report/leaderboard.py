@@ -54,7 +54,7 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     Fragments go into `FRAGMENTS`, results reported in papers into printed.md, and figures into pictures/. If the rows
     include the numbers of the OASIS paper, its table and teaser figure go into oasis-paper/.
     """
-    from oasis.report import paper  # matplotlib and seaborn are slow to import
+    from oasis.report import paper  # Matplotlib is slow to import
     from oasis.report.board import figures
 
     texts = {
@@ -143,11 +143,10 @@ def _values_csv(rows: Rows) -> str:
 def _comparisons_csv(comparisons: pd.DataFrame) -> str:
     """Return all comparisons as CSV: six digits, differences with at most two more decimals than a clip's value."""
     frame = comparisons.copy()
-    for metric in frame["measure"].unique():
-        rows = (frame["measure"] == metric).to_numpy()
-        for name in ("difference", "low", "high"):
-            # + 0.0 turns -0 into 0
-            frame.loc[rows, name] = np.round(frame.loc[rows, name], registry.find(str(metric)).digits + 2) + 0.0
+    bounds = ["difference", "low", "high"]
+    for metric, rows in comparisons.groupby("measure"):
+        digits = registry.find(str(metric)).digits + 2
+        frame.loc[rows.index, bounds] = rows[bounds].round(digits) + 0.0  # + 0.0 turns -0 into 0
     return files.csv_of_dataframe(frame)
 
 

@@ -41,7 +41,7 @@ def reported_tables(scores: pd.DataFrame) -> list[BoardTable]:
             pairs = zip(cells["metric"], cells["value"], strict=True)
             values = {column_name(metric): f"{value:.{decimals[metric]}f}" for metric, value in pairs}
             rows.append(ReportedRow(method=str(method), dataset="", source=str(source), values=values))
-        tables.append(with_reported(BoardTable(name=dataset_name(card), title="", columns=(), lines=()), rows))
+        tables.append(with_reported(BoardTable(name=dataset_name(card), title=""), rows))
     return tables
 
 

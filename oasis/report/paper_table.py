@@ -1,14 +1,13 @@
 """The tables of a paper: the scores on all datasets in one table, and the costs in another."""
 
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from typing import Any
 
 from oasis.report.board import captions, datasets
-from oasis.report.board.cells import COSTS, BoardTable, Column, Line, TableCell
+from oasis.report.board.cells import COSTS, BoardTable, ColumnWithCells, Line
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.rows import Rows
-from oasis.report.board.scored_dataset import GAPS, NOT_SCORED
 from oasis.report.escaping import escape_markdown
 from oasis.report.html import render_template
 from oasis.report.latex_table import latex_file
@@ -18,9 +17,6 @@ from oasis.report.text_table import text_board
 
 SCORES, COSTS_NAME = "bench-scores", "bench-costs"
 """The names of the two tables of several datasets, from which their LaTeX labels are made."""
-_MethodKey = tuple[str, str, str, int]
-"""The name, title and kind of a line, and how many lines of its table had them before."""
-_FilledColumn = tuple[Column, Mapping[_MethodKey, TableCell]]
 
 
 def paper_tables(
@@ -54,82 +50,58 @@ def printed_tables(tables: Sequence[BoardTable]) -> list[BoardTable]:
     if len(tables) < 2:
         return list(tables)
     scores = [
-        (column._replace(dataset=captions.dataset_label(table)), _cells_by_method(table, index))
+        (column._replace(dataset=captions.dataset_label(table)), cells)
         for table in tables
-        for index, column in enumerate(table.columns)
-        if column.key not in COSTS
+        for column, cells in _score_columns(table)
     ]
-    main = replace(
-        _joined(tables, scores, SCORES, "Quantitative comparison"),
+    main = BoardTable(
+        name=SCORES,
+        title="Quantitative comparison",
         is_partial=any(table.is_partial for table in tables),
         ranks_reported_apart=any(table.ranks_reported_apart for table in tables),
     )
-    return [table for table in (main, cost_table(tables)) if table.columns]
+    return [table for table in (main.filled_with(_all_lines(tables), scores), cost_table(tables)) if table.columns]
+
+
+def _score_columns(table: BoardTable) -> list[ColumnWithCells]:
+    return [(column, cells) for column, cells in table.columns_with_cells() if column.key not in COSTS]
 
 
 def cost_table(tables: Sequence[BoardTable]) -> BoardTable:
     """Return the costs of the methods of some datasets, without the reported methods that have none."""
     filled = [column for key in COSTS for column in _cost_columns(tables, key)]
-    table = _joined(tables, filled, COSTS_NAME, "Computational cost")
+    table = BoardTable(name=COSTS_NAME, title="Computational cost").filled_with(_all_lines(tables), filled)
     lines = [line for line in table.lines if not line.is_reported or any(cell.text for cell in line.cells)]
     return replace(table, lines=tuple(lines))
 
 
-def _cost_columns(tables: Sequence[BoardTable], key: str) -> list[_FilledColumn]:
+def _cost_columns(tables: Sequence[BoardTable], key: str) -> list[ColumnWithCells]:
     """Return one column of a cost, or one for each dataset if the cost or its protocol differs between them."""
     filled = [
-        (table, column, _cells_by_method(table, index))
+        (datasets.title(table.name), column, cells)
         for table in tables
-        for index, column in enumerate(table.columns)
+        for column, cells in table.columns_with_cells()
         if column.key == key
     ]
     known = [(method, cell) for _, _, cells in filled for method, cell in cells.items() if cell.text]
     texts = {(method, cell.text) for method, cell in known}
     if len(texts) > len(dict(known)) or len({column.note for _, column, _ in filled} - {""}) > 1:
-        return [
-            (column._replace(name=f"{column.name} on {datasets.title(table.name)}"), cells)
-            for table, column, cells in filled
-        ]
-    return [(column, {**cells, **dict(known)}) for _, column, cells in filled[:1]]
+        return [(column._replace(name=f"{column.name} on {dataset}"), cells) for dataset, column, cells in filled]
+    return [(column, cells | dict(known)) for _, column, cells in filled[:1]]
 
 
-def _joined(tables: Sequence[BoardTable], filled: Sequence[_FilledColumn], name: str, title: str) -> BoardTable:
-    """Return a table of some columns, with all methods of `tables`. Reported methods stay in front."""
+def _all_lines(tables: Sequence[BoardTable]) -> dict[Any, Line]:
+    """Return the methods of all tables by their keys. Reported methods stay in front."""
     fullest_first = sorted(tables, key=lambda table: -len(table.lines))
-    methods = {key: line for table in fullest_first for key, line in _keyed_lines(table)}
-    lines = []
-    for key, line in sorted(methods.items(), key=lambda item: not item[1].is_reported):
-        cells = [by_method.get(key) or _gap(line, column) for column, by_method in filled]
-        lines.append(line._replace(cells=tuple(cells)))
-    columns = tuple(column for column, _ in filled)
-    return BoardTable(name=name, title=title, columns=columns, lines=tuple(lines))
-
-
-def _gap(line: Line, column: Column) -> TableCell:
-    return TableCell() if line.is_reported else TableCell(gap=GAPS.get(column.key, NOT_SCORED))
-
-
-def _keyed_lines(table: BoardTable) -> Iterator[tuple[_MethodKey, Line]]:
-    seen = Counter[tuple[str, str, str]]()
-    for line in table.lines:
-        identity = line.method, line.title, line.kind
-        yield (*identity, seen[identity]), line
-        seen[identity] += 1
-
-
-def _cells_by_method(table: BoardTable, index: int) -> dict[_MethodKey, TableCell]:
-    return {key: line.cells[index] for key, line in _keyed_lines(table)}
+    lines = {key: line for table in fullest_first for key, line in table.lines_by_key().items()}
+    return dict(sorted(lines.items(), key=lambda item: not item[1].is_reported))
 
 
 def as_text(boards: Sequence[BoardTable]) -> str:
     """Return the tables of some datasets for a terminal. Several datasets share one table of costs."""
     if len(boards) > 1 and (costs := cost_table(boards)).columns:
-        boards = [*(_without_costs(table) for table in boards), costs]
+        boards = [*(table.filled_with(table.lines_by_key(), _score_columns(table)) for table in boards), costs]
     return "\n\n".join(map(text_board, boards))
-
-
-def _without_costs(table: BoardTable) -> BoardTable:
-    return table.with_columns(index for index, column in enumerate(table.columns) if column.key not in COSTS)
 
 
 def as_markdown(boards: Sequence[BoardTable]) -> str:

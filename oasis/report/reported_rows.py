@@ -2,15 +2,26 @@
 
 import re
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 from pathlib import Path
+from typing import Any
 
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.report.board import datasets
-from oasis.report.board.cells import COSTS, NOT_SIGNIFICANT, REPORTED, BoardTable, Column, Line, TableCell, with_ranks
+from oasis.report.board.cells import (
+    COSTS,
+    NOT_SIGNIFICANT,
+    REPORTED,
+    BoardTable,
+    Column,
+    ColumnWithCells,
+    Line,
+    TableCell,
+    with_ranks,
+)
 from oasis.report.board.columns import family, position
 from oasis.score import registry
 
@@ -160,25 +171,22 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
         return table
     if table.name.endswith(datasets.ESTIMATES):
         return replace(table, caveats=(*table.caveats, "Reported results are shown only beside exact scores"))
-    columns = list(table.columns)
-    names = dict.fromkeys(name for row in matching for name in row.values)
-    indices = {name: _column_index(name, columns) for name in names}
-    lines = []
-    for row in matching:
-        cells = {indices[name]: _cell(columns[indices[name]], text) for name, text in row.values.items()}
-        values = tuple(cells.get(index, TableCell()) for index in range(len(columns)))
-        lines.append(Line("", f"{row.method}{REPORTED}", "", KIND, values))
-    padding = (TableCell(),) * (len(columns) - len(table.columns))
-    lines += [line._replace(cells=line.cells + padding) for line in table.lines]
+    reported = {number: Line("", f"{row.method}{REPORTED}", "", KIND) for number, row in enumerate(matching)}
+    measured, columns = table.lines_by_key(), table.columns_with_cells()
+    for number, row in enumerate(matching):
+        for name, text in row.values.items():
+            column, cells = _matching_column(_column_for(name), columns, measured)
+            cells[number] = _cell(column, text)
     is_apart = table.is_partial or any(_NOT_COMPARABLE in caveat for caveat in table.caveats)
     sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
     note = f"{REPORTED} Reported {f'in {sources}' if sources else 'by others'}, and not measured here"
     if is_apart:
         note += ". These values are ranked separately, because the methods here were scored on other data"
     caveats = (*table.warnings, note, *table.caveats[len(table.warnings) :])
-    ranked = _ranked(lines, columns, is_apart=is_apart)
-    joined = replace(table, columns=tuple(columns), lines=ranked, caveats=caveats, ranks_reported_apart=is_apart)
-    return joined.with_columns(sorted(range(len(columns)), key=lambda index: position(columns[index].key)))
+    for column, cells in columns:
+        cells |= _ranked_again({key: cell for key, cell in cells.items() if key in reported or not is_apart}, column)
+    columns.sort(key=lambda pair: position(pair[0].key))
+    return replace(table, caveats=caveats, ranks_reported_apart=is_apart).filled_with(reported | measured, columns)
 
 
 def _cell(column: Column, text: str) -> TableCell:
@@ -186,23 +194,19 @@ def _cell(column: Column, text: str) -> TableCell:
     return TableCell(text.replace("-", "\N{MINUS SIGN}"), "", float(text) * unit, is_ranked=column.key not in COSTS)
 
 
-def _ranked(lines: Sequence[Line], columns: Sequence[Column], *, is_apart: bool) -> tuple[Line, ...]:
-    """Rank the cells of all lines again. A cell that no longer leads loses the mark of its lead."""
-    cells = [list(line.cells) for line in lines]
-    rivals = [number for number, line in enumerate(lines) if line.is_reported or not is_apart]
-    for index, column in enumerate(columns):
-        if column.measure:
-            ranked = with_ranks({number: cells[number][index] for number in rivals}, column.measure)
-            for number, cell in ranked.items():
-                cells[number][index] = cell if cell.best else cell._replace(sign=cell.sign.replace(NOT_SIGNIFICANT, ""))
-    return tuple(line._replace(cells=tuple(values)) for line, values in zip(lines, cells, strict=True))
+def _ranked_again(cells: dict[Any, TableCell], column: Column) -> dict[Any, TableCell]:
+    """Return the cells of a column with new ranks. A cell that no longer leads loses the mark of its lead."""
+    ranked = with_ranks(cells, column.measure) if column.measure else cells
+    return {
+        key: cell if cell.best else cell._replace(sign=cell.sign.replace(NOT_SIGNIFICANT, ""))
+        for key, cell in ranked.items()
+    }
 
 
-def _column_index(name: str, columns: list[Column]) -> int:
-    """Return the index of the column for a name of the file, which is appended if the table has none."""
-    target = _column_for(name)
-    for index, column in enumerate(columns):
-        if target.key in (column.key, family(column.key), registry.split_frames(column.key)[0]):
-            return index
-    columns.append(target)
-    return len(columns) - 1
+def _matching_column(wanted: Column, columns: list[ColumnWithCells], measured: Iterable[Any]) -> ColumnWithCells:
+    """Return the column for a quantity of the file. A missing one is appended, empty for the `measured` methods."""
+    for column, cells in columns:
+        if wanted.key in (column.key, family(column.key), registry.split_frames(column.key)[0]):
+            return column, cells
+    columns.append((wanted, dict.fromkeys(measured, TableCell())))
+    return columns[-1]

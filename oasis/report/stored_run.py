@@ -22,7 +22,7 @@ FIGURES = "figures"
 
 def write_quality_plots(rows: Rows, out: Path) -> list[Path]:
     """Write figures/quality-time-DATASET.pdf for each dataset on which two methods have a score and a time."""
-    from oasis.report import plotting  # Matplotlib and seaborn are slow to import
+    from oasis.report import plotting  # Matplotlib is slow to import
     from oasis.report.board import figures
 
     written = []

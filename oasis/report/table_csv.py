@@ -87,24 +87,19 @@ def value_rows(rows: Rows, tables: Sequence[BoardTable] = ()) -> list[dict[str, 
             reason = row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")
             row |= {"value": mean.value, "status": "estimate", "sampling_error": mean.bound.error}
             row["reason"] = "; ".join(filter(None, (mean.bound.reason, reason)))
-        stated = rows.conditions[part["file"].iloc[0]]
-        row |= _times(stated, str(dataset)) | _memory(stated, memory_clips[dataset])
+        row |= _stated_costs(rows.conditions[part["file"].iloc[0]], str(dataset), memory_clips[dataset])
         row |= printed.get((str(dataset), str(metric), str(method), part["kind"].iloc[0]), {})
         values.append({name: row.get(name) for name in columns})
     return values
 
 
-def _times(stated: Conditions, dataset: str) -> dict[str, float | None]:
-    """Return the `TIME_COLUMNS`. A model that computed only a sample has no time from file to file."""
+def _stated_costs(stated: Conditions, dataset: str, memory_clip: str) -> dict[str, Any]:
+    """Return the `TIME_COLUMNS` and `MEMORY_COLUMNS`. A model that computed only a sample has no file-to-file time."""
     is_sampled = dataset.endswith(datasets.ESTIMATES) and stated.model_seconds is not None and not stated.is_script
     is_warm = None if stated.model_seconds is None else stated.is_warm
-    return dict(zip(TIME_COLUMNS, (stated.model_seconds, None if is_sampled else stated.seconds, is_warm), strict=True))
-
-
-def _memory(stated: Conditions, clip: str) -> dict[str, Any]:
-    """Return the `MEMORY_COLUMNS` for a clip size."""
-    peak = stated.peak_bytes.get(clip)
-    return dict(zip(MEMORY_COLUMNS, (peak, clip if peak else None), strict=True))
+    peak = stated.peak_bytes.get(memory_clip)
+    values = stated.model_seconds, None if is_sampled else stated.seconds, is_warm, peak, memory_clip if peak else None
+    return dict(zip((*TIME_COLUMNS, *MEMORY_COLUMNS), values, strict=True))
 
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
@@ -130,11 +125,9 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
         "frames": int(scored["frames"].sum()),
         "status": status,
         "reason": next(iter(failed["reason"]), "; ".join(notes)),
-        "sampling_error": None,
     }
 
 
 def as_csv(rows: Rows, tables: Sequence[BoardTable] = ()) -> str:
     """Return `value_rows` as CSV."""
-    columns = csv_columns(rows)
-    return cells.csv_of_rows(columns, ([row[name] for name in columns] for row in value_rows(rows, tables)))
+    return cells.csv_of_rows(csv_columns(rows), (list(row.values()) for row in value_rows(rows, tables)))

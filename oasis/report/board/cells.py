@@ -2,9 +2,10 @@
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeAlias, TypeVar
 
 from oasis.runs.formatting import counted
 from oasis.score.registry import Metric
@@ -31,6 +32,8 @@ SIGNS = {
 """The marks in cells, and their meanings."""
 CAPTION_SENTENCES = 4
 OTHER_HARDWARE = "other machine"
+NOT_SCORED = "not scored"
+GAPS = {"time": "not timed", "flops": "not counted", "memory": "not counted", "parameters": "unknown"}
 Key = TypeVar("Key")
 
 
@@ -95,6 +98,10 @@ class TableCell(NamedTuple):
         return round(self.value, len(decimals[1]) if decimals else 0)
 
 
+ColumnWithCells: TypeAlias = tuple[Column, dict[Any, TableCell]]
+"""A column, and its cells by the keys of their methods."""
+
+
 class Line(NamedTuple):
     """A method: the name of its card (or ""), its title, venue, the origin of its values, and one cell per column.
 
@@ -105,7 +112,7 @@ class Line(NamedTuple):
     title: str
     venue: str
     kind: str
-    cells: tuple[TableCell, ...]
+    cells: tuple[TableCell, ...] = ()
     clips: int = 0
     frames: int = 0
 
@@ -136,8 +143,8 @@ class BoardTable:
 
     name: str
     title: str
-    columns: tuple[Column, ...]
-    lines: tuple[Line, ...]
+    columns: tuple[Column, ...] = ()
+    lines: tuple[Line, ...] = ()
     notes: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
@@ -172,11 +179,31 @@ class BoardTable:
         """Return the cells of one column."""
         return [line.cells[index] for line in self.lines]
 
-    def with_columns(self, indices: Iterable[int]) -> Self:
-        """Return the table with only some columns, in the given order."""
-        chosen = list(indices)
-        lines = (line._replace(cells=tuple(line.cells[index] for index in chosen)) for line in self.lines)
-        return replace(self, columns=tuple(self.columns[index] for index in chosen), lines=tuple(lines))
+    def lines_by_key(self) -> dict[Any, Line]:
+        """Return the lines under keys that identify their methods in the tables of other datasets too."""
+        lines, seen = {}, Counter[tuple[str, str, str]]()
+        for line in self.lines:
+            identity = line.method, line.title, line.kind
+            lines[identity, seen[identity]] = line
+            seen[identity] += 1
+        return lines
+
+    def columns_with_cells(self) -> list[ColumnWithCells]:
+        """Return each column with its cells, under the keys of `lines_by_key`."""
+        lines = self.lines_by_key().items()
+        return [(column, {key: line.cells[i] for key, line in lines}) for i, column in enumerate(self.columns)]
+
+    def filled_with(self, lines: Mapping[Any, Line], columns: Sequence[ColumnWithCells]) -> Self:
+        """Return the table with these methods and columns. A measured method that lacks a cell gets one of `GAPS`."""
+        filled = []
+        for key, line in lines.items():
+            cells = (by_key.get(key) or _gap(line, column) for column, by_key in columns)
+            filled.append(line._replace(cells=tuple(cells)))
+        return replace(self, columns=tuple(column for column, _ in columns), lines=tuple(filled))
+
+
+def _gap(line: Line, column: Column) -> TableCell:
+    return TableCell() if line.is_reported else TableCell(gap=GAPS.get(column.key, NOT_SCORED))
 
 
 def with_ranks(cells: Mapping[Key, TableCell], metric: Metric) -> dict[Key, TableCell]:

@@ -13,11 +13,11 @@ from oasis.report.board import datasets
 from oasis.score import registry, undefined_frames
 
 _SENTENCES = {
-    "other version": "{rows} from a different version of the metric",
-    "other reference": "{rows} scored against a different ground truth from the other methods",
-    "other input": "{rows} based on a different low-quality input from the other methods",
-    "other frames": "{rows} based on a different number of frames from the other methods",
-    "other region": "{rows} scored on a different region from the other methods",
+    "other version": "from a different version of the metric",
+    "other reference": "scored against a different ground truth from the other methods",
+    "other input": "based on a different low-quality input from the other methods",
+    "other frames": "based on a different number of frames from the other methods",
+    "other region": "scored on a different region from the other methods",
 }
 REASONS = ("", *_SENTENCES)
 _TOLERANCE = 1e-5  # rounding of float32 networks
@@ -110,10 +110,10 @@ def describe_incomparable_rows(scores: pd.DataFrame) -> Iterator[str]:
     rows = scores[(scores["apart"] != "") & ~scores["dataset"].astype(str).str.endswith(datasets.ESTIMATES)]
     for (file, reason), part in rows.groupby(["file", "apart"], observed=True, sort=True):
         first = part.loc[part["line"].idxmin()]
-        sentence = _SENTENCES[str(reason)].format(rows=f"{len(part)} row{'s are' if len(part) > 1 else ' is'}")
+        subject = "1 row is" if len(part) == 1 else f"{len(part)} rows are"
         yield (
-            f"{file}: {sentence} (first in line {first['line']}: {first['measure']} of clip {first['clip']})."
-            " Such rows are shown, but not ranked or compared."
+            f"{file}: {subject} {_SENTENCES[str(reason)]} (first in line {first['line']}: {first['measure']} of clip "
+            f"{first['clip']}). Such rows are shown, but not ranked or compared."
         )
 
 

@@ -1,12 +1,20 @@
 """Benchmark conditions stored in a score file's fingerprint: dataset coverage, runtime and provenance."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Self
 
 from oasis.errors import UserError
 
 FIELD = "bench"
+_READERS: dict[object, Callable[[Any], Any]] = {
+    str: str,
+    bool: bool,
+    float | None: lambda number: None if number is None else float(number),
+    tuple[str, ...]: lambda texts: tuple(map(str, texts)),
+    dict[str, int]: lambda counts: {str(name): int(count) for name, count in counts.items()},
+}
+"""What converts a stored value, by the type of its field."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,24 +62,8 @@ class Conditions:
         """Read the conditions from a file's fingerprint; raise `UserError` if they are malformed."""
         stated = fingerprint.get(FIELD, {})
         try:
-            return cls(
-                part=str(stated.get("part", "")),
-                warnings=tuple(map(str, stated.get("warnings", ()))),
-                caveats=tuple(map(str, stated.get("caveats", ()))),
-                protocol=str(stated.get("protocol", "")),
-                seconds=None if stated.get("seconds") is None else float(stated["seconds"]),
-                model_seconds=None if stated.get("model_seconds") is None else float(stated["model_seconds"]),
-                is_warm=bool(stated.get("is_warm")),
-                is_script=bool(stated.get("is_script")),
-                is_tf32_off=bool(stated.get("is_tf32_off")),
-                busy=bool(stated.get("busy")),
-                hardware=str(stated.get("hardware", "")),
-                computed=None if stated.get("computed") is None else float(stated["computed"]),
-                flops=None if stated.get("flops") is None else float(stated["flops"]),
-                peak_bytes={str(size): int(peak) for size, peak in stated.get("peak_bytes", {}).items()},
-                material=str(stated.get("material", "")),
-                made_by=str(stated.get("made_by", "")),
-            )
+            readers = {known.name: _READERS[known.type] for known in fields(cls)}
+            return cls(**{name: readers[name](value) for name, value in stated.items() if name in readers})
         except (AttributeError, TypeError, ValueError) as error:
             allowed = ", ".join(known.name for known in fields(cls))
             raise UserError(

@@ -63,11 +63,10 @@ class EstimatedDataset(ScoredDataset):
 
     def _remarks(self) -> Iterator[str]:
         yield "Scores are estimates from random frames, so do not compare them with published results"
-        names = {column.key: column.name for column in self.metric_columns}
         reasons = defaultdict[str, dict[str, None]](dict)
         for (metric, _), mean in self._sampled.items():
             if mean.bound.error is None:
-                reasons[names[metric]][mean.bound.reason] = None
+                reasons[self.metric_titles[metric]][mean.bound.reason] = None
         yield from captions.grouped(
             (name, f"Marked ≈, because {', or because '.join(texts)}") for name, texts in reasons.items()
         )

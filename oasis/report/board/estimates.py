@@ -76,7 +76,7 @@ class SampledMean:
             signs.append(-1)
         for sign in signs:
             difference = ours._minus(theirs, sign)
-            ideal = (1 - sign) * (metric.better == "one")
+            ideal = 1 - sign if metric.better == "one" else 0
             if difference.bound.error is None or abs(difference.value - ideal) <= difference.bound.error:
                 return False
         return bool(metric.badness(ours.value) < metric.badness(theirs.value))

@@ -5,7 +5,7 @@ from typing import Any
 import pandas as pd
 
 from oasis.report.board import datasets
-from oasis.report.board.cells import BoardTable, Column, Line, TableCell, fixed_decimals
+from oasis.report.board.cells import BoardTable, Column, ColumnWithCells, Line, TableCell, fixed_decimals
 from oasis.report.board.rows import Rows
 from oasis.score import registry
 
@@ -42,29 +42,21 @@ def _opinion_table() -> BoardTable:
 
 def _published_table(part: pd.DataFrame) -> BoardTable:
     first = part.iloc[0]
-    metrics = part.drop_duplicates("metric").set_index("metric")
-    columns = [
-        Column(str(metric), str(metric), "higher" if row["higher_is_better"] else "lower", _describe_metric(row))
-        for metric, row in metrics.iterrows()
-    ]
-    cells = {
-        (row["method"], row["metric"]): TableCell(f"{row['value']:g}".replace("-", "\u2212"), "", float(row["value"]))
-        for row in part.to_dict("records")
-    }
-    venues = dict(zip(part["method"], part["venue"], strict=True))
+    venues = zip(part["method"], part["venue"], strict=True)
+    lines = {method: Line("", method, venue, "reported") for method, venue in venues}
     return BoardTable(
         name=str(first["protocol"]),
         title=f"{first['dataset']}, {first['protocol']} protocol",
-        columns=tuple(columns),
-        lines=tuple(
-            Line(
-                "", method, venue, "reported", tuple(cells.get((method, column.key), TableCell()) for column in columns)
-            )
-            for method, venue in venues.items()
-        ),
         notes=(f"Input: {first['card_note']}.",),
         is_aside=datasets.dataset_name(str(first["card"])) not in datasets.MAIN_DATASETS,
-    )
+    ).filled_with(lines, [_published_column(rows) for _, rows in part.groupby("metric", sort=False)])
+
+
+def _published_column(rows: pd.DataFrame) -> ColumnWithCells:
+    first, values = rows.iloc[0], zip(rows["method"], rows["value"], strict=True)
+    better = "higher" if first["higher_is_better"] else "lower"
+    cells = {method: TableCell(f"{value:g}".replace("-", "\u2212"), "", float(value)) for method, value in values}
+    return Column(first["metric"], first["metric"], better, _describe_metric(first)), cells
 
 
 def _describe_metric(row: "pd.Series[Any]") -> str:

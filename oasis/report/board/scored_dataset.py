@@ -19,10 +19,12 @@ from oasis.report.board.cells import (
     COLD,
     COSTS,
     DOUBTFUL,
+    NOT_SCORED,
     NOT_SIGNIFICANT,
     OTHER_HARDWARE,
     BoardTable,
     Column,
+    ColumnWithCells,
     Line,
     TableCell,
     cost_cell,
@@ -38,10 +40,7 @@ from oasis.score.registry import Metric
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
-ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, TableCell]]
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
-NOT_SCORED = "not scored"
-GAPS = {"time": "not timed", "flops": "not counted", "memory": "not counted", "parameters": "unknown"}
 DEMONSTRATION = "oasis-tiny"
 """What the names of the packaged demonstration models start with."""
 REDUCED = "-reduced"
@@ -98,6 +97,11 @@ class ScoredDataset:
         return columns.metric_columns(list(self.means["measure"].unique()), datasets.card_of(self.dataset))
 
     @cached_property
+    def metric_titles(self) -> dict[str, str]:
+        """The headings of those columns, by the name of the metric."""
+        return {column.key: column.name for column in self.metric_columns}
+
+    @cached_property
     def sort_column(self) -> Column | None:
         """The column that sorts the table, or None if no column is suitable."""
         return columns.sort_column(self.metric_columns, Counter(self.means["measure"][self.means["complete"]]))
@@ -115,18 +119,13 @@ class ScoredDataset:
             distance = badness(cells_by_key[sorted_by].get(entry, TableCell()).value, sorted_by) if sorted_by else 0.0
             return self._missing_clips(entry[0], sorted_by), distance, self._titles[entry[0]]
 
-        lines = [
-            self._line(entry, tuple(cells.get(entry) or self._gap(entry, column) for column, cells in filled))
-            for entry in sorted(self.conditions, key=sort_key)
-        ]
+        lines = {entry: self._line(entry) for entry in sorted(self.conditions, key=sort_key)}
         warnings = tuple(self._warnings(cells_by_key))
         omitted = "; ".join(column.name for column in self.metric_columns if column.key not in cells_by_key)
         missing = [f"Not scored: {omitted}"] if omitted else []
         return BoardTable(
             name=self.dataset,
             title=", ".join((datasets.title(self.dataset), *self.parts)),
-            columns=tuple(column for column, _ in filled),
-            lines=tuple(lines),
             notes=tuple(self._omitted_metrics(cells_by_key)),
             caveats=(*warnings, *missing, *self._caveats()),
             warnings=warnings,
@@ -134,16 +133,17 @@ class ScoredDataset:
             is_partial=bool(self.parts),
             is_aside=self.is_aside,
             remarks=tuple(self._remarks()),
-        )
+        ).filled_with(lines, filled)
 
     def _missing_clips(self, method: str, metric: str) -> float:
         """Return how many clips a mean does not account for. An exact mean needs all."""
         return 0
 
-    def _gap(self, entry: Entry, column: Column) -> TableCell:
-        if column.key in ("flops", "memory") and self.rows.cards[entry[0]].parameters == 0:
-            return TableCell(gap="no network")
-        return TableCell(gap=GAPS.get(column.key, NOT_SCORED))
+    @cached_property
+    def _without_network(self) -> dict[Entry, TableCell]:
+        """The gaps of methods such as bicubic interpolation, in the columns that count the work of a network."""
+        entries = (entry for entry in self.conditions if self.rows.cards[entry[0]].parameters == 0)
+        return dict.fromkeys(entries, TableCell(gap="no network"))
 
     @cached_property
     def _titles(self) -> dict[str, str]:
@@ -153,11 +153,11 @@ class ScoredDataset:
     def _failing(self) -> set[str]:
         return captions.failing_methods(self.scores)
 
-    def _line(self, entry: Entry, cells: tuple[TableCell, ...]) -> Line:
+    def _line(self, entry: Entry) -> Line:
         method, kind = entry
         card, frames = self.rows.cards[method], self._frames.get(entry, [])
         venue = card.venue or ("demonstration model" if method.startswith(DEMONSTRATION) else "")
-        return Line(method, card.title, venue, kind, cells, clips=len(frames), frames=sum(frames))
+        return Line(method, card.title, venue, kind, clips=len(frames), frames=sum(frames))
 
     @cached_property
     def _frames(self) -> dict[Entry, list[int]]:
@@ -267,7 +267,7 @@ class ScoredDataset:
         return {entry: stated.computed for entry, stated in self.conditions.items() if stated.computed is not None}
 
     def _time_on_dataset(self, entry: Entry) -> TableCell:
-        cell = _time_cell(self.seconds_on_dataset[entry], "", self.conditions[entry].busy)
+        cell = cost_cell("time", self.seconds_on_dataset[entry], sign=BUSY if self.conditions[entry].busy else "")
         if entry[0] in self.timed_elsewhere:
             return TableCell(exact=cell.text, gap=OTHER_HARDWARE)
         if entry[0] in self.unranked_times:
@@ -280,8 +280,8 @@ class ScoredDataset:
         if not cells and len(timed):
             note = costs.describe_timing(timed)
             for method, run in timed.iterrows():
-                details = f"{run['p20']:.3g} to {run['p80']:.3g} s"
-                cells[str(method), KINDS["measured"]] = _time_cell(run["p50"], details, run["busy"])
+                details, sign = f"{run['p20']:.3g} to {run['p80']:.3g} s", BUSY if run["busy"] else ""
+                cells[str(method), KINDS["measured"]] = cost_cell("time", run["p50"], details, sign)
             cells = {entry: cell for entry, cell in cells.items() if entry in self.conditions}
         note = ", on ".join(filter(None, (note, costs.short_hardware(self.hardware))))
         return _cost_column("time", self._with_tf32_setting(note, cells)), cells
@@ -303,7 +303,7 @@ class ScoredDataset:
         counts |= {entry: stated.flops for entry, stated in self.conditions.items() if stated.flops is not None}
         counts = {entry: count * self._computed.get(entry, 1) for entry, count in counts.items()}
         cells = {entry: cost_cell("flops", count, f"{count:.4g}") for entry, count in counts.items()}
-        return _cost_column("flops", FLOPS_NOTE), cells
+        return _cost_column("flops", FLOPS_NOTE), self._without_network | cells
 
     def _parameters(self) -> ColumnWithCells:
         cells = {}
@@ -318,7 +318,7 @@ class ScoredDataset:
         for entry, stated in self.conditions.items():
             if peak := stated.peak_bytes.get(clip):
                 cells[entry] = cost_cell("memory", peak, f"{peak:,} bytes")
-        return _cost_column("memory", costs.describe_memory(clip) if clip else ""), cells
+        return _cost_column("memory", costs.describe_memory(clip) if clip else ""), self._without_network | cells
 
     def _of_methods(self, notes: Iterable[tuple[str, str]]) -> Iterator[str]:
         """Yield each text once, with the titles of its methods unless it holds for all."""
@@ -327,7 +327,7 @@ class ScoredDataset:
     def _warnings(self, shown_keys: Collection[str]) -> Iterator[str]:
         """Yield what casts doubt on a score, the gravest first."""
         relevant = self.scores[self.scores["measure"].isin(shown_keys) | (self.scores["status"] == "failed")]
-        notes = captions.score_notes(relevant, {column.key: column.name for column in self.metric_columns})
+        notes = captions.score_notes(relevant, self.metric_titles)
         yield from captions.grouped((self._titles[method], text) for method, text in notes)
         yield from self._of_methods((method, f"Not ranked ({reason})") for method, reason in self._unranked.items())
         yield from dict.fromkeys(text for _, text in self._stated_warnings)
@@ -421,7 +421,3 @@ def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> TableCel
         details.append(f"not ranked: {row['apart']}")
     text = fixed_decimals(row["mean"], columns.reported_decimals(metric)).replace("-", "\N{MINUS SIGN}")
     return TableCell(text, ", ".join(details), float(row["mean"]))
-
-
-def _time_cell(seconds: float, details: str, busy: bool) -> TableCell:
-    return cost_cell("time", seconds, details, BUSY if busy else "")

@@ -83,13 +83,9 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
             sheet_metrics = [registry.find(str(name)) for name in sheet["measure"].unique()]
             sheets.append({"kind": kind, "file": file, "measures": sheet_metrics, "clips": _cells_by_clip(sheet)})
         card, site = rows.cards[str(method)], f"../../{parent}site"
-        name, titles = title(str(dataset)), _metric_titles(rows, str(dataset))
+        name, titles = title(str(dataset)), scored_datasets(rows)[str(dataset)].metric_titles
         text = render_template("rows.html.j2", card=card, sheets=sheets, site=site, dataset=name, titles=titles)
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
-
-
-def _metric_titles(rows: Rows, dataset: str) -> dict[str, str]:
-    return {column.key: column.name for column in scored_datasets(rows)[dataset].metric_columns}
 
 
 def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, TableCell]]:
@@ -113,28 +109,21 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
     "a,b" to n, the difference a - b, its interval, p, and the better entry.
     """
     pairs = {key: part for key, part in rows.comparisons.groupby(["dataset", "measure"], observed=True)}
-    for dataset, scores in rows.scores.groupby("dataset", observed=True, sort=True):
-        entries = sorted(set(zip(scores["method"], scores["kind"], strict=True)))
+    for dataset, scored in scored_datasets(rows).items():
+        entries = sorted(scored.conditions)
         indices = {entry: number for number, entry in enumerate(entries)}
         by_metric = {}
-        for metric, part in scores.groupby("measure", observed=True, sort=True):
+        for metric, part in scored.scores.groupby("measure", observed=True, sort=True):
+            values = part.groupby(["method", "kind"], observed=True)["value"].agg(list).to_dict()
             by_metric[str(metric)] = {
-                "title": _metric_titles(rows, str(dataset))[str(metric)],
+                "title": scored.metric_titles[str(metric)],
                 "digits": registry.find(str(metric)).digits,
-                "values": _values_by_entry(part, indices),
+                "values": [list(map(_json_value, values.get(entry, ()))) for entry in entries],
                 "pairs": _numbers_by_pair(pairs.get((dataset, metric), rows.comparisons[:0]), indices),
             }
         text = json.dumps({"entries": entries, "measures": by_metric}, allow_nan=False, separators=(",", ":"))
         without_tags = text.replace("<", "\\u003c")
-        yield str(dataset), f"oasisData({without_tags});\n"
-
-
-def _values_by_entry(scores: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> list[list[float | None]]:
-    """Return the values of all clips, a list for every entry (method, kind) at its index in `indices`."""
-    values: list[list[float | None]] = [[] for _ in indices]
-    for method, kind, value in zip(scores["method"], scores["kind"], scores["value"], strict=True):
-        values[indices[method, kind]].append(_json_value(value))
-    return values
+        yield dataset, f"oasisData({without_tags});\n"
 
 
 def _numbers_by_pair(compared: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:

@@ -4,10 +4,10 @@ Ranks and tests use `Metric.badness`, for which lower is better: the value, its 
 an ideal value of 0 or 1.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -27,6 +27,7 @@ SUMMARY = [*KEY, *MEANS, *RANKS, "apart", "align", "file"]
 PAIR = ["dataset", "measure", "method_a", "kind_a", "method_b", "kind_b"]
 COMPARISONS = [*PAIR, "n", "difference", "low", "high", "p", "p_holm", "better", "test"]
 Values = NDArray[np.float64]
+_NO_MARK = {"apart": "", "align": "none"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,62 +61,26 @@ class ComparedValues:
 
 def group_by_metric(scores: pd.DataFrame) -> Iterator[ComparedValues]:
     """Yield the values of each dataset and metric, sorted by these; rows may have any order."""
-    # NumPy instead of a groupby for each group: a benchmark calls this after every step, on many small groups.
-    columns = {name: _CodedColumn.of(scores[name]) for name in (*KEY, "clip", "file", "apart", "align")}
-    values = scores["value"].to_numpy(np.float64)
-    for dataset, of_dataset in columns["dataset"].split(np.arange(len(scores))):
-        present = set(columns["clip"].labels[np.unique(columns["clip"].codes[of_dataset])])
-        listed = set(datasets.clip_names(dataset) or ())
-        clip_order = tuple(sorted(listed if listed and listed <= present else present))
-        clip_indices = pd.Index(clip_order).get_indexer(columns["clip"].labels)
-        for metric, rows in columns["measure"].split(of_dataset):
-            entries, entry_of_row = _entries_of_rows(columns, rows)
-            table = np.full((len(entries["method"]), len(clip_order) + 1), np.nan)  # the last column: unlisted clips
-            table[entry_of_row, clip_indices[columns["clip"].codes[rows]]] = values[rows]
-            complete = ~np.isnan(table[:, :-1]).any(axis=1)
+    # With ordered categories and NaN for no mark, the maximum is the last mark that any clip of an entry has.
+    marks = {name: scores[name].cat.as_ordered().mask(scores[name] == none) for name, none in _NO_MARK.items()}
+    for dataset, part in scores.assign(**marks).groupby("dataset", observed=True):
+        present, listed = set(part["clip"].unique()), set(datasets.clip_names(str(dataset)) or ())
+        clips = sorted(listed if listed and listed <= present else present)
+        entries = part.groupby(KEY[1:], observed=True).agg({"file": "first", "apart": "max", "align": "max"})
+        table = part.pivot(index=KEY[1:], columns="clip", values="value").reindex(entries.index, columns=clips)
+        values = np.ascontiguousarray(table, np.float64)
+        entries = entries.reset_index().astype(object).fillna(_NO_MARK).astype(str)
+        for metric, rows in entries.groupby("measure"):
+            complete = ~np.isnan(values[rows.index]).any(axis=1)
             yield ComparedValues(
-                dataset=dataset,
-                measure=registry.find(metric),
-                clips=clip_order,
-                entries=pd.DataFrame(entries),
-                values=table[:, :-1].copy(),
+                dataset=str(dataset),
+                measure=registry.find(str(metric)),
+                clips=tuple(clips),
+                entries=rows.drop(columns="measure").reset_index(drop=True),
+                values=values[rows.index],
                 complete=complete,
-                compared=complete & (entries["apart"] == ""),
+                compared=complete & (rows["apart"].to_numpy() == ""),
             )
-
-
-class _CodedColumn(NamedTuple):
-    """A column of strings as indices into its sorted labels."""
-
-    codes: NDArray[np.intp]
-    labels: NDArray[np.object_]
-
-    @classmethod
-    def of(cls, column: "pd.Series[Any]") -> "_CodedColumn":
-        codes, labels = pd.factorize(column, sort=True)
-        return cls(codes, np.array([str(label) for label in labels], dtype=object))
-
-    def split(self, rows: NDArray[np.intp]) -> Iterator[tuple[str, NDArray[np.intp]]]:
-        """Yield each label that occurs in `rows`, with its rows."""
-        codes = self.codes[rows]
-        for code in np.unique(codes):
-            yield self.labels[code], rows[codes == code]
-
-
-def _entries_of_rows(
-    columns: Mapping[str, _CodedColumn], rows: NDArray[np.intp]
-) -> tuple[dict[str, NDArray[Any]], NDArray[np.intp]]:
-    """Return the columns of `ComparedValues.entries`, and the index of each row's entry."""
-    method, kind = columns["method"], columns["kind"]
-    keys = method.codes[rows] * len(kind.labels) + kind.codes[rows]
-    _, first, entry_of_row = np.unique(keys, return_index=True, return_inverse=True)
-    entries = {name: columns[name].labels[columns[name].codes[rows[first]]] for name in ("method", "kind", "file")}
-    for name, neutral in (("apart", ""), ("align", "none")):  # the last label other than the neutral one
-        codes, labels = columns[name].codes[rows], columns[name].labels
-        highest = np.full(len(first), -1)
-        np.maximum.at(highest, entry_of_row, np.where((labels == neutral)[codes], -1, codes))
-        entries[name] = np.where(highest < 0, neutral, labels[highest])
-    return entries, entry_of_row
 
 
 def summary(scores: pd.DataFrame) -> pd.DataFrame:
