@@ -1,5 +1,6 @@
 """Comparison table of methods that were scored together: one row per method, one column per metric."""
 
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from oasis.score.summary import MetricMean
 
 _HEADERS = {".csv": "method,dataset,", ".md": "| method | dataset |"}
 """How the files that `write_table` writes begin, by suffix."""
+_ARROWS = {"higher": "↑", "lower": "↓", "zero": "→ 0", "one": "→ 1"}
 
 
 def describe(scored: Sequence[ScoredMethod]) -> list[str]:
@@ -32,18 +34,18 @@ def check_table_path(path: Path) -> None:
 
     def is_such_a_table(path: Path) -> bool:
         first = path.read_text(encoding="utf-8", errors="replace").partition("\n")[0]
-        return first.startswith(header) and "@" in first
+        return first.startswith(header) and any(sign in first for sign in ("@", *_ARROWS.values()))
 
     files.check_overwrite([path], may_replace=is_such_a_table)
 
 
 def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
     """Write the table as Markdown, or as CSV with all digits, where a mean that lacks clips is left empty."""
-    header, *rows = _rows(scored)
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.suffix.lower() == ".md":
-        escaped = [[escape_with_backslashes(cell) for cell in row] for row in rows]
-        notes = undefined_frames.notes(row for result in scored for row in result.outcome.scores)
+        header, *escaped = ([escape_with_backslashes(cell) for cell in row] for row in _rows(scored))
+        protocols = "; ".join(f"{title} is {name}" for name, title in _titles(scored).items()) + "."
+        notes = [protocols, *undefined_frames.notes(row for result in scored for row in result.outcome.scores)]
         paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_with_backslashes, notes)]
         files.write_text(path, "\n\n".join(paragraphs) + "\n")
         return
@@ -51,9 +53,15 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
 
 
+def _titles(scored: Sequence[ScoredMethod]) -> dict[str, str]:
+    """Return the name that papers give each metric, with its protocol if two metrics share that name."""
+    titles = {name: registry.find(name).title for name in scored[0].plan.measures}
+    counts = Counter(titles.values())
+    return {name: f"{text} [{name.partition('@')[2]}]" if counts[text] > 1 else text for name, text in titles.items()}
+
+
 def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
-    arrows = {"higher": " ↑", "lower": " ↓"}
-    columns = [name + arrows.get(registry.find(name).better, "") for name in scored[0].plan.measures]
+    columns = [f"{title} {_ARROWS[registry.find(name).better]}" for name, title in _titles(scored).items()]
     rows = [[result.plan.method, result.plan.card.name, *map(_cell, result.outcome.means)] for result in scored]
     return [["method", "dataset", *columns], *rows]
 

@@ -99,9 +99,13 @@ def test_baselines_share_one_table(gt_frames: np.ndarray, capsys: pytest.Capture
     assert score("a|b/out theirs/out truth") == 2
     assert "with --gt" in capsys.readouterr().err
     assert score("a|b/out theirs/out --gt truth --table table.md") == 1
-    assert Path("table.md").read_text(encoding="utf-8").splitlines()[2:] == [
+    assert Path("table.md").read_text(encoding="utf-8").splitlines() == [
+        "| method | dataset | PSNR (RGB) ↑ |",
+        "| --- | --- | ---: |",
         r"| a\|b-out | truth | 42.1102 |",
         "| theirs-out | truth | 30.0690 (2 of 3 clips) |",
+        "",
+        "PSNR (RGB) is psnr@rgb.",
     ]
     write("theirs/out/walk", gt_frames, 8)
     assert score("a|b/out theirs/out --gt truth --table table.md") == 0
