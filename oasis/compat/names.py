@@ -507,7 +507,10 @@ NAMES = {
         "on_largest_crop": "redundancy.ranking.cropping:on_largest_crop",
     },
     "redundancy.reducing.reduction": {"MAX_TIME_RATIO": "runs.timing.comparison:MAX_TIME_RATIO"},
-    "explorer.storage": {name: f"attention.maps:{name}" for name in ("encode_head", "encode_thumbnail")},
+    "explorer.storage": {
+        **{name: f"attention.maps:{name}" for name in ("encode_head", "encode_thumbnail")},
+        "*": "attention.map_format",
+    },
     "heads.importance": {"HeadProbe": "ImportanceProbe"},
     "redundancy.inputs.original_model": {"Network": "OriginalModel"},
     "report.board.cells": {"Cell": "TableCell"},

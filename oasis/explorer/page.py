@@ -14,7 +14,7 @@ import numpy as np
 import pandas as pd
 
 from oasis import files
-from oasis.explorer import storage
+from oasis.attention import map_format
 from oasis.explorer.storage import Maps
 from oasis.explorer.thinning import thin_maps
 from oasis.report import plotting
@@ -175,9 +175,9 @@ class Explorer:
             "model": self.model,
             "groups": self.groups,
             "recordings": self.maps.index,
-            "levels": storage.LEVELS,
-            "levelsPerOctave": storage.LEVELS_PER_OCTAVE,
-            "thumbnailRadius": storage.THUMBNAIL_RADIUS,
+            "levels": map_format.LEVELS,
+            "levelsPerOctave": map_format.LEVELS_PER_OCTAVE,
+            "thumbnailRadius": map_format.THUMBNAIL_RADIUS,
             "heatColors": _colors("inferno"),
             "statisticColors": _colors("viridis"),
         }

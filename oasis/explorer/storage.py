@@ -19,18 +19,8 @@ from jaxtyping import UInt8
 from PIL import Image
 
 from oasis import files
-from oasis.attention.map_format import LEVELS as LEVELS
-from oasis.attention.map_format import LEVELS_PER_OCTAVE as LEVELS_PER_OCTAVE
-from oasis.attention.map_format import MAX_QUERY_FRAMES as MAX_QUERY_FRAMES
-from oasis.attention.map_format import MIN_QUERIES_PER_FRAME as MIN_QUERIES_PER_FRAME
-from oasis.attention.map_format import THUMBNAIL_OCTAVES as THUMBNAIL_OCTAVES
-from oasis.attention.map_format import THUMBNAIL_RADIUS as THUMBNAIL_RADIUS
-from oasis.attention.map_format import VALUES_PER_HEAD as VALUES_PER_HEAD
-from oasis.attention.map_format import Lattice as Lattice
 from oasis.attention.map_format import LayerMaps as LayerMaps
 from oasis.attention.map_format import Placement as Placement
-from oasis.attention.map_format import Windows as Windows
-from oasis.attention.map_format import choose_lattice as choose_lattice
 from oasis.attention.map_format import compress
 from oasis.attention.map_format import spread as spread
 from oasis.errors import UserError

@@ -13,6 +13,7 @@ from mini_models import moving
 from PIL import Image
 
 from oasis import heads
+from oasis.attention.map_format import choose_lattice
 from oasis.attention.patterns.grid import Grid
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
@@ -26,7 +27,7 @@ from oasis.routing import FRAME
 @pytest.mark.parametrize("sides", [(5, 24, 40), (9, 45, 80), (33, 45, 80), (1, 128, 128), (1, 1, 9000), (64, 1, 1)])
 def test_noise_fits_into_the_size_of_a_head(sides: tuple[int, int, int]) -> None:
     grid = Grid(*sides)
-    lattice = storage.choose_lattice(grid, grid)
+    lattice = choose_lattice(grid, grid)
     assert len(lattice.y) * len(lattice.x) >= min(grid.frame, 10)
     queries = len(lattice.t) * len(lattice.y) * len(lattice.x)
     cells = grid.t * math.ceil(grid.h / lattice.pool) * math.ceil(grid.w / lattice.pool)
