@@ -293,14 +293,15 @@ class RedundancyReport:
         Raises:
             UserError: If the suffix is unknown, or if the folder holds files that no analysis wrote.
         """
+        from oasis.report.plotting import save_figure
+
         path = Path(path).expanduser()
         kind = path.suffix.lower().removeprefix(".")
-        if kind in ("pdf", "png", "svg", "csv"):
+        if kind in ("pdf", "png", "svg"):
+            return save_figure(self.figure(), path)
+        if kind == "csv":
             path.parent.mkdir(parents=True, exist_ok=True)
-            if kind == "csv":
-                files.write_csv(path, self.variants)
-            else:
-                _write_figure(self.figure(), path)
+            files.write_csv(path, self.variants)
             return path
         if kind.isalpha() and not path.is_dir():
             raise UserError(f"cannot save {path}; use .pdf, .png, .svg, .csv, or the name of a folder")
@@ -318,6 +319,7 @@ class RedundancyReport:
         `links` are the titles of further pages, by relative path.
         """
         from oasis.report.html import render_template
+        from oasis.report.plotting import save_figure
 
         reducer, best, row = self._analysis.reducer, self._outcome.final, self._reduced_row
         self._folder = (destination or folder) / REDUCED
@@ -342,7 +344,9 @@ class RedundancyReport:
             if self._analysis.loaded.spec is not None:
                 recipe.add_measurements(folder / REDUCED, measured or {})
         with errors_as_warnings("redundancy.png"):
-            _write_figure(self.figure(), folder / "redundancy.png", folder / "redundancy.pdf")
+            figure = self.figure()
+            for kind in ("png", "pdf"):
+                save_figure(figure, folder / f"redundancy.{kind}")
         graphs = [f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))]
         page = render_template(
             "redundancy.html.j2",
@@ -366,13 +370,6 @@ def check_folder(folder: Path) -> None:
 
 def _file_hashes(folder: Path) -> dict[str, str]:
     return {path.name: files.sha256(path) if path.is_file() else "" for path in folder.glob("*")}
-
-
-def _write_figure(figure: "Figure", *paths: Path) -> None:
-    from oasis.report.plotting import save_figure
-
-    for path in paths:
-        save_figure(figure, path)
 
 
 def _json_value(value: Any) -> Any:

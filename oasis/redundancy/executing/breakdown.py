@@ -91,7 +91,8 @@ def _removed_by_module(network: OriginalModel, importance: pd.DataFrame, steps: 
     remaining: dict[str, float] = {}
     for key, channels in units.get("channels", {}).items():
         name, _, side = key.rpartition(":")
-        width = layers.widths(network.root.get_submodule(name))[side == "out"]
+        inputs, outputs = layers.widths(network.root.get_submodule(name))
+        width = outputs if side == "out" else inputs
         remaining[name] = remaining.get(name, 1.0) * (1 - len(channels) / width)
     removed = {name: (1 - share) * network.flops[name] for name, share in remaining.items()}
     per_head = importance[importance["axis"] == "heads"].groupby("module")["flops"].first()

@@ -65,6 +65,11 @@ class HeadAblation:
         description = self.subject.description
         return clips.load_selected_clips(self.data, self.cut, clean=description.clean, enlarge=description.enlarge)
 
+    def load_clip(self, number: int) -> clips.LoadedClip:
+        """Return one of those clips."""
+        about = self.subject.description
+        return clips.load_selected_clip(self.data, self.cut, number, clean=about.clean, enlarge=about.enlarge)
+
     def fingerprint(self, loaded_clips: Sequence[clips.LoadedClip]) -> dict[str, Any]:
         """Return everything that the measurements depend on."""
         description = self.subject.description
@@ -145,12 +150,8 @@ _load_cached = functools.lru_cache(maxsize=1)(adapters.load)
 
 @functools.lru_cache(maxsize=1)
 def _dense_pass(ablation: HeadAblation, number: int) -> tuple[str, EffectMeter]:
-    adapter = ablation.subject
-    description = adapter.description
-    clip = clips.load_selected_clip(
-        ablation.data, ablation.cut, number, clean=description.clean, enlarge=description.enlarge
-    )
-    return clip.name, EffectMeter(adapter.dense(clip.lq), clip.hr)
+    clip = ablation.load_clip(number)
+    return clip.name, EffectMeter(ablation.subject.dense(clip.lq), clip.hr)
 
 
 @torch_threads(1)

@@ -152,7 +152,7 @@ def _write(image: Image.Image, text: str, colour: str, box: tuple[float, float, 
     left, top, right, bottom = (round(share * side) for share, side in zip(box, 2 * image.size, strict=True))
     mask = letters.crop(letters.getbbox()).resize((right - left, bottom - top), Image.Resampling.BICUBIC)
     mask = mask.filter(ImageFilter.GaussianBlur(mask.height / (text.count("\n") + 1) / 20))
-    image.paste(colour, (left, top), mask.point([255 * (level > 100) for level in range(256)]))
+    image.paste(colour, (left, top), mask.point([255 if level > 100 else 0 for level in range(256)]))
 
 
 def _panned(image: Image.Image, frames: int) -> Frames:

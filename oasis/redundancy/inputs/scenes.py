@@ -70,7 +70,8 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
     regions. Clips are decoded once.
     Each kind gets at most `count` scenes of at least `length` frames. Blank held-out scenes raise UserError.
     """
-    kinds, length = 1 + calibrates, max(FRAMES, length or 0)
+    kinds = 2 if calibrates else 1
+    length = max(FRAMES, length or 0)
     every_clip = samples.by_name(lq)
     clips = dict(samples.evenly_spaced(list(every_clip.items()), kinds * count))
     totals = {name: _length(name, clip) for name, clip in clips.items()}

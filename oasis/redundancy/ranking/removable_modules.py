@@ -188,7 +188,9 @@ def _sizes(calls: Sequence[Call], path: Path, shapes: Sequence[torch.Size], chan
     for dim in range(-len(shapes[0]), 0):
         observed = [shape[dim] for shape in shapes]
         is_batch, is_fixed = dim == -len(shapes[0]), len(set(observed)) == 1
-        candidates = [0] if is_batch else [rank + dim] * (rank + dim > 0)
+        candidates = [rank + dim] if rank + dim > 0 else []
+        if is_batch:
+            candidates = [0]
         if not is_fixed:
             candidates += range(rank)
         rules = [_size_rule(candidate, [source[candidate] for source in sources], observed) for candidate in candidates]

@@ -4,7 +4,6 @@ They are scored and timed on the whole frames that verify a model, because the v
 """
 
 import functools
-import itertools
 import math
 import statistics
 from collections.abc import Sequence
@@ -29,7 +28,7 @@ from oasis.redundancy.executing.timing import Runnable, Timing
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.inputs.samples import Frames, Sample
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.quality import tolerance_used
+from oasis.redundancy.quality import is_within
 from oasis.redundancy.ranking.axis import IMPORTANCE, Variant
 from oasis.redundancy.reducing import fresh_process, verification
 from oasis.redundancy.reducing.fresh_process import Upscaled
@@ -118,7 +117,7 @@ class KeyFrameSearch:
             result = variants[0][1]
             if result["flops_ratio"] > MAX_COMPUTED:
                 levels = ()
-            elif max(tolerance_used(mean_scores(result["clips"]), tolerance).values()) <= 1:
+            elif is_within(mean_scores(result["clips"]), tolerance):
                 break
             levels = levels[1:]
         if (named := variants[0][0]).level < MAX_COMPUTED:
@@ -138,9 +137,8 @@ class KeyFrameSearch:
             return _control(clip.lq, reducer.verifier.original_frames(clip), torch.tensor(computed) == 1, selection)
 
         def score() -> dict[str, Any]:
-            outputs = ((clip, upscale(clip)) for clip in self._clips)
             compare = functools.partial(reducer.verifier.compare, with_lpips=selection == IMPORTANCE)
-            return {"clips": list(itertools.starmap(compare, outputs))}
+            return {"clips": [compare(clip, upscale(clip)) for clip in self._clips]}
 
         key = {"clips": reducer.verifier.key, "selection": selection, **asdict(settings)}
         clips = reducer.cache.record("key-frame-variant", score, **key)["clips"]
@@ -201,11 +199,10 @@ class KeyFrameSearch:
         add = functools.partial(recipe.add_key_frames, settings=settings)
         folder = reducer.saver.extend(base.folder, add, **asdict(settings))
 
-        def verify() -> dict[str, Any]:
+        def verify() -> verification.Verification:
             reducer.release()
-            return dict(
-                reducer.verifier.verify(lambda clips: fresh_process.upscale_in_new_process(folder.path, clips, device))
-            )
+            upscale = functools.partial(fresh_process.upscale_in_new_process, folder.path, device=device)
+            return reducer.verifier.verify(upscale)
 
         key = {"files": folder.hashes, "clips": reducer.verifier.key, "openvino": reducer.timer.openvino}
         record = reducer.cache.record("verified", verify, **key)

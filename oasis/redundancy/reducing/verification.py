@@ -157,11 +157,8 @@ class Verifier:
 
         def score() -> dict[str, Any]:
             try:
-                levels, device, is_single = (
-                    self.original_frames(clip),
-                    self.lpips_device,
-                    is_frame_wise(self.network.model),
-                )
+                levels, device = self.original_frames(clip), self.lpips_device
+                is_single = is_frame_wise(self.network.model)
                 scores = quality.self_distances(levels, clip, self._upscale, device, is_frame_wise=is_single)
                 frames = levels / 255
                 return scores | quality.scores(frames, clip.gt, device) | {"flicker": quality.flicker(frames, clip)}

@@ -131,7 +131,7 @@ def _use(outcome: Outcome, reducer: Reducer, folder: Path | None) -> str:
         timing = accepted.result["timing"]  # the rounds and the frame size of the Speed line
         speed = statistics.median(ratios_of(timing["time_ratio_every_frame"], timing["time_ratio"]))
         file += f", which computes every frame ({speed:.1f}x)"
-    return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file * has_file}"
+    return f"oasis upscale video.mp4 --model {shlex.quote(str(folder))}{file if has_file else ''}"
 
 
 def headline(finding: str) -> str:

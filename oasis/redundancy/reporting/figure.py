@@ -82,14 +82,14 @@ def draw(
     is_chunked = (rows["axis"] == "frames") & (rows["variant"] != KEY_FRAMES)
     curves = rows[~is_chunked & ~rows["axis"].isin(("precision", "combined"))]
     has_curves = not curves.empty or reduced is not None or not layout
-    heights = [_CURVES_HEIGHT] * has_curves + [_ROW_HEIGHT] * len(layout)
-    figure = plotting.new_figure(sum(heights) + _TITLE_HEIGHT)
-    figure.suptitle(title)
+    top = [_CURVES_HEIGHT] if has_curves else []
+    heights = top + [_ROW_HEIGHT] * len(layout)
+    figure = plotting.new_figure(sum(heights) + _TITLE_HEIGHT, title=title)
     strips: Any = figure.subfigures(len(heights), squeeze=False, height_ratios=heights)
     if has_curves:
         _draw_tradeoffs(strips[0, 0], curves, tolerance, reduced)
     letters = iter(string.ascii_lowercase[len(figure.axes) :])
-    for strip, row in zip(strips[int(has_curves) :, 0], layout, strict=True):
+    for strip, row in zip(strips[len(top) :, 0], layout, strict=True):
         subfigures = strip.subfigures(1, len(row), squeeze=False, width_ratios=[panel.width for panel in row])[0]
         for subfigure, panel in zip(subfigures, row, strict=True):
             panel.draw(subfigure)
@@ -146,8 +146,8 @@ def _unit_panels(rows: pd.DataFrame, importance: pd.DataFrame, tolerance: Tolera
 
 
 def _draw_tradeoffs(strip: SubFigure, rows: pd.DataFrame, tolerance: Tolerance, reduced: Any) -> None:
-    has_times = rows["time_ratio_lossless"].count() + (reduced is not None) >= MIN_TIMED
-    left, *right = strip.subplots(1, 1 + int(has_times), sharey=True, squeeze=False)[0]
+    timed = rows["time_ratio_lossless"].count() + (0 if reduced is None else 1)
+    left, *right = strip.subplots(1, 2 if timed >= MIN_TIMED else 1, sharey=True, squeeze=False)[0]
     draw_curves(left, rows, "flops_ratio", tolerance, reduced)
     left.set_title("(a) Quality against FLOPs")
     for axes in right:

@@ -124,8 +124,7 @@ def draw_precision(panel: SubFigure, rows: pd.DataFrame, tolerance: Tolerance) -
         has_levels = (rows["variant"] == row["variant"]).sum() > 1
         name = f"{row['variant']}, {100 * row['level']:.0f} %" if has_levels else row["variant"]
         labels.append(f"{name}\n{_speed(row)}")
-    _label_rows(axes, labels)
-    style_quality_axis(axes, "x", metric, tolerance, is_wide=_is_wide(rows[metric], tolerance))
+    _style_rows(axes, labels, rows[metric], tolerance)
 
 
 def _speed(row: Mapping[Any, Any]) -> str:
@@ -196,12 +195,14 @@ def _draw_dots(
             style = {"marker": plotting.MARKERS[number], "markersize": 4, "label": _shortened(str(name), 14)}
             style |= {"markerfacecolor": "none", "markeredgewidth": 0.7}
         axes.plot(clip[metric], clip["label"].map(positions), linestyle="", color="0.15", **style)
-    _label_rows(axes, list(positions))
-    style_quality_axis(axes, "x", metric, tolerance, is_wide=_is_wide(scores[metric], tolerance))
+    _style_rows(axes, list(positions), scores[metric], tolerance)
 
 
-def _is_wide(changes: "pd.Series[float]", tolerance: Tolerance) -> bool:
-    return bool(changes.abs().max() > 10 * max(tolerance.max_drop, 0.01))
+def _style_rows(axes: Axes, labels: Sequence[str], quality: "pd.Series[float]", tolerance: Tolerance) -> None:
+    """Label the rows of a panel, and its x axis, which shows a column of `quality`."""
+    _label_rows(axes, labels)
+    is_wide = quality.abs().max() > 10 * max(tolerance.max_drop, 0.01)
+    style_quality_axis(axes, "x", str(quality.name), tolerance, is_wide=is_wide)
 
 
 def _label_rows(axes: Axes, labels: Sequence[str]) -> None:

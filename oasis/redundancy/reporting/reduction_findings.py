@@ -31,14 +31,14 @@ def describe_reduction(outcome: Outcome, reducer: Reducer) -> dict[str, str]:
     """Return the lines on the lossless baseline and on the reduced model, by their labels."""
     best, final = outcome.reduction.best, outcome.final
     lines = {"lossless": _describe_baseline(reducer, best)}
-    if best is None:
-        lines["reduced"] = "none; nothing within the tolerance is faster than the original as it is"
-    else:
-        lines["reduced"] = _describe_model(best, reducer)
     if outcome.key_frames.accepted:
-        every_frame = f"{lines['reduced']}; {_describe_scores(best.result['clips'])}" if best else ""
-        lines |= {"reduced": _describe_with_key_frames(outcome.key_frames.accepted, reducer)}
-        lines |= {"per frame": every_frame} if best else {}
+        lines["reduced"] = _describe_with_key_frames(outcome.key_frames.accepted, reducer)
+        if best:
+            lines["per frame"] = f"{_describe_model(best, reducer)}; {_describe_scores(best.result['clips'])}"
+    elif best:
+        lines["reduced"] = _describe_model(best, reducer)
+    else:
+        lines["reduced"] = "none; nothing within the tolerance is faster than the original as it is"
     where = "in this process" if reducer.loaded.spec is None else "loaded from its folder in a new process"
     notes = {HELD_OUT: where, SMOOTH: "", DRAWN: "with subtitles; reported, not required"}
     for (group, note), label in zip(notes.items(), ("verified", "smooth", "drawn"), strict=True):
@@ -101,11 +101,12 @@ def _describe_with_key_frames(model: Candidate, reducer: Reducer) -> str:
         describe_speed(timing[name]) for name in (*TIMES, "time_ratio_every_frame")
     )
     references = f", {to_eager} as fast as eager PyTorch, {to_lossless} as fast as the lossless baseline"
-    is_onnx = reducer.timer.export_plan.reason == ALREADY_ONNX
+    if reducer.timer.export_plan.reason == ALREADY_ONNX:
+        references = ""
     method = "" if timing["whole"] else f", cropped to at most {timing['size'][1]}x{timing['size'][2]} to fit --budget"
     return (
         f"{model.variant.description}, with the network on {100 * share:.0f} % of the frames: {to_every_frame} as fast "
-        f"as on every frame{references * (not is_onnx)}; timed on {timing['size'][0]} of the verified frames{method}"
+        f"as on every frame{references}; timed on {timing['size'][0]} of the verified frames{method}"
     )
 
 

@@ -240,11 +240,7 @@ def write_lpips_table(request: FrontierRequest, path: Path) -> None:
 def time_some_routings(request: FrontierRequest, path: Path) -> None:
     """Time the network on the first clip (dense, under three KL budgets, and uniform) and write the rows."""
     ablation = request.ablation
-    adapter = ablation.subject
-    description = adapter.description
-    clip = clips.load_selected_clip(
-        request.data, request.cut, 0, clean=description.clean, enlarge=description.enlarge
-    ).lq
+    adapter, clip = ablation.subject, ablation.load_clip(0).lq
     *steps, uniform = routings_by_step(request).values()
     budgets = [(table, columns) for step in steps for table, columns in step if columns["arm"] == "budget KL"]
     calls = {"dense": adapter.routed(clip, None)}

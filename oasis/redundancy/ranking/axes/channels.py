@@ -174,7 +174,8 @@ class Channels(Axis):
         units, flops = defaultdict[str, list[int]](list), 0.0
         for member in group.members:
             units[f"{member.module}:{member.side}"] += [member.indices[channel] for channel in channels]
-            width = layers.widths(self.network.root.get_submodule(member.module))[member.side == "out"]
+            inputs, outputs = layers.widths(self.network.root.get_submodule(member.module))
+            width = outputs if member.side == "out" else inputs
             flops += self.network.flops[member.module] * len(channels) / width
         return Removal(dict(units), len(channels), flops, error_per_flop)
 

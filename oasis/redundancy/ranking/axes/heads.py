@@ -1,6 +1,7 @@
 """Heads: restrict attention heads to a local pattern."""
 
 import contextlib
+import itertools
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
@@ -69,9 +70,7 @@ class Heads(Axis):
         super().__init__(network)
         model: Any = network.model
         calls = list[AttentionCall]()
-        if capabilities_of(model).is_oasis and {pattern for layer in model.dit.patterns for pattern in layer} != {
-            GLOBAL
-        }:
+        if capabilities_of(model).is_oasis and set(itertools.chain(*model.dit.patterns)) != {GLOBAL}:
             raise NotApplicable("the model is routed already; analyse the dense model")
         try:
             with _observing(model, calls.append):
