@@ -81,7 +81,8 @@ def _has_protocol(stored: dict, method: Method, clip: BenchClip) -> bool:
 def _adopt_scores(row: BenchRow, name: str) -> None:
     """Copy the scores of whole clips, whose keys have the hashes of the files that they read."""
     output = row.outputs[name]
-    for finding in ("", "an earlier version found a shift or a colour change")[: 1 + row.method.gets_input]:
+    findings = ["", "an earlier version found a shift or a colour change"] if row.method.gets_input else [""]
+    for finding in findings:
         if wanted := row.missing(name, dict.fromkeys(row.jobs[name].measures)):
             row.prepared.generate(row.clips[name])
             job = uncorrected(row.clip_job(name, wanted)) if finding else row.clip_job(name, wanted)

@@ -344,9 +344,8 @@ class Bench:
         published = time.monotonic()
         until = published + max(PUBLISHING_SECONDS, FIRST_LOOK * planned.estimate().seconds)
         while chosen := sampling.next_round(deadline := until if is_first_look else self.deadline):
-            is_due = time.monotonic() + chosen.seconds > published + max(
-                PUBLISHING_SECONDS, 20 * self._publishing_seconds
-            )
+            interval = max(PUBLISHING_SECONDS, 20 * self._publishing_seconds)
+            is_due = time.monotonic() + chosen.seconds > published + interval
             if sampling.has_scores and (is_due or not chosen.is_predictable):
                 self._publish_estimates(plan, sampling)
                 published = time.monotonic()

@@ -14,6 +14,7 @@ from oasis.benchmark.costs.timing import CLIP_PIECE
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
+from oasis.data.clips import ClipSelection, crop_centre
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import count_pass, random_clip
 from oasis.results.code_version import hash_of_package
@@ -52,7 +53,9 @@ def _count(loaded: LoadedModel, protocol: InferenceProtocol, clips: Sequence[Ben
         for clip, piece in _pieces(clips, 1 if is_single else CLIP_PIECE):
             size = (clip.size.frames, clip.size.height, clip.size.width)
             calls = protocol.calls(size)
-            tile = _centre(piece, *next(iter(calls))[1:])
+            _, height, width = next(iter(calls))
+            centre = crop_centre(piece, ClipSelection(frames=len(piece), crop=(height, width)), 1)
+            tile = video.to_network(centre).transpose(0, 1)[None]
             flops = count_pass(model, tile).total
             differs |= flops != on_noise(tuple(tile.shape[2:]))
             tiles_per_frame = sum(call[0] * count for call, count in calls.items()) / size[0]
@@ -61,16 +64,9 @@ def _count(loaded: LoadedModel, protocol: InferenceProtocol, clips: Sequence[Ben
 
 
 def _pieces(clips: Sequence[BenchClip], length: int) -> Iterator[tuple[BenchClip, Tensor]]:
-    """Yield runs of `length` frames in the layout that models take."""
+    """Yield runs of `length` frames."""
     starts = [(clip, start) for clip in clips for start in range(0, clip.size.frames, length)]
     count = min(len(starts), MAX_FRAMES // length)
     for number in range(count):
         clip, start = starts[int((number + 0.5) * len(starts) / count)]
-        frames = torch.stack(list(itertools.islice(video.frame_tensors(clip.lq), start, start + length)))
-        yield clip, video.to_network(frames).transpose(0, 1)[None]
-
-
-def _centre(clip: Tensor, height: int, width: int) -> Tensor:
-    top = (clip.shape[3] - height) // 2
-    left = (clip.shape[4] - width) // 2
-    return clip[..., top : top + height, left : left + width]
+        yield clip, torch.stack(list(itertools.islice(video.frame_tensors(clip.lq), start, start + length)))

@@ -11,6 +11,7 @@ import time
 import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -42,10 +43,11 @@ _DISK_FULL = (os.strerror(errno.ENOSPC), f"ffmpeg failed (status {256 - errno.EN
 """How a full disk shows in an error. ffmpeg leaves only its exit status if its log is on that disk."""
 
 
+@dataclass(eq=False)
 class Execution:
     """One pass through a plan.
 
-    Args:
+    Attributes:
         forecast: Has the plan, and learns from its jobs.
         rows: The rows of its items.
         executor: Runs the jobs.
@@ -55,27 +57,20 @@ class Execution:
         is_round: Whether the plan only enlarges a sample.
     """
 
-    def __init__(
-        self,
-        forecast: PlanForecast,
-        rows: Sequence[BenchRow],
-        executor: Executor,
-        log: Log,
-        kept: Collection[tuple[str, str]] = (),
-        *,
-        deadline: float = math.inf,
-        is_round: bool = False,
-    ) -> None:
-        self.forecast = forecast
-        self.executor = executor
-        self.log = log
-        self.kept = kept
-        self.deadline = deadline
-        self.is_round = is_round
-        self._rows = {(row.prepared.dataset, row.method.name): row for row in rows}
-        self._order = TopologicalSorter({job: job.after for job in forecast.jobs})
-        self._numbers = {job: number for number, job in enumerate(forecast.jobs)}
-        items = [job.item for job in forecast.jobs if job.kind == "finish"]
+    forecast: PlanForecast
+    rows: Sequence[BenchRow]
+    executor: Executor
+    log: Log
+    kept: Collection[tuple[str, str]] = ()
+    deadline: float = math.inf
+    is_round: bool = False
+
+    def __post_init__(self) -> None:
+        jobs = self.forecast.jobs
+        self._rows = {(row.prepared.dataset, row.method.name): row for row in self.rows}
+        self._order = TopologicalSorter({job: job.after for job in jobs})
+        self._numbers = {job: number for number, job in enumerate(jobs)}
+        items = [job.item for job in jobs if job.kind == "finish"]
         self._first_items = {item.method: item for item in reversed(items)}
         self._open_clips = Counter(map(self._row_of, items))
         self._open_rows = defaultdict[tuple[str, str], list[BenchRow]](list)

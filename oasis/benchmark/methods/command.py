@@ -242,7 +242,9 @@ class CommandMethod(Method):
         is_measured = not reports.obstacle and not self._files.edited
         is_complete = len(outputs) == len(batch) and not (status and warm_up)
         times = self._profiler.times_in(reports, batch, warmed_up=warm_up) if is_measured and is_complete else {}
-        pixels = sum(math.prod(named[name].size) for name in outputs) + warm_up * math.prod(batch[0].size)
+        pixels = sum(math.prod(named[name].size) for name in outputs)
+        if warm_up:
+            pixels += math.prod(batch[0].size)
         for name, path in outputs.items():
             clip = named[name]
             self._tell_match(clip, path.relative_to(scratch))
@@ -298,8 +300,10 @@ class CommandMethod(Method):
     def measuring_runs(self, clip: BenchClip, *, is_first: bool) -> int:
         """Return the runs that count a size, warm the script up, and time a routing beside its two baselines."""
         has_warm_up = self.takes_many_clips and not self._has_no_modules
-        timed = (3 if is_first else 1) * (1 + has_warm_up) if self.routing else 0
-        return self.needs_counting_run(clip) + (has_warm_up and is_first) + timed
+        count = sum((self.needs_counting_run(clip), has_warm_up and is_first))
+        if self.routing:
+            count += (3 if is_first else 1) * (2 if has_warm_up else 1)
+        return count
 
     def has_outdated_count(self, output: MethodOutput) -> bool:
         """Return whether the counter, the formulas or the choice of parts have changed since an output was measured."""

@@ -223,7 +223,8 @@ class _ModelClock:
 
     def frame_seconds(self) -> float:
         """Return the mean time. A frame-wise model starts up during its first frame, which therefore does not count."""
-        return fmean(self.earlier + self.seconds[self.is_frame_wise :] or self.seconds)
+        warm = self.seconds[1:] if self.is_frame_wise else self.seconds
+        return fmean(self.earlier + warm or self.seconds)
 
 
 def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[int, float]) -> Iterator[Tensor]:

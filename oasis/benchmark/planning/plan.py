@@ -227,4 +227,4 @@ def _reading_job(
 
 
 def _reading_seconds(item: Item, frames: int) -> float:
-    return JOB_SECONDS + (1 + item.has_gt) * frames * item.frame_area * FILE_SECONDS
+    return JOB_SECONDS + (2 if item.has_gt else 1) * frames * item.frame_area * FILE_SECONDS

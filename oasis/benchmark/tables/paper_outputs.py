@@ -114,7 +114,8 @@ class Paper:
 
         def draw() -> dict[str, str]:
             chosen = complete_region(list(comparisons.values()), region)
-            _write(path, comparisons[chosen.clip].as_pdf(chosen))
+            path.parent.mkdir(parents=True, exist_ok=True)
+            files.write_bytes(path, comparisons[chosen.clip].as_pdf(chosen))
             return {"place": str(chosen)}
 
         is_missing = not path.exists()
@@ -132,9 +133,3 @@ def _distinct_titles(result: BenchResult) -> dict[str, str]:
     titles = {name: result.rows.cards[name].title for name in result.order if name in result.rows.cards}
     counts = Counter(titles.values())
     return {name: title if counts[title] == 1 else name for name, title in titles.items()}
-
-
-def _write(path: Path, content: bytes) -> Path:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    files.write_bytes(path, content)
-    return path
