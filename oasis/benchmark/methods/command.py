@@ -242,9 +242,7 @@ class CommandMethod(Method):
         is_measured = not reports.obstacle and not self._files.edited
         is_complete = len(outputs) == len(batch) and not (status and warm_up)
         times = self._profiler.times_in(reports, batch, warmed_up=warm_up) if is_measured and is_complete else {}
-        pixels = sum(math.prod(named[name].size) for name in outputs)
-        if warm_up:
-            pixels += math.prod(batch[0].size)
+        pixels = _pixels_of_call([named[name] for name in outputs], batch[0], warm_up=warm_up)
         for name, path in outputs.items():
             clip = named[name]
             self._tell_match(clip, path.relative_to(scratch))
@@ -385,6 +383,12 @@ class CommandMethod(Method):
         cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
         video.write_clip(target := clip.scratch_path(self.name, ".mkv"), cropped, fps)
         return target
+
+
+def _pixels_of_call(finished: Sequence[BenchClip], first: BenchClip, *, warm_up: bool) -> int:
+    """Return the pixels that a call has processed. A warm-up processes the first clip once more."""
+    processed = [first, *finished] if warm_up else finished
+    return sum(math.prod(clip.size) for clip in processed)
 
 
 def _readable_frames(path: Path) -> int:

@@ -70,7 +70,9 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
     regions. Clips are decoded once.
     Each kind gets at most `count` scenes of at least `length` frames. Blank held-out scenes raise UserError.
     """
-    kinds = 2 if calibrates else 1
+    calibration, held_out = Scenes(), Scenes()
+    in_turn = [calibration, held_out] if calibrates else [held_out]
+    kinds = len(in_turn)
     length = max(FRAMES, length or 0)
     every_clip = samples.by_name(lq)
     clips = dict(samples.evenly_spaced(list(every_clip.items()), kinds * count))
@@ -78,8 +80,7 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
     if sum(totals.values()) < FRAMES and len(clips) < samples.MIN_CLIPS_TO_SPLIT:
         _check_short({name: samples.first_frames(name, clip, FRAMES) for name, clip in clips.items()})
         return None
-    calibration, held_out = Scenes(), Scenes()
-    turns = itertools.cycle([calibration, held_out][-kinds:])
+    turns = itertools.cycle(in_turn)
     for name, clip in clips.items():
         owners = list(itertools.islice(turns, kinds if len(clips) == 1 else 1))
         size = min(length, totals[name] // len(owners))
@@ -93,10 +94,14 @@ def sample_scenes(lq: Clips, count: int, length: int | None, *, calibrates: bool
             if start in chosen:
                 owner.add(label, frames)
     _search_first_scenes({name: clip for name, clip in every_clip.items() if name not in clips}, length, held_out)
-    for name in [name for name, frames in calibration.frames.items() if _is_flat(frames)]:
-        del calibration.frames[name]  # it leaves most channels silent
+    _drop_flat(calibration)
     _check_textured(held_out.frames)
     return calibration, held_out
+
+
+def _drop_flat(calibration: Scenes) -> None:
+    for name in [name for name, frames in calibration.frames.items() if _is_flat(frames)]:
+        del calibration.frames[name]  # it leaves most channels silent
 
 
 def _search_first_scenes(clips: Mapping[str, Any], length: int, scenes: Scenes) -> None:

@@ -188,9 +188,7 @@ def _sizes(calls: Sequence[Call], path: Path, shapes: Sequence[torch.Size], chan
     for dim in range(-len(shapes[0]), 0):
         observed = [shape[dim] for shape in shapes]
         is_batch, is_fixed = dim == -len(shapes[0]), len(set(observed)) == 1
-        candidates = [rank + dim] if rank + dim > 0 else []
-        if is_batch:
-            candidates = [0]
+        candidates = _matching_dims(dim, rank, is_batch=is_batch)
         if not is_fixed:
             candidates += range(rank)
         rules = [_size_rule(candidate, [source[candidate] for source in sources], observed) for candidate in candidates]
@@ -201,6 +199,13 @@ def _sizes(calls: Sequence[Call], path: Path, shapes: Sequence[torch.Size], chan
         else:
             sizes.append(rule)
     return None if None in sizes else sizes
+
+
+def _matching_dims(dim: int, rank: int, *, is_batch: bool) -> list[int]:
+    """Return the dimension of an argument that matches a negative one of the output, if the argument has it."""
+    if is_batch:
+        return [0]
+    return [rank + dim] if rank + dim > 0 else []
 
 
 def _size_rule(dim: int, source: Sequence[int], observed: Sequence[int]) -> list[int] | None:
