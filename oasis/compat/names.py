@@ -507,7 +507,10 @@ NAMES = {
         "on_largest_crop": "redundancy.ranking.cropping:on_largest_crop",
     },
     "redundancy.reducing.reduction": {"MAX_TIME_RATIO": "runs.timing.comparison:MAX_TIME_RATIO"},
-    "explorer.storage": {name: f"attention.maps:{name}" for name in ("encode_head", "encode_thumbnail")},
+    "explorer.storage": {
+        **{name: f"attention.maps:{name}" for name in ("encode_head", "encode_thumbnail")},
+        "*": "attention.map_format",
+    },
     "heads.importance": {"HeadProbe": "ImportanceProbe"},
     "redundancy.inputs.original_model": {"Network": "OriginalModel"},
     "report.board.cells": {"Cell": "TableCell"},
@@ -522,7 +525,7 @@ NAMES = {
         "leading_measure": "sort_column_of",
         **{name: f"report.board.scored_dataset:{name}" for name in _MOVED_TO_SCORED_DATASET.split()},
     },
-    "report.board.scored_dataset": {"MAX_NOTES": "report.board.captions:MAX_CLIPS"},
+    "report.board.scored_dataset": {"MAX_NOTES": "report.board.captions:MAX_CLIPS", "GAPS": "report.board.cells:GAPS"},
     "report.board.statistics": {"group_by_measure": "group_by_metric"},
     "report.board.tables": {
         "Cell": "TableCell",
