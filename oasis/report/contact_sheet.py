@@ -9,7 +9,7 @@ from jaxtyping import UInt8
 from matplotlib.figure import Figure
 from numpy import ndarray
 
-from oasis.report.plotting import STYLE, WIDTH, new_figure
+from oasis.report.plotting import STYLE, WIDTH
 
 COLUMNS = 5
 CROP_FRACTION = 0.3  # side of the square crop, relative to the shorter side of the frame
@@ -24,7 +24,8 @@ def contact_sheet(
     rows = math.ceil(len(steps) / COLUMNS)
     t, w, _ = slice_xt.shape
     strip = min(3.0, max(0.5, WIDTH * t / w))
-    figure = new_figure(2.5 * rows + strip + 1.2, title=title)
+    figure = Figure(figsize=(WIDTH, 2.5 * rows + strip + 1.2), layout="constrained")
+    figure.suptitle(title)
     grid = figure.add_gridspec(rows + 1, COLUMNS, height_ratios=[2.5] * rows + [strip + 0.5])
     for number, (stage, frame) in enumerate(steps):
         axes = figure.add_subplot(grid[number // COLUMNS, number % COLUMNS])

@@ -50,16 +50,15 @@ def draw_comparison(frame: np.ndarray, box: CropBox, panels: Mapping[str, Panel]
     columns = -(-len(panels) // rows)
     has_slices = any(len(panel.xt_slice) > 1 for panel in panels.values())
     # Heights in units of a panel's width, which is chosen so that the frame is as high as the grid.
-    crop, aspect = box.height / box.width, frame.shape[1] / frame.shape[0]
-    xt, slice_gap = (0.3, _GAP) if has_slices else (0.0, 0.0)
-    fixed = rows * (_LINE + (_GAP + slice_gap)) - _LINE - _GAP
+    crop, xt = box.height / box.width, 0.3 * has_slices
+    aspect, fixed = frame.shape[1] / frame.shape[0], rows * (_LINE + _GAP * (1 + has_slices)) - _LINE - _GAP
     side = (WIDTH - columns * _GAP - aspect * fixed) / (columns + aspect * rows * (crop + xt))
     side = max(side, 0.6 * WIDTH / columns - _GAP)
     frame_width = WIDTH - columns * (side + _GAP)
     names = [plotting.wrap(name, side) for name in panels]
     title = plotting.wrap(title, frame_width)
     label_height = _GAP + _LINE * max(text.count("\n") + 1 for text in (*names, title))
-    row_height = side * (crop + xt) + slice_gap + label_height
+    row_height = side * (crop + xt) + _GAP * has_slices + label_height
     height = max(rows * row_height, frame_width / aspect + label_height)
     figure = Figure(figsize=(WIDTH, height))
 

@@ -118,9 +118,16 @@ def hash_of_counter() -> str:
 
 def with_count(record: OutputRecord, count: SizeCount) -> OutputRecord:
     """Return a record with the FLOPs, parameters and memory of a count, in place of any that it had."""
-    names = ("flops", "attention_flops", "fixed_flops", "table_flops", "parameters", "peak_bytes")
-    remarks = [*count.remarks, *(remark for remark in record.remarks if not remark.startswith(_ON_COSTS))]
-    return replace(record, remarks=remarks, **{name: getattr(count, name) for name in names})
+    return replace(
+        record,
+        flops=count.flops,
+        attention_flops=count.attention_flops,
+        fixed_flops=count.fixed_flops,
+        table_flops=count.table_flops,
+        parameters=count.parameters,
+        peak_bytes=count.peak_bytes,
+        remarks=[*count.remarks, *(remark for remark in record.remarks if not remark.startswith(_ON_COSTS))],
+    )
 
 
 def with_time(record: OutputRecord, time: ClipTime) -> OutputRecord:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import matplotlib
 import pandas as pd
+import seaborn as sns
 from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 
@@ -149,13 +150,19 @@ def draw_quality(table: pd.DataFrame) -> Figure:
     return charts.labelled_points(points, xlabel=xlabel, ylabel=ylabel, styles=styles, is_inverted=better == "lower")
 
 
+@matplotlib.rc_context(plotting.STYLE)
 def draw_fidelity(table: pd.DataFrame) -> Figure:
     """Plot the fidelity of routings to the dense output against their cost."""
-    rows = table.assign(x=table["attention_flops_ratio"].round(2), series=table["arm"].replace(_ARMS))
-    by_clip = rows.groupby(["series", "x", "clip"])["psnr_to_dense"].mean()
-    lines = by_clip.groupby(["series", "x"]).agg(value="mean", low="min", high="max").reset_index()
-    xlabel, ylabel = "Attention FLOPs, relative to dense", "PSNR to dense (dB)"
-    return charts.line_chart(lines, band=True, width=plotting.COLUMN_WIDTH, xlabel=xlabel, ylabel=ylabel)
+    by_clip = table.assign(ratio=table["attention_flops_ratio"].round(2), arm=table["arm"].replace(_ARMS))
+    by_clip = by_clip.groupby(["arm", "ratio", "clip"], as_index=False)["psnr_to_dense"].mean()
+    figure = plotting.new_figure(2.5, plotting.COLUMN_WIDTH)
+    axes = figure.subplots()
+    lines: dict[str, Any] = {"hue": "arm", "style": "arm", "markers": True, "dashes": False, "errorbar": ("pi", 100)}
+    colors = plotting.palette(by_clip["arm"].nunique())
+    sns.lineplot(by_clip, x="ratio", y="psnr_to_dense", palette=colors, ax=axes, **lines)
+    axes.set(xlabel="Attention FLOPs, relative to dense", ylabel="PSNR to the dense output (dB)")
+    axes.legend(title="")
+    return figure
 
 
 def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
