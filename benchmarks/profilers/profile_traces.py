@@ -51,7 +51,7 @@ def profile_traces(trace: Path | None, record: str | None, baseline: Path | None
         plot = ["--plot", f"{folder}/costs.png"]
         commands = {
             "costs from the trace": (ROOT, ["flops", *question, *plot]),
-            "idle memory from the trace": (ROOT, ["redundancy", *question, "--out", f"{folder}/memory"]),
+            "memory from the trace": (ROOT, ["memory", *question, "--out", f"{folder}/memory"]),
         }
         if record:
             recording = ["flops", "--gpu", "a100", *shlex.split(record), *plot]

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 DEFAULT_SIZE = "33x180x320"
 PAGE = "memory.html"
-"""The page of this analysis beside those of the lossy axes."""
+"""The page of this analysis beside those on pruning and quantisation."""
 _OUTPUTS = ("--out", "--save-trace")
 _OF_SCRIPTS = (*_OUTPUTS, "--device", "--exclude", "--include")
 _OF_MODULES = (*_OUTPUTS, "--model", "--gpu", "--size", "--autocast", "--dtype")

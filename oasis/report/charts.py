@@ -192,11 +192,11 @@ def pair_matrices(
     return heat_maps(matrices, label=label, norm=Normalize(vmin, 1), beside=2 if len(names) <= 8 else 1)
 
 
-def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str], room: float) -> None:
-    """Label the columns and rows of a heat map, fewer of them if `room` is below 1. Long labels are rotated."""
+def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str], space: float) -> None:
+    """Label the columns and rows of a heat map, fewer of them if `space` is below 1. Long labels are rotated."""
     is_long = max(map(len, columns)) > 4
     rotation: dict[str, Any] = {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if is_long else {}
-    steps = math.ceil(len(columns) / (24 * room)), math.ceil(len(rows) / max(20 * room, 10))
+    steps = math.ceil(len(columns) / (24 * space)), math.ceil(len(rows) / max(20 * space, 10))
     axes.set_xticks(range(0, len(columns), steps[0]), [shorten(name) for name in columns[:: steps[0]]], **rotation)
     axes.set_yticks(range(0, len(rows), steps[1]), [shorten(name) for name in rows[:: steps[1]]])
     axes.tick_params(length=0)

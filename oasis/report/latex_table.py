@@ -194,8 +194,8 @@ def _typeset(grid: Grid, layout: _Layout) -> dict[str, object]:
     for index, row in enumerate(grid.rows):
         labels = [_boxed(text, width, "t", "raggedright") for text, width in zip(row.labels, label_widths, strict=True)]
         below = grid.rows[index + 1 : index + _line_count(row.labels[0], label_widths[0])]
-        has_room = len(below) + 1 == _line_count(row.labels[0], label_widths[0])
-        if below and has_room and not any(other.labels[0] for other in below):
+        has_enough_rows = len(below) + 1 == _line_count(row.labels[0], label_widths[0])
+        if below and has_enough_rows and not any(other.labels[0] for other in below):
             labels[0] = rf"\smash{{{labels[0]}}}"  # a dataset's title runs on beside its next metrics
         rows.append((row.starts_group, Markup(" & ".join([*labels, *map(latex_cell, row.cells)]))))
     return {

@@ -25,7 +25,7 @@ def label_points(axes: Axes, points: Iterable[tuple[str, float, float]]) -> bool
     """Name some points (name, x, y) of finished axes, whose layout is then frozen.
 
     Returns:
-        Whether all names found room. If not, none is written.
+        Whether all names fit. If not, none is written.
     """
     fix_layout(axes.figure)  # type: ignore[arg-type]
     leader = {"arrowstyle": "-", "color": "0.6", "linewidth": 0.5, "shrinkA": 0, "shrinkB": 3}
@@ -46,7 +46,7 @@ def label_points(axes: Axes, points: Iterable[tuple[str, float, float]]) -> bool
 
 
 def _place(label: Annotation, panel: Bbox, taken: list[Bbox], lines: list[Path], points: np.ndarray) -> Bbox | None:
-    """Move a label to the nearest free position inside the panel, and return the room that it takes there."""
+    """Move a label to the nearest free position inside the panel, and return the box that it takes there."""
     for up, (right, side) in itertools.product(RISES, ((6, "left"), (-6, "right"))):
         label.set(position=(right, up), horizontalalignment=side)
         label.get_window_extent()  # moves the text there

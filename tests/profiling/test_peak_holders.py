@@ -252,6 +252,20 @@ def test_fused_attention_frees_the_scores_on_real_tensors_and_changes_only_the_r
     torch.testing.assert_close(scaled(None, x)[0], attending(None, x))
 
 
+def test_the_stage_of_the_peak_gets_a_remedy_even_if_another_sets_the_peak_after_the_findings():
+    def function(self, x):
+        x = self.encoder(x)
+        unread = x.repeat(1, 8, 1, 1)  # noqa: F841
+        return self.decoder(x)
+
+    def widening(channels):
+        return nn.Sequential(nn.Conv2d(4, channels, 1), nn.Conv2d(channels, 4, 1))
+
+    found = estimate(function, encoder=widening(128), decoder=widening(120)).remedies
+    encoder, decoder = (remedy.advice for remedy in found if remedy.kind == remedies.ACTIVATIONS)
+    assert "encoder" in encoder and "decoder" in decoder
+
+
 def parking(_, x):
     skip = x.repeat(1, 16, 1, 1).cpu()
     for step in range(120):

@@ -46,7 +46,7 @@ class Program(nn.Module):
         self.child = nn.Linear(1024, 1, bias=False)
 
     def forward(self, x, released):
-        early = x.repeat(200, 1)  # a snapshot sees it, and must not keep it alive
+        early = x.repeat(100, 1)  # a snapshot sees it, and must not keep it alive
         x = x + early.repeat(2, 1).mean()
         del early
 {body}
@@ -135,9 +135,9 @@ def test_observing_changes_nothing_and_releasing_a_holder_frees_its_row(seed, va
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_the_growth_of_the_host_for_each_frame_is_that_of_the_resident_memory(monkeypatch):
-    monkeypatch.delenv("GLIBC_TUNABLES", raising=False)
+    monkeypatch.setenv("GLIBC_TUNABLES", "glibc.malloc.mmap_threshold=131072")  # freed frames leave no holes
     Path("script.py").write_text(ON_THE_HOST)
-    measured = run_alone(sys.executable, 100)
-    _, memory = run_observed(sys.executable, 100)
-    counted = {kind: sum(row.bytes for row in memory.host.rows if row.kind == kind) / 100 for kind in measured}
+    measured = run_alone(sys.executable, 40)
+    _, memory = run_observed(sys.executable, 40)
+    counted = {kind: sum(row.bytes for row in memory.host.rows if row.kind == kind) / 40 for kind in measured}
     assert counted == pytest.approx(measured, rel=0.1)

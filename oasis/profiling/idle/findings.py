@@ -14,7 +14,7 @@ from oasis.profiling.gpu.rates import TRANSFER_BYTES
 from oasis.profiling.idle import advice
 from oasis.profiling.idle import spans as kinds
 from oasis.profiling.idle.peak import NO_PEAK, Peak, PeakReader, PeakRow
-from oasis.profiling.idle.remedies import Remedy, find_host_remedies, find_remedies
+from oasis.profiling.idle.remedies import ACTIVATIONS, Remedy, find_host_remedies, find_remedies
 from oasis.profiling.idle.spans import Span, Usages
 from oasis.profiling.idle.stages import Stages
 from oasis.profiling.trace import records
@@ -190,11 +190,19 @@ def find_idle_memory(trace: Trace, scopes: Sequence[Scope], other_bytes: int = 0
 def _remedies(
     usages: Usages, reader: PeakReader, spans: Sequence[Span], in_use: np.ndarray, other_bytes: int
 ) -> list[Remedy]:
-    """Return the remedies for the peak that remains without idle memory."""
-    at = int((in_use - _bytes_by_step(spans, len(in_use))).argmax())
-    idle = {span.storage for span in spans if at in span.steps}
-    found = find_remedies(usages, reader.device_peak(in_use, at, other_bytes), idle)
-    return [remedy for remedy in found if remedy.bytes >= REMEDY_SHARE * _peak(in_use)]
+    """Return the remedies for the peak that remains without idle memory, and for the stage of today's peak."""
+
+    def remedies_at(at: int) -> list[Remedy]:
+        idle = {span.storage for span in spans if at in span.steps}
+        found = find_remedies(usages, reader.device_peak(in_use, at, other_bytes), idle)
+        return [remedy for remedy in found if remedy.bytes >= REMEDY_SHARE * _peak(in_use)]
+
+    today, remaining = int(in_use.argmax()), int((in_use - _bytes_by_step(spans, len(in_use))).argmax())
+    remedies = remedies_at(remaining)
+    steps, stages = usages.scope.run.steps, usages.stages
+    if stages.part_of(steps[today]) != stages.part_of(steps[remaining]):
+        remedies += [remedy for remedy in remedies_at(today) if remedy.kind == ACTIVATIONS]
+    return sorted(remedies, key=lambda remedy: (not remedy.is_exact, -remedy.bytes))
 
 
 def _in_use(scope: Scope, gpu: Gpu | None) -> np.ndarray:

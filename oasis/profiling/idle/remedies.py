@@ -41,12 +41,11 @@ class Remedy(NamedTuple):
 
 
 def find_remedies(usages: Usages, peak: Peak, idle: Collection[Storage]) -> list[Remedy]:
-    """Return the remedies for a peak at which some storages are `idle`, the exact ones first."""
+    """Return the remedies for a peak at which some storages are `idle`."""
     if peak.step is None:
         return []
     rules = _Rules(usages, peak, peak.step, idle)
-    found = [*rules.scores(), *rules.piles(), *rules.waiting(), *rules.activations()]
-    return sorted(found, key=lambda remedy: (not remedy.is_exact, -remedy.bytes))
+    return [*rules.scores(), *rules.piles(), *rules.waiting(), *rules.activations()]
 
 
 def find_host_remedies(peak: Peak) -> list[Remedy]:

@@ -90,16 +90,16 @@ def dataset_label(table: BoardTable) -> str:
 
 
 def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
-    """Return a caption of at most `MAX_CAPTION_WORDS`: the subject, the marks, and the details that still fit.
+    """Return a caption of at most `MAX_CAPTION_WORDS`: the title, the marks, and the details that still fit.
 
     Args:
         table: The table that gets the caption.
         sources: The tables of the datasets that it shows. `notes_by_tables` has all their details.
     """
-    subject = table.title
+    opening = table.title
     if table in sources:
-        subject = f"Quantitative comparison on {textwrap.shorten(dataset_label(table), 60, placeholder=' ...')}"
-    sentences = [subject, *legend([table])]
+        opening = f"Quantitative comparison on {textwrap.shorten(dataset_label(table), 60, placeholder=' ...')}"
+    sentences = [opening, *legend([table])]
     if table.is_partial:
         sentences.append(f"{FRAGMENT}\N{NO-BREAK SPACE}Only part of the dataset")
     if any(line.is_reported for line in table.lines):
