@@ -15,6 +15,7 @@ import oasis
 from oasis.cli import main
 from oasis.profiling.flops import record_call
 from oasis.profiling.idle import remedies
+from oasis.profiling.idle.page import draw_memory
 from oasis.profiling.latency import _peak_allocation
 from oasis.profiling.recording import variables
 from oasis.profiling.recording.recorder import Recorder
@@ -264,6 +265,19 @@ def test_the_stage_of_the_peak_gets_a_remedy_even_if_another_sets_the_peak_after
     found = estimate(function, encoder=widening(128), decoder=widening(120)).remedies
     encoder, decoder = (remedy.advice for remedy in found if remedy.kind == remedies.ACTIVATIONS)
     assert "encoder" in encoder and "decoder" in decoder
+
+
+def test_the_figure_marks_every_high_spike_of_a_short_stage():
+    def function(self, x):
+        for _ in range(3):
+            x = self.decoder(self.body(x))
+        return x
+
+    body = nn.Sequential(*(nn.Conv2d(4, 4, 1) for _ in range(40)))
+    decoder = nn.Sequential(nn.Conv2d(4, 128, 1), nn.Conv2d(128, 4, 1))
+    (axes,) = draw_memory(estimate(function, body=body, decoder=decoder).idle_memory).axes
+    (spikes,) = (line for line in axes.lines if "decoder" in line.get_label())
+    assert len(spikes.get_xdata()) == 3
 
 
 def parking(_, x):

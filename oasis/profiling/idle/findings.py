@@ -169,7 +169,7 @@ def find_idle_memory(trace: Trace, scopes: Sequence[Scope], other_bytes: int = 0
         host, host_data = reader.host_peak(), reader.host_peak(with_weights=False)
     is_beside_the_peak = on_gpu or host.bytes > (1 + SMALLEST_SHARE) * peak.bytes
     if is_beside_the_peak and host_data.bytes >= REMEDY_SHARE * max(host.bytes, peak.bytes):
-        remedies = [*find_host_remedies(host_data), *remedies]
+        remedies = [*find_host_remedies(host_data, is_on_gpu=bool(on_gpu)), *remedies]
     return IdleMemory(
         peak_bytes=_peak(in_use),
         needed_bytes=min([_peak(needed), *(finding.peak_after for finding in findings)]),

@@ -1,5 +1,6 @@
 """Write the page on a model's exact redundancy, with its figure, memory.csv and peak.csv."""
 
+from collections import defaultdict
 from pathlib import Path
 
 import matplotlib
@@ -18,7 +19,6 @@ from oasis.profiling.idle.text import REMEDY_HEADINGS, ExactRedundancy, format_b
 from oasis.profiling.trace.records import Line
 from oasis.report import plotting
 from oasis.report.html import render_template
-from oasis.report.point_labels import label_points
 
 TABLE, PEAK_TABLE, FIGURE = "memory.csv", "peak.csv", "memory.png"
 COLUMNS = (
@@ -31,7 +31,7 @@ POINTS = 900
 """The most moments that the figure shows. Each is the highest of its neighbours."""
 KIND_COLORS = dict(zip(KINDS, (plotting.COLORS[index] for index in (3, 1, 4, 0, 2)), strict=True))
 _NARROWEST_LABEL = 0.07
-_MAX_SPIKES = 6
+_SPIKE_MARKERS = "vosD^P"
 _HIGH_SPIKE = 0.7
 """A stage that reaches this share of the peak is always named."""
 
@@ -99,8 +99,8 @@ def draw_memory(memory: IdleMemory) -> Figure:
     short_stages = _mark_stages(axes, memory, len(shown))
     axes.set(xlabel="operators, in the order of the run", ylabel=f"memory ({unit})")
     axes.set(xlim=(shown[0] - 0.5, shown[-1] + 0.5), ylim=(0, 1.12 * max(memory.peak_bytes, 1) / size))
+    _mark_spikes(axes, memory, size, short_stages)
     figure.legend(loc="outside lower center", ncols=4)
-    _name_spikes(axes, memory, size, short_stages)
     return figure
 
 
@@ -118,17 +118,16 @@ def _mark_stages(axes: Axes, memory: IdleMemory, width: int) -> list[tuple[str, 
     return short
 
 
-def _name_spikes(axes: Axes, memory: IdleMemory, unit: int, stages: list[tuple[str, range]]) -> None:
-    """Name each of some stages at its highest spike, if that is high. A peak outside all stages gets its line."""
-    spikes: dict[str, int] = {}
+def _mark_spikes(axes: Axes, memory: IdleMemory, unit: int, stages: list[tuple[str, range]]) -> None:
+    """Put a marker above each high spike of some stages, which the legend names. A peak outside them gets its line."""
+    spikes = defaultdict[str, list[int]](list)
+    if (step := memory.peak.step) and not any(step.index in steps for _, steps in memory.stages):
+        spikes[short_line(step.user_line)].append(step.index)
     for name, steps in stages:
         at = steps.start + int(memory.in_use[steps.start : steps.stop].argmax())
-        spikes[name] = max(spikes.get(name, at), at, key=memory.in_use.__getitem__)
-    if (step := memory.peak.step) and not any(step.index in steps for _, steps in memory.stages):
-        spikes[short_line(step.user_line)] = step.index
-    high = [
-        (name, at, memory.in_use[at] / unit)
-        for name, at in spikes.items()
-        if memory.in_use[at] >= _HIGH_SPIKE * memory.peak_bytes
-    ]
-    label_points(axes, sorted(high, key=lambda spike: -spike[2])[:_MAX_SPIKES])
+        if memory.in_use[at] >= _HIGH_SPIKE * memory.peak_bytes:
+            spikes[name].append(at)
+    highest_first = sorted(spikes, key=lambda name: -memory.in_use[spikes[name]].max())
+    for name, marker in zip(highest_first, _SPIKE_MARKERS, strict=False):
+        heights = (memory.in_use[spikes[name]] + 0.03 * memory.peak_bytes) / unit
+        axes.plot(spikes[name], heights, marker, color="0.15", markersize=4, clip_on=False, label=f"spike of {name}")

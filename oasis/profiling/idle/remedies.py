@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from oasis.profiling.gpu.estimate import WORKSPACE
-from oasis.profiling.idle.peak import WEIGHTS, Peak, PeakRow, short_line
+from oasis.profiling.idle.peak import ARRAYS, IMAGES, TENSORS, WEIGHTS, Peak, PeakRow, short_line
 from oasis.profiling.idle.spans import Usages
 from oasis.profiling.trace.records import ATTENTION, GPU, Line
 from oasis.profiling.trace.steps import Run, Step, Storage
@@ -48,10 +48,11 @@ def find_remedies(usages: Usages, peak: Peak, idle: Collection[Storage]) -> list
     return [*rules.scores(), *rules.piles(), *rules.waiting(), *rules.activations()]
 
 
-def find_host_remedies(peak: Peak) -> list[Remedy]:
-    """Return what piles up in the host's RAM."""
+def find_host_remedies(peak: Peak, *, is_on_gpu: bool) -> list[Remedy]:
+    """Return what piles up in the host's RAM. The tensors of a model that runs on the CPU have their own remedies."""
+    kinds = (TENSORS, ARRAYS, IMAGES) if is_on_gpu else (ARRAYS, IMAGES)
     remedies = []
-    for row in (row for row in peak.rows if row.kind != WEIGHTS):
+    for row in (row for row in peak.rows if row.kind in kinds):
         piled = [storage for pile in _piles_among(row.storages) for storage in pile]
         if _size(piled) >= SMALLEST_SHARE * peak.bytes and piled:
             advice = (
