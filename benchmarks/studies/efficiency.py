@@ -65,7 +65,7 @@ def record_scripts(clones: Clones) -> None:
             trace = clones.trace(size=size, gpu=GPU, **options)
             save_trace(trace.with_metadata(title=method), path_of_trace(TRACES, method, name), is_compact=True)
     for method, added in FITTING_OPTIONS.items():
-        trace = clones.trace(SCRIPTS[method]["recipe"], SIZES[MEMORY_SIZE], GPU, added=added)
+        trace = clones.trace(size=SIZES[MEMORY_SIZE], gpu=GPU, added=added, **SCRIPTS[method])
         path = path_of_trace(TRACES / FITTING, method, MEMORY_SIZE)
         save_trace(trace.with_metadata(title=method), path, is_compact=True)
 

@@ -24,13 +24,13 @@ SMALL_GPU = "rtx4090"
 """The GPU with 24 GB for which the report names a setting."""
 FITTING = "24gb"
 """The subfolder with the traces of methods that need `FITTING_OPTIONS` for that GPU."""
-FITTING_OPTIONS = {"DOVE": "--is_vae_st --is_cpu_offload"}
+FITTING_OPTIONS = {"DOVE": "--tile_size_hw 240 240 --overlap_hw 64 32"}
 SHOWN_HOLDERS = 3
 CARDS_BY_SIZE = ("rtx3060", "rtx4080", "rtx4090", "rtx5090", "l40s", "a100", "h200")
 STAGES = {
     "encoder": r"\bencoder|LQ_proj",
     "decoder": "[dD]ecoder|^vae$",
-    "denoiser": r"\b(dit|transformer|unet|model)\b",
+    "denoiser": r"\b(dit|transformer|unet|generator|model)\b",
 }
 """The stage of a part, by its name."""
 REPEATS = {"Upscale-A-Video": 30, "STAR": 7}

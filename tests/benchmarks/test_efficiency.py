@@ -11,7 +11,7 @@ from safetensors.torch import load_file
 from oasis.profiling.table import CardRow, CostRow, CostTable
 from oasis.profiling.trace.file import load_trace
 from oasis.report.efficiency import KINDS, OTHER, STAGES, split_seconds
-from oasis.scripts.efficiency import figures_of, path_of_trace, row_of
+from oasis.scripts.efficiency import REPEATS, figures_of, path_of_trace, row_of
 
 
 def test_one_step_of_a_sampler_counts_for_all():
@@ -31,6 +31,13 @@ def test_the_stored_trace_of_dove_has_its_reported_parameters_and_is_split_compl
     assert row["parameters"] == pytest.approx(5787.19e6, rel=1e-3)
     for names in (STAGES, KINDS):
         assert sum(row[f"estimated_{name}"] for name in names) == pytest.approx(row["estimated_seconds"], rel=0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", REPEATS)
+def test_the_denoiser_is_found_in_the_stored_trace_of_a_sampler(method):
+    row = row_of(load_trace(path_of_trace(efficiency.TRACES, method, "720p")))
+    assert row["estimated_denoiser"] > 0.8 * row["estimated_seconds"]
 
 
 @pytest.mark.parametrize(("save", "load"), [("save_safetensors", load_file), ("save_pickle", torch.load)])

@@ -137,6 +137,15 @@ def test_the_utilities_of_torch_work_on_the_simulated_gpu(python):
 
 
 @pytest.mark.usefixtures("warm_processes")
+def test_an_input_that_follows_offloaded_weights_to_the_meta_device_fails_as_on_a_gpu():
+    with pytest.raises(UserError, match="meta tensor"):
+        estimate("""
+            from accelerate import cpu_offload
+            cpu_offload(net, torch.device("cuda"))
+            net(torch.rand(1, 3, 64, 64).to(net.first.weight.device))""")
+
+
+@pytest.mark.usefixtures("warm_processes")
 def test_a_schedule_keeps_its_values_and_other_reads_are_stated():
     cost = estimate("""
         for step in torch.tensor([2, 1, 0], device="cuda"):

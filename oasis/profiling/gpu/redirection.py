@@ -84,6 +84,8 @@ class ToSimulatedGpu(Redirection):
     def _move(self, target: str, tensor: Tensor, /, *args: Any, **kwargs: Any) -> Tensor:
         if target == PLACEHOLDER and self._device.holds(tensor):  # to torch, it is on that device already
             kwargs["copy"] = True
+        if target == GPU and tensor.numel() and self._device.device_of(tensor) == PLACEHOLDER:
+            raise NotImplementedError("Cannot copy out of meta tensor; no data!")  # as torch does on a real GPU
         with self._device.targeting(target):
             return Tensor.to(tensor, META, *args, **kwargs)  # a subclass has already run its own method
 
