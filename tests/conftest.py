@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import durations
 import pytest
 from hypothesis import HealthCheck, settings
 from warm_python import YOUNG_OBJECTS, started_server
@@ -40,36 +41,10 @@ settings.register_profile("steady", settings.get_profile("search"), max_examples
 settings.load_profile("steady")
 
 
-LONGEST = (
-    "tests/test_on_standin.py",
-    "tests/train/test_parallel.py",
-    "tests/benchmark/",
-    "tests/documents/",
-    "tests/redundancy/",
-    "tests/test_resuming.py",
-    "tests/test_light.py",
-    "tests/test_published_networks.py",
-    "tests/test_reproduce.py",
-    "tests/extras/compare/test_compare_page.py",
-    "tests/extras/recall/test_recall_readers.py",
-    "tests/heads/test_planted_heads.py",
-    "tests/attention/kernels/test_flex.py",
-    "tests/attention/kernels/test_triton.py",
-    "tests/scripts/",
-    "tests/report/board/test_browser.py",
-    "tests/score/fetch/test_real_weights.py",
-    "tests/score/metrics/dover/",
-    "tests/score/metrics/test_quality_networks.py",
-    "tests/score/metrics/test_warping.py",
-    "tests/score/test_ray.py",
-    "tests/studies/test_ablation.py",
-    "tests/studies/test_study.py",
-    "tests/train/test_small_wan.py",
-    "tests/train/test_training_run.py",
-    "tests/upscale/test_custom_model.py",
-    "tests/video/test_ffmpeg_parity.py",
-)
-"""Files that start first. The others follow by falling number of tests, so that both workers end on short ones."""
+def pytest_configure(config: pytest.Config) -> None:
+    path = os.environ.pop("OASIS_TEST_DURATIONS", None)  # the workers of `-n 2` must not inherit it
+    if path:
+        config.pluginmanager.register(durations.Recorder(Path(path)))
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -80,10 +55,19 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     """
     from xdist.scheduler import LoadFileScheduling
 
+    stored = durations.load()
+
     class Scheduling(LoadFileScheduling):
+        @functools.cached_property
+        def seconds_of_files(self) -> collections.Counter:
+            seconds = collections.Counter()
+            for function in set(map(durations.function_of, self.collection)):
+                seconds[self._split_scope(function)] += stored.get(function, 0)
+            return seconds
+
         def _assign_work_unit(self, node: Any) -> None:
-            # Files of many tests come first otherwise, and at the end one process waits for the other.
-            for scope in sorted(self.workqueue, key=lambda scope: not scope.startswith(LONGEST)):
+            # The longest files start first, or at the end one process waits for the other.
+            for scope in sorted(self.workqueue, key=self.seconds_of_files.__getitem__, reverse=True):
                 self.workqueue.move_to_end(scope)
             super()._assign_work_unit(node)
 
