@@ -207,4 +207,5 @@ WRITERS = {
 if __name__ == "__main__":
     sys.path.insert(0, ".")
     Path(sys.argv[2]).mkdir(parents=True)
+    import_module("torch._dynamo")  # diffusers would import it on the meta device, where that fails
     WRITERS[sys.argv[1]](Path(sys.argv[2]))
