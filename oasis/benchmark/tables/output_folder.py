@@ -170,8 +170,13 @@ class ResultsFolder:
             self._set_aside([*other_clips, *frames], f"scores of different clips or frames of {dataset}")
         for path in (self.scores_path(method, dataset, either) for either in (tables.Score, tables.Estimate)):
             identity, *is_recorded = self._files[path].stated.made_by.split(" ") if path in self._files else [""]
-            if is_recorded and not now.made_by.startswith(identity):
+            if not is_recorded or now.made_by.startswith(identity):
+                continue
+            if _values(self._files[path].scores):
                 self._set_aside([path], f"scores of {method} on {dataset} from other outputs")
+            else:  # it only says why a method has no score yet
+                del self._files[path]
+                path.unlink()
 
     def _write(self, path: Path, file: _ScoreFile) -> bool:
         before = path.read_bytes() if path.exists() else None
