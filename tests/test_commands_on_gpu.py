@@ -91,6 +91,8 @@ def test_oasis_has_the_protocol_of_the_cpu_in_bfloat16(name: str) -> None:
 def test_redundancy_ranks_and_hands_over_verified_files(monkeypatch: pytest.MonkeyPatch) -> None:
     give_children_the_device(monkeypatch)
     monkeypatch.setattr("oasis.redundancy.reducing.verification.GENERATED_SIZE", (20, 28))
+    monkeypatch.setattr("oasis.redundancy.reducing.verification.FRAMES", 2)
+    monkeypatch.setattr("oasis.runs.timing.comparison.LOOKS", (2,))
     video.write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
     inputs = "--gt clips --calibration calibration.mkv --clips 1 --frames 2 --crop 16x16 --size 16x16"
     options = f"{inputs} --seeds 1 --workers 1 --budget 1 --device cuda --out out"

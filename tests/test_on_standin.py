@@ -26,7 +26,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("gcc") is None, 
 ROOT = Path(__file__).parents[1]
 PROGRAM = """
 import standin  # the device; nothing of torch before it
-import json, runpy, sys, traceback
+import gc, json, runpy, sys, traceback
+gc.set_threshold(20_000)  # see warm_python.py
 from pathlib import Path
 from oasis.cli import main
 from oasis.data import builtin
@@ -66,16 +67,39 @@ def pipeline(model, clip):
     return 0
 
 failed = {}
-for name, *arguments in json.loads(Path(sys.argv[1]).read_text()):
+for command, (name, *arguments) in json.loads(Path(sys.argv[1]).read_text()).items():
     kinds = {"profiler": profiler, "stopped": stopped, "pipeline": pipeline}
     try:
         ended = kinds[name](*arguments) if name in kinds else main([name, *arguments])
     except BaseException:
         ended = traceback.format_exc()
     if ended:
-        failed[" ".join([name, *arguments])] = ended
+        failed[command] = str(ended)
 print(json.dumps(failed))
 """
+HEADS = "--model @model --data @clip.mkv --patterns frame,window-2x2 --device cuda"
+ROUTED = "--model @model --routing @routing.json --tile 5x16x24 --device cuda"
+TINY = "--model tiny-routed --tile 5x16x24 --device cuda --dtype bfloat16"
+TRAINING = "@trained --start @little-tiny --shards @shards --stages @plan.json --device cuda"
+QUICK_COMMANDS = {
+    "profile with summary keys": f"profile {HEADS} --summaries --out @profile",
+    "profile with varlen": f"profile {HEADS} --out @profile-varlen --backend varlen",
+    "ablate heads": f"harm @harm {HEADS} --frames 5 --crop 16x24 --pairs 2 --clips 1 --workers 1",
+    "dense": "upscale @clip.mkv @dense.mkv --model @model --device cuda",
+    "float32": f"upscale @clip.mkv @float32.mkv {ROUTED} --dtype float32",
+    "masked": f"upscale @clip.mkv @masked.mkv {ROUTED} --backend masked",
+    "ordered": f"upscale @clip.mkv @ordered.mkv {TINY} --backend ordered",
+    "varlen": f"upscale @clip.mkv @varlen.mkv {TINY} --backend varlen",
+    "graph": f"upscale @clip.mkv @graph.mkv {ROUTED} --graph",
+    "fp8": f"upscale @clip.mkv @fp8.mkv {TINY} --fp8",
+    "summary keys": "upscale @clip.mkv @keys.mkv --model @model --routing @summaries.json --device cuda",
+    "decoder tiles": "upscale @clip.mkv @wan.mkv --model @wan --device cuda --decoder-tile 9x9",
+    "pipeline": "pipeline @model @clip.mkv",
+    "profiler": "profiler profile_decoder --device cuda --rounds 1 --latents 2x3x4 --width 2 --tile 3x3 --overlap 1",
+    "plan a training": f"train {TRAINING} --dry-run",
+    "resume a training": f"stopped {TRAINING}",
+}
+"""They share one process, because starting the device takes longer than most of them."""
 
 
 @pytest.fixture(scope="module")
@@ -103,12 +127,15 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("workspace")
     video.write_clip(folder / "clip.mkv", moving(5, 16, 24), 25)
     checkpoint(folder / "model")
+    config = checkpoint(folder / "little-tiny") / "config.json"  # a preset trains only the model of its name
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"name": "oasis-tiny"}))
     checkpoint(folder / "wan", layers=1, vae=WAN)
     patterns = {"G": GLOBAL, "F": FRAME, "W": window(2, 2)}
     weights = json.loads((folder / "model" / "config.json").read_text())["weights_sha256"]
-    RoutingTable(model="little", weights_sha256=weights, patterns=patterns, layers=("FW", "GW")).save(
-        folder / "routing.json"
-    )
+    table = RoutingTable(model="little", weights_sha256=weights, patterns=patterns, layers=("FW", "GW"))
+    table.save(folder / "routing.json")
+    with_summaries = {"G": GLOBAL, "F": parse_pattern("frame+summary4"), "W": parse_pattern("window-4x5+summary7")}
+    replace(table, patterns=with_summaries).save(folder / "summaries.json")
     size = CropSize(batch=2, frames=5, height=32, width=32)
     losses = {"latent": 1.0, "pixel": 1.0, "perceptual": 0.1}
     stages.write_stages(
@@ -120,19 +147,32 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def check(device: Callable[..., str], workspace: Path, commands: Sequence[str]) -> None:
-    """Run commands whose `@` is the folder's path, on CUDA; every one must end well."""
+def failures_of(device: Callable[..., str], workspace: Path, commands: Sequence[str]) -> dict[str, str]:
+    """Run commands whose `@` is the folder's path, on CUDA and in one process; return how the failed ones ended."""
+    words = {command: command.replace("@", f"{workspace}/").split() for command in commands}
     (workspace / "program.py").write_text(PROGRAM)
-    (workspace / "commands.json").write_text(
-        json.dumps([command.replace("@", f"{workspace}/").split() for command in commands])
-    )
-    failed = json.loads(device(workspace / "program.py", workspace / "commands.json"))
+    (workspace / "commands.json").write_text(json.dumps(words))
+    return json.loads(device(workspace / "program.py", workspace / "commands.json"))
+
+
+def check(device: Callable[..., str], workspace: Path, commands: Sequence[str]) -> None:
+    failed = failures_of(device, workspace, commands)
     assert not failed, "\n\n".join(f"{command}: {output}" for command, output in failed.items())
+
+
+@pytest.fixture(scope="module")
+def quick_failures(device: Callable[..., str], workspace: Path) -> dict[str, str]:
+    return failures_of(device, workspace, list(QUICK_COMMANDS.values()))
+
+
+@pytest.mark.parametrize("name", QUICK_COMMANDS)
+def test_a_command_runs(name: str, quick_failures: dict[str, str]) -> None:
+    assert QUICK_COMMANDS[name] not in quick_failures, quick_failures[QUICK_COMMANDS[name]]
 
 
 @pytest.mark.parametrize("cases", ["not exhaustive", pytest.param("exhaustive", marks=pytest.mark.exhaustive)])
 def test_tests_that_need_a_gpu_pass(device: Callable[..., str], cases: str) -> None:
-    """All but those of the profilers, which the next two tests run on smaller inputs."""
+    """All but those of the profilers, which other tests here run on smaller inputs."""
     files = [path.relative_to(ROOT) for path in sorted((ROOT / "tests").rglob("test_*.py")) if path != Path(__file__)]
     gpu_files = [
         path
@@ -145,7 +185,7 @@ def test_tests_that_need_a_gpu_pass(device: Callable[..., str], cases: str) -> N
     assert " passed" in output and "failed" not in output
 
 
-@pytest.mark.exhaustive  # tests/benchmarks runs the profilers on the CPU
+@pytest.mark.exhaustive  # QUICK_COMMANDS has one of them
 def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
     common = "--device cuda --rounds 1"
     check(
@@ -169,29 +209,8 @@ def test_peers_are_profiled(device: Callable[..., str], workspace: Path) -> None
     check(device, workspace, ["profiler profile_peers --device cuda --rounds 1 --small --size 1x8x8"])
 
 
-def test_training_stops_and_resumes(device: Callable[..., str], workspace: Path) -> None:
-    arguments = "@trained --start tiny --shards @shards --stages @plan.json --device cuda"
-    check(device, workspace, [f"train {arguments} --dry-run", f"stopped {arguments}"])
-
-
-def test_heads_are_measured_and_changed(device: Callable[..., str], workspace: Path) -> None:
-    common = "--model @model --data @clip.mkv --patterns frame,window-2x2 --device cuda"
-    check(
-        device,
-        workspace,
-        [
-            f"profile {common} --out @profile",
-            f"profile {common} --out @profile-varlen --backend varlen",
-            f"harm @harm {common} --frames 5 --crop 16x24 --pairs 2 --clips 1 --workers 1",
-        ],
-    )
-
-
-@pytest.mark.exhaustive  # the GPU tests of test_summary_keys.py run on this device, too
+@pytest.mark.exhaustive  # QUICK_COMMANDS chooses and runs them
 def test_summary_keys_are_chosen_run_and_timed(device: Callable[..., str], workspace: Path) -> None:
-    table = RoutingTable.load(workspace / "routing.json")
-    patterns = {"G": GLOBAL, "F": parse_pattern("frame+summary4"), "W": parse_pattern("window-4x5+summary7")}
-    replace(table, patterns=patterns).save(workspace / "summaries.json")
     check(
         device,
         workspace,
@@ -206,26 +225,6 @@ def test_summary_keys_are_chosen_run_and_timed(device: Callable[..., str], works
     assert RoutingTable.load(workspace / "profile-summaries/routing-summaries.json").probe["statistic"] == "importance"
     eager, replayed = (video.read_clip(workspace / f"summaries{name}.mkv").frames for name in ("", "-graph"))
     assert (eager.int() - replayed.int()).abs().max() <= 1
-
-
-def test_clips_are_upscaled_in_every_way(device: Callable[..., str], workspace: Path) -> None:
-    routed = "--routing @routing.json --tile 5x16x24 --device cuda"
-    tiny = "--model tiny-routed --tile 5x16x24 --device cuda --dtype bfloat16"
-    check(
-        device,
-        workspace,
-        [
-            "upscale @clip.mkv @dense.mkv --model @model --device cuda",
-            f"upscale @clip.mkv @float32.mkv --model @model {routed} --dtype float32",
-            f"upscale @clip.mkv @masked.mkv --model @model {routed} --backend masked",
-            f"upscale @clip.mkv @ordered.mkv {tiny} --backend ordered",
-            f"upscale @clip.mkv @varlen.mkv {tiny} --backend varlen",
-            f"upscale @clip.mkv @graph.mkv --model @model {routed} --graph",
-            f"upscale @clip.mkv @fp8.mkv {tiny} --fp8",
-            "upscale @clip.mkv @wan.mkv --model @wan --device cuda --decoder-tile 9x9",
-            "pipeline @model @clip.mkv",
-        ],
-    )
 
 
 @pytest.mark.exhaustive  # test_commands_on_gpu.py compares the tiles of both devices, too

@@ -12,6 +12,7 @@ from PIL import Image
 from skimage import data
 
 from oasis import bench
+from oasis.benchmark.runner import Bench
 from oasis.cli import main
 from oasis.report.paper_table import as_latex
 
@@ -51,11 +52,17 @@ def folder(tmp_path_factory):
     return folder
 
 
+def publish_at_the_end(benchmark, plan, publish=Bench._publish, **options):
+    """Do not write the tables again after each of 36 rows. Outputs are listed for the figures only after the last."""
+    return publish(benchmark, plan, **options) if benchmark.paper.outputs else None
+
+
 def run(folder, names):
     methods = {name: partial(blended, share=NAMES.index(name) / len(NAMES)) for name in names}
     options = {"metrics": "psnr@rgb,ssim@y,sharpness", "timing": False, "workers": 1, "device": "cpu", "version": "1"}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
+        patch.setattr(Bench, "_publish", publish_at_the_end)
         return bench(methods, data=folder / "data", out=folder / "run", **options)
 
 

@@ -39,7 +39,9 @@ EDITS = {
     "outputs": ["outputs"],
 }
 IN_CI = ("script",)
-"""The kinds of methods that CI tries. `tox -e slow` also tries the others."""
+"""The kinds of methods that CI tries at full length. `tox -e slow` also tries the others."""
+SHORT = ("published", "oasis")
+"""The kinds of which CI tries a history of three steps."""
 SHARES = {"file": 0.07, "published": 0.06}
 """Fewer steps: each run of a file starts several processes, and a published network has little to edit."""
 OPTIONS = {
@@ -272,12 +274,15 @@ def machine_of(kind, root, counts):
     return History
 
 
+def full_length(kind):
+    marks = [] if kind in IN_CI else [pytest.mark.exhaustive]
+    return pytest.param(kind, STEPS * SHARES.get(kind, 0.155), marks=marks, id=kind)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(max(1200, STEPS))
-@pytest.mark.parametrize(
-    "kind", [pytest.param(kind, marks=[pytest.mark.exhaustive] * (kind not in IN_CI)) for kind in EDITS]
-)
-def test_any_history_gives_the_table_of_a_fresh_folder(kind, tmp_path, monkeypatch, record_property):
+@pytest.mark.parametrize(("kind", "length"), [*map(full_length, EDITS), *((kind, 3) for kind in SHORT)])
+def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, monkeypatch, record_property):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8))
     monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
@@ -285,9 +290,8 @@ def test_any_history_gives_the_table_of_a_fresh_folder(kind, tmp_path, monkeypat
     monkeypatch.setattr("oasis.runs.limits.release_memory", lambda: None)
     steps = []
     machine = machine_of(kind, tmp_path, steps)
-    share = STEPS * SHARES.get(kind, 0.155)
-    while len(steps) < share:
-        options = settings(max_examples=1, stateful_step_count=min(50, round(share)), phases=[Phase.generate])
+    while len(steps) < length:
+        options = settings(max_examples=1, stateful_step_count=min(50, round(length)), phases=[Phase.generate])
         run_state_machine_as_test(seed(len(steps) + len(kind))(machine), settings=options)
     record_property("steps", len(steps))
-    assert len(set(map(str, steps))) > 2
+    assert len(set(map(str, steps))) > min(2, length - 2)

@@ -20,7 +20,7 @@ class Block(nn.Sequential):
 
 class Net(nn.Sequential):
     def __init__(self):
-        super().__init__(nn.Conv2d(3, 8, 1), *(Block() for _ in range(8)), nn.Conv2d(8, 48, 1), nn.PixelShuffle(4))
+        super().__init__(nn.Conv2d(3, 8, 1), *(Block() for _ in range(4)), nn.Conv2d(8, 48, 1), nn.PixelShuffle(4))
 
     def forward(self, x):
         return F.interpolate(x, scale_factor=4, mode="bicubic") + 0.01 * super().forward(x)

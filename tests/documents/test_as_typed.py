@@ -21,7 +21,7 @@ from oasis.data import weights
 from oasis.model.configs import TRAINED
 
 PAGES = {page_name(path): read_page((ROOT / path).read_text(encoding="utf-8")) for path in page_paths()}
-LONG_PAGES = ("attention_heads_page", "benchmarks_page", "reports_studies_ablations_page")
+LONG_PAGES = ("benchmarks_page", "reports_studies_ablations_page")
 """Pages whose studies take minutes. Their scripts and commands have tests of their own."""
 
 

@@ -131,7 +131,7 @@ def test_the_script_measures_and_fits_a_published_network(shared, published, mon
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     monkeypatch.chdir(tmp_path)
     Path("lq").mkdir()
-    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 64:192]
+    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 96:160]
     video.write_clip("lq/clip.mkv", lq, 25)
     for flags in ([], ["--fit"]):
         monkeypatch.setattr(sys, "argv", [SCRIPT.name, "--lq", "lq", *flags])

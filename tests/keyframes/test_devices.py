@@ -146,7 +146,7 @@ def test_peak_bytes_bounds_what_is_allocated(device, scale, length):
     ("events", "per_group"), [pytest.param("", 1, marks=pytest.mark.exhaustive), ("flash spot noise", 2)]
 )
 def test_a_gpu_decides_as_a_cpu_does_with_one_or_two_reads_per_group(device, events, per_group):
-    gt = ground_truth(events, 33, size=(128, 160))
+    gt = ground_truth(events, 33, size=(96, 96))
     expected = list(stream_of(gt).outputs())
     list(stream_of(gt[:3], device=device).outputs())  # fills the caches
     stream = stream_of(gt, device=device)

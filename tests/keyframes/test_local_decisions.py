@@ -69,11 +69,10 @@ def test_an_occlusion_gets_a_network_that_sharpens_and_the_rest_is_transferred()
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_aliasing_gets_a_network_that_invents_texture(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     model = oasis.load_model("realesr-general-x4v3", device="cpu").model
-    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:]
+    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 64:192]
 
     def luma(frames, settings=None):
         outputs = fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames

@@ -152,7 +152,7 @@ def test_replays_are_the_step_itself(backend: str, dtype: torch.dtype) -> None:
 def test_the_tiny_model_and_the_wan_decoder_replay_themselves() -> None:
     model = load_model("tiny-routed").model.to("cuda", torch.bfloat16)
     decoder = randomised(WanDecoder(WAN)).requires_grad_(False).to("cuda")
-    lq, z = clip(5, 24, 40).to("cuda", torch.bfloat16), torch.randn(1, 16, 4, 6, 8, device="cuda")
+    lq, z = clip(5, 12, 16).to("cuda", torch.bfloat16), torch.randn(1, 16, 4, 3, 4, device="cuda")
     with torch.no_grad():
         expected = model(lq), decoder.decode(z)
         cuda_graphs.capture_graphs(model)

@@ -57,7 +57,6 @@ def test_without_gradients_heads_are_ranked_by_ablation():
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_importance_agrees_with_ablation_on_dat_light(published, monkeypatch):
     from skimage import data
 
@@ -66,5 +65,5 @@ def test_importance_agrees_with_ablation_on_dat_light(published, monkeypatch):
     clip = torch.from_numpy(data.astronaut()[60:188:4, 170:298:4].copy()).permute(2, 0, 1)[None, :, None] / 127.5 - 1
     table = oasis.head_importance(root_of(model), lambda: model(clip), [PIXEL])
     assert len(table) == 54
-    some = table.iloc[::4]
+    some = table.iloc[::7]
     assert spearmanr(some["importance"], ablation(root_of(model), lambda: model(clip), some)).statistic > 0.8

@@ -280,7 +280,9 @@ def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
 ):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
     monkeypatch.chdir(tmp_path)
-    command = "redundancy --model span-48 --axes precision --crop 48x48 --workers 1 --budget 1 --out out"
+    command = (
+        "redundancy --model span-48 --axes precision --crop 32x32 --clips 2 --seeds 1 --workers 1 --budget 1 --out out"
+    )
     assert main(command.split()) == 0
     half = pd.read_csv("out/redundancy.csv").query("variant == 'int8' and level < 0.6").set_index("selection")
     assert half.loc["importance", "psnr_to_original"] > half.loc["random", "psnr_to_original"] + 1

@@ -149,7 +149,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("engine", ["local", pytest.param("ray", marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("engine", ["local", "ray"])
 def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatch, request):
     if engine == "ray":
         pytest.importorskip("ray")

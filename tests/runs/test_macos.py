@@ -14,9 +14,9 @@ import oasis
 WITHOUT_LINUX = """
 import builtins, ctypes, io, os, resource, sys, types, psutil
 for name in dir(os):
-    if name.startswith(("sched_", "posix_fa", "memfd_", "pidfd_", "eventfd")) or name.endswith("xattr"):
+    if name.startswith(("sched_", "posix_fa", "memfd_", "pidfd_", "eventfd", "copy_file")) or name.endswith("xattr"):
         delattr(os, name)
-del os.fdatasync, os.pipe2, os.splice, os.copy_file_range, psutil.cpu_freq
+del os.fdatasync, os.pipe2, os.splice, psutil.cpu_freq
 
 def hiding(function):
     def call(path=".", *args, **kwargs):

@@ -110,7 +110,6 @@ def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.exhaustive
 def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     workspace: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:

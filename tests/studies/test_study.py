@@ -302,9 +302,9 @@ def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(
         assert (tmp_path / "killed" / "harm" / name).read_bytes() == (tmp_path / "whole" / "harm" / name).read_bytes()
 
 
-@pytest.mark.parametrize("kind", ["vace", "cogvideox-1.0"])
+@pytest.mark.parametrize("kind", ["vace", pytest.param("cogvideox-1.0", marks=pytest.mark.exhaustive)])
 @pytest.mark.slow
-@pytest.mark.exhaustive
+@pytest.mark.usefixtures("undrawn")
 def test_a_pipeline_of_diffusers_has_the_whole_report(kind: str, quick: None, tmp_path: Path, monkeypatch) -> None:
     ask_for_little(monkeypatch, pairs=2, crop=(24, 36))  # each pair decodes a clip
     model = pipeline(tmp_path / "model", kind, **({"num_layers": 2, "vace_layers": [0]} if kind == "vace" else {}))

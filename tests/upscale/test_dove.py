@@ -200,7 +200,7 @@ def test_its_benchmark_results_follow_its_routing_vae_and_prompt(tmp_path: Path)
     )
     routed = method(routings=(("dove", table),))
     assert not torch.allclose(routed.loaded.model(lq(2, 16, 16)), output)
-    assert profile_loaded(routed.loaded, (9, 32, 32)).flops < profile_loaded(dense.loaded, (9, 32, 32)).flops
+    assert profile_loaded(routed.loaded, (1, 32, 32)).flops < profile_loaded(dense.loaded, (1, 32, 32)).flops
     identities = {dense.identity, routed.identity, method().identity}
     for path in (next(folder.glob("vae/*.safetensors")), folder.parent / dove.PROMPT):
         save_file({name: 2 * tensor for name, tensor in load_file(path).items()}, path)

@@ -618,7 +618,7 @@ def test_a_full_disk_keeps_finished_segments(
 @pytest.mark.slow
 @pytest.mark.usefixtures("default_allocator")
 def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
-    model, peaks = checkpoint(tmp_path / "little"), []
+    model, peaks = checkpoint(tmp_path / "little", layers=1, heads=1), []
     for frames in (60, 540):
         source = clip(tmp_path / f"in{frames}.mkv", torch.zeros(frames, 3, 48, 64, dtype=torch.uint8))
         out = tmp_path / f"out{frames}.mp4"

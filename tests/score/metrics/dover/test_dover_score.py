@@ -268,7 +268,6 @@ def test_a_clip_is_scored_by_what_lies_in_its_fragments(tmp_path: Path, monkeypa
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_subnormals")
-@pytest.mark.exhaustive
 def test_the_network_gives_the_score_of_the_authors_code(tmp_path: Path) -> None:
     generator = torch.Generator().manual_seed(0)
     state = dover_network.FasterVqa().state_dict()
