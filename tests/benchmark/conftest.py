@@ -1,8 +1,10 @@
+import functools
 from collections.abc import Iterator
 
 import pytest
 
 from oasis.benchmark.methods import isolation
+from oasis.data import cards
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -19,4 +21,14 @@ def server_with_the_compiler() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(isolation, "_BOOTSTRAP", f"import torch._dynamo; {isolation._BOOTSTRAP}")
         isolation._client.close()
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cards_parsed_once() -> Iterator[None]:
+    """Cache the package's dataset cards, which every benchmark reads several times."""
+    read, folder = cards.read_card, cards._cards_folder()
+    cached = functools.cache(read)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cards, "read_card", lambda path: cached(path) if path.parent == folder else read(path))
         yield

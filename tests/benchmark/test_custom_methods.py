@@ -249,6 +249,7 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
 def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None:
     Path("REDS4/011").mkdir(parents=True)
     video_file = shared("data/testsets/reds4/011_truth.mp4")

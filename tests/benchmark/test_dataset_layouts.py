@@ -1,8 +1,7 @@
 """Every layout on every dataset card goes through the benchmark, and no other videos get a dataset's name."""
 
-import functools
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -51,13 +50,6 @@ def lay_out(root: Path, names: Sequence[str], gt_pattern: str, *inputs: str) -> 
 
 def nearest(frames: torch.Tensor) -> torch.Tensor:
     return frames.repeat_interleave(4, -1).repeat_interleave(4, -2)
-
-
-@pytest.fixture(autouse=True, scope="module")
-def cards_are_read_once() -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cards, "read_card", functools.cache(cards.read_card))
-        yield
 
 
 @pytest.fixture(autouse=True)

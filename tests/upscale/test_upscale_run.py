@@ -533,6 +533,7 @@ def as_rank(rank: int, port: int, function: Callable[..., Any], *arguments: str)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize(("shared", "start"), [("segments", under_torchrun), ("context", in_two_forks)])
 def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str, start: Callable[..., Any]) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", two_scenes(15, 14))
