@@ -1,6 +1,7 @@
 """`oasis bench --vary` makes a method of each setting."""
 
 import csv
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -69,7 +70,8 @@ def test_the_settings_of_a_command_get_rows_and_replace_nothing_in_a_new_folder(
     video.write_clip(Path("clips/a.mkv"), moving(16, 64, 96), 25)
     Path("resize.py").write_text(SCRIPT)
     Path("settings.py").write_text("SCALE = 4")  # the first run shows that it belongs to the method
-    varied = ["--method", "up=python resize.py {input} {output} {FILTER}", "--vary", "FILTER=NEAREST,BICUBIC"]
+    command = f"{sys.executable} resize.py {{input}} {{output}} {{FILTER}}"
+    varied = ["--method", f"up={command}", "--vary", "FILTER=NEAREST,BICUBIC"]
     assert main(["bench", *varied, "--data", "clips", "--metrics", "psnr", "--no-timing", "--workers", "1"]) == 0
     psnr = psnr_by_title()
     assert psnr["up (FILTER NEAREST)"] < psnr["up (FILTER BICUBIC)"]
