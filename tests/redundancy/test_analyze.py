@@ -190,7 +190,8 @@ class LateFusion(planted.Net):
 
     def __init__(self):
         super().__init__(dead_block=True)
-        self.fuse = nn.Conv2d(planted.WIDTH, planted.WIDTH, 1)
+        self.fuse = nn.Conv2d(planted.WIDTH, planted.WIDTH, 1, bias=False)
+        nn.init.dirac_(self.fuse.weight)  # with random weights, it is sometimes weak enough to be removed
 
     def forward(self, x):
         features = self.head(x[0] - 0.5)
