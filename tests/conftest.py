@@ -101,13 +101,19 @@ def pytest_collection() -> Iterator[object]:
         gc.enable()
 
 
-@pytest.fixture(scope="module", autouse=True)
-def frozen_heap() -> Iterator[None]:
+@pytest.fixture(autouse=True)
+def frozen_heap() -> None:
     """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def heap_kept() -> Iterator[None]:
+    """Keep the heap frozen, and its freed memory in this process. Tests of resident memory start other processes."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(gc, "unfreeze", lambda: None)  # `oasis bench` ends with it
+        patch.setattr("oasis.runs.allocator.release_freed_memory", lambda: None)
         yield
 
 
@@ -192,6 +198,15 @@ def warm_python() -> Iterator[str]:
         yield python
 
 
+@pytest.fixture(scope="session")
+def warm_script_python() -> Iterator[str]:
+    """Return a stand-in for the Python of an old script, `$OASIS_SCRIPT_PYTHON`, that has imported only torch."""
+    environment = os.environ | {"WARM_IMPORTS": "torch"}
+    real = os.environ.get("OASIS_SCRIPT_PYTHON", sys.executable)
+    with tempfile.TemporaryDirectory() as folder, started_server(folder, environment, real) as (python, _):
+        yield python
+
+
 def start_processes_with(python: str, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(sys, "executable", python)
     patch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(python))
@@ -209,6 +224,13 @@ def warm_module(warm_python: str) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         start_processes_with(warm_python, patch)
         yield
+
+
+@pytest.fixture
+def warm_ray_workers(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start Ray's workers with `warm_python`. Its other processes do not start with it."""
+    ray = pytest.importorskip("ray")
+    monkeypatch.setattr(ray, "init", functools.partial(ray.init, runtime_env={"py_executable": warm_python}))
 
 
 @pytest.fixture
@@ -257,6 +279,20 @@ def file_size_limit() -> Callable[[int], contextlib.AbstractContextManager[None]
                 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
     return limited
+
+
+@pytest.fixture(scope="module")
+def cards_parsed_once() -> Iterator[None]:
+    """Cache the package's dataset cards, which every benchmark lists and reads several times."""
+    from oasis.data import cards
+
+    read, folder, names = cards.read_card, cards._cards_folder(), cards.card_names()
+    cached = functools.cache(read)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(cards, "_cards_folder", lambda: folder)
+        patch.setattr(cards, "card_names", names.copy)
+        patch.setattr(cards, "read_card", lambda path: cached(path) if path.parent == folder else read(path))
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -331,8 +367,8 @@ def browser() -> Iterator[object]:
     if path is None:
         pytest.skip(f"none of {', '.join(BROWSERS)} is installed: the page is not tested in a browser")
     with sync.sync_playwright() as driver:
-        running = driver.chromium.launch(
-            executable_path=path, args=["--no-sandbox"]
-        )  # a container may have no user namespaces
+        # A container may have no user namespaces, and an emulated GPU is slower than none.
+        options = ["--no-sandbox", "--disable-gpu", "--disable-software-rasterizer"]
+        running = driver.chromium.launch(executable_path=path, args=options)
         yield running
         running.close()

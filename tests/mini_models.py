@@ -1,5 +1,6 @@
 """A network of a few thousand random weights as a checkpoint, moving clips, and what stands in for CUDA graphs."""
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -47,6 +48,13 @@ def routed_network() -> Oasis:
 def checkpoint(folder: Path, *, trained: bool = True, **changes: Any) -> Path:
     """Write a network into `folder` and return it."""
     save(network(**changes), folder, trained=trained)
+    return folder
+
+
+def trainable_checkpoint(folder: Path) -> Path:
+    """Write a network with the tiny model's name into `folder`; a preset trains only the model of its name."""
+    config = checkpoint(folder) / "config.json"
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"name": "oasis-tiny"}))
     return folder
 
 

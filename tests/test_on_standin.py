@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from mini_models import WAN, checkpoint, moving
+from mini_models import WAN, checkpoint, moving, trainable_checkpoint
 
 from oasis import video
 from oasis.routing import FRAME, GLOBAL, RoutingTable, parse_pattern, window
@@ -31,8 +31,11 @@ gc.set_threshold(20_000)  # see warm_python.py
 from pathlib import Path
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.report import plotting
 from oasis.studies.harm import measure as harm
 
+plotting.fix_layout = lambda figure: None  # as in the fixture `undrawn`
+plotting.render_figure = lambda figure, kind, dpi=None: kind.encode()
 harm.STOPPING_RULE = harm.StoppingRule(spread=10.0, seconds=0.01, min_rounds=2)
 render_clip, clips = builtin.render_clip, ("coffee-turn", "chelsea-zoom")  # one to profile and one held out, both small
 builtin.CLIPS = {name: builtin.CLIPS[name] for name in clips}
@@ -127,8 +130,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("workspace")
     video.write_clip(folder / "clip.mkv", moving(5, 16, 24), 25)
     checkpoint(folder / "model")
-    config = checkpoint(folder / "little-tiny") / "config.json"  # a preset trains only the model of its name
-    config.write_text(json.dumps(json.loads(config.read_text()) | {"name": "oasis-tiny"}))
+    trainable_checkpoint(folder / "little-tiny")
     checkpoint(folder / "wan", layers=1, vae=WAN)
     patterns = {"G": GLOBAL, "F": FRAME, "W": window(2, 2)}
     weights = json.loads((folder / "model" / "config.json").read_text())["weights_sha256"]

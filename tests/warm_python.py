@@ -1,12 +1,15 @@
 """A stand-in for `python` that forks a server which has already imported the large libraries. That saves 6 s a start.
 
 `started_server` yields the path of the stand-in. A fork gets its arguments, folder, environment and open files, and the
-stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. Nothing of OASIS is
-imported beforehand. Tests of start-up, resource limits or process groups need the real `python`.
+stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. The server imports the
+modules in `$WARM_IMPORTS`, or else `LIBRARIES` and nothing of OASIS. Tests of start-up, resource limits or process
+groups need the real `python`.
 
 The probe starts in a fork as it does in a new interpreter, but finds `LIBRARIES` imported. So tests of a script that
 lacks one of them, or has its own package of that name, need the real `python` too.
 """
+
+from __future__ import annotations  # the Pythons of old scripts run this file, too
 
 import atexit
 import contextlib
@@ -38,18 +41,23 @@ YOUNG_OBJECTS = 20_000
 
 
 @contextlib.contextmanager
-def started_server(folder: str, environment: Mapping[str, str]) -> Iterator[tuple[str, int]]:
-    """Yield the stand-in, FOLDER/python, and the server's process id. `folder` must be short enough for a socket."""
+def started_server(
+    folder: str, environment: Mapping[str, str], real: str = sys.executable
+) -> Iterator[tuple[str, int]]:
+    """Yield FOLDER/python, which stands in for the Python `real`, and the server's process id.
+
+    `folder` must be short enough for a socket.
+    """
     import subprocess  # here, because the stand-in must start quickly
 
     python, script = os.path.join(folder, "python"), [os.path.abspath(__file__), folder]
     client = os.path.join(folder, "client")  # without ".py", or the benchmark takes the tests for a method's code
     os.symlink(os.path.abspath(__file__), client)
     with open(python, "w") as file:
-        file.write(f'#!/bin/sh\nexec {shlex.join([sys.executable, "-IS", client, folder, "python"])} "$@"\n')
+        file.write(f'#!/bin/sh\nexec {shlex.join([real, "-IS", client, folder, "python"])} "$@"\n')
     os.chmod(python, 0o755)
     with subprocess.Popen(
-        [sys.executable, *script], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [real, *script], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as server:
         assert server.stdout.readline() == "ready\n"
         yield python, server.pid
@@ -81,7 +89,7 @@ def ask(folder: str, command_line: list[str]) -> int:
 def serve(folder: str) -> dict[str, Any]:
     """Fork for every client, and send it the exit status. Only forks return, each with its request."""
     gc.disable()
-    for name in LIBRARIES:
+    for name in os.environ.get("WARM_IMPORTS", "").split() or LIBRARIES:
         importlib.import_module(name)
     for finalizer in weakref.finalize._registry:  # torch's would unregister its operators at the end of every fork
         finalizer.atexit = False
@@ -138,7 +146,8 @@ def take_over(request: dict[str, Any], python: str) -> None:
     ]
     for file in request["files"]:
         os.close(file)
-    for file, number in zip(moved, request["numbers"], strict=True):
+    for index, number in enumerate(request["numbers"]):
+        file = moved[index]
         os.dup2(file, number)
         os.close(file)
     os.chdir(request["folder"])
@@ -147,6 +156,9 @@ def take_over(request: dict[str, Any], python: str) -> None:
     sys.path[1:1] = [os.path.abspath(item) for item in os.environ.get("PYTHONPATH", "").split(os.pathsep) if item]
     sys.stdout.reconfigure(line_buffering=True)
     sys.dont_write_bytecode = bool(os.environ.get("PYTHONDONTWRITEBYTECODE"))
+    sys.modules["torch"].default_generator.seed()  # or all forks would draw the same numbers
+    if "numpy.random" in sys.modules:
+        sys.modules["numpy.random"].seed()
     sys.executable = python
     multiprocessing.set_executable(python)
 

@@ -1,10 +1,10 @@
-import functools
 from collections.abc import Iterator
 
 import pytest
 
 from oasis.benchmark.methods import isolation
-from oasis.data import cards
+from oasis.score.align.inspection import Inspection
+from oasis.score.align.lag import Sketch
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -25,10 +25,17 @@ def server_with_the_compiler() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def cards_parsed_once() -> Iterator[None]:
-    """Cache the package's dataset cards, which every benchmark reads several times."""
-    read, folder = cards.read_card, cards._cards_folder()
-    cached = functools.cache(read)
+def cached_cards(cards_parsed_once: None) -> None:
+    """Parse the dataset cards once in every file here."""
+
+
+@pytest.fixture(scope="module")
+def no_alignment_check() -> Iterator[None]:
+    """Skip the search for shifts and temporal offsets, which takes longer than scoring a small clip."""
+
+    def find_nothing(first: Sketch, second: Sketch, reference: object, degraded: bool) -> Inspection:
+        return Inspection(output=first.size, reference=second.size, degraded=degraded)
+
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cards, "read_card", lambda path: cached(path) if path.parent == folder else read(path))
+        patch.setattr("oasis.score.clip.measure_alignment", find_nothing)
         yield

@@ -18,6 +18,7 @@ from oasis.report.paper_table import as_latex
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.usefixtures("no_alignment_check"),
     pytest.mark.skipif(not (shutil.which("pdflatex") and shutil.which("pdffonts")), reason="needs LaTeX and Poppler"),
 ]
 NAMES = (

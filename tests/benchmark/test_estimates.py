@@ -31,6 +31,7 @@ from oasis.report.board.cells import UNDECIDED
 from oasis.results.records import OutputRecord
 from oasis.score.sampling import clip_order, frame_order, sample_pairs
 
+pytestmark = pytest.mark.usefixtures("no_alignment_check")
 FRAMES = 20
 HEIGHT, WIDTH = 18, 22
 WARPING = "ewarp@dis-full-occ-x1000"

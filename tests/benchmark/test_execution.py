@@ -90,7 +90,7 @@ def ray_without_token():
 
 
 @pytest.fixture
-def two_nodes(ray_without_token, monkeypatch):
+def two_nodes(ray_without_token, warm_ray_workers, monkeypatch):
     """Start a Ray cluster of two nodes that listens on loopback only."""
     import ray
     from ray.cluster_utils import Cluster
@@ -202,7 +202,7 @@ def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, publ
         assert_mentions(Path("runs/bench", name).read_text(), "fade undefined frame 2")
     monkeypatch.setattr(opencv, "load_opencv", without_opencv)
     result = run({"plain": plain}, metrics="psnr,ewarp@dis-full-occ-x1000", out="other")
-    assert_mentions(str(result), "Not scored ewarp")
+    assert_mentions(str(result), "Not scored Warping error")
     assert "libGL" in capsys.readouterr().err
 
 

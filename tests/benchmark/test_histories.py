@@ -28,6 +28,7 @@ import oasis
 from oasis import files, video
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 
+pytestmark = pytest.mark.usefixtures("no_alignment_check")
 STEPS = int(os.environ.get("OASIS_HISTORY_STEPS", 80))
 EDITS = {
     "published": ["protocol"],
@@ -287,7 +288,6 @@ def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, m
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8))
     monkeypatch.setattr("oasis.benchmark.output_folder.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.paper_outputs.Paper.with_figures", lambda self, result, work: result)
-    monkeypatch.setattr("oasis.runs.limits.release_memory", lambda: None)
     steps = []
     machine = machine_of(kind, tmp_path, steps)
     while len(steps) < length:

@@ -36,7 +36,6 @@ def clips(tmp_path, monkeypatch):
     monkeypatch.setattr(timing, "SIZE", (2, 8, 8))
     monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
-    monkeypatch.setattr("oasis.runs.limits.release_memory", lambda: None)
     Path("clips").mkdir()
     for seed, (name, frames) in enumerate({"a": 2, "b": 3}.items()):
         video.write_clip(f"clips/{name}", mini_models.moving(frames, 32, 32, seed=seed), 25)

@@ -10,7 +10,7 @@ from oasis import video
 
 def larger_film(path: Path) -> None:
     """Write what another upscaler made of video.mp4."""
-    larger = torch.nn.functional.interpolate(frames(9, 32, 48).float(), scale_factor=4, mode="bilinear")
+    larger = torch.nn.functional.interpolate(frames(9, 24, 32).float(), scale_factor=4, mode="bilinear")
     video.write_clip(path, larger.round().to(torch.uint8), 25)
 
 

@@ -39,7 +39,7 @@ def frames(count: int = 5, height: int = 64, width: int = 64, *, seed: int = 0, 
     return (clean + torch.from_numpy(grain)).round().clamp(0, 255).to(torch.uint8)
 
 
-def write_video(path: Path, count: int = 9, height: int = 32, width: int = 48, **look: int) -> None:
+def write_video(path: Path, count: int = 9, height: int = 24, width: int = 32, **look: int) -> None:
     """Write a video, or without a suffix a folder of PNG."""
     path.parent.mkdir(parents=True, exist_ok=True)
     video.write_clip(path, frames(count, height, width, **look), 25)

@@ -85,6 +85,7 @@ def test_options_override_one_setting_each(folder, clips, tmp_path, capsys, opti
     assert capsys.readouterr().err.count(f"{latents} latents, timestep {timestep}") == 1
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_each_of_the_steps_of_a_pipeline_gets_its_own_rows(folder, clips, tmp_path) -> None:
     paths = [f"--model=diffusers:{folder}", f"--data={clips / 'a.mkv'}", f"--out={tmp_path / 'run'}"]
     small = "--patterns frame --frames 9 --crop 48x64 --rounds 0 --explorer-detail 0 --steps 900,399"

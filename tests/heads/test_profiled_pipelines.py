@@ -34,6 +34,7 @@ def profiled(folder: Path, clips: Path, out: Path, *more: str) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.usefixtures("undrawn")
 def test_a_pipeline_is_profiled_and_routed(
     kind: str, folder_of: Folder, clips: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -214,6 +214,7 @@ def test_a_unet_with_a_frozen_config_is_counted_from_shapes() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
 def test_one_command_profiles_all_resolutions_of_a_unet(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     model, frames, out = UNet().eval(), moving(2, 16, 24), tmp_path / "out"
     torch.save(model.state_dict(), tmp_path / "net.pth")

@@ -212,6 +212,7 @@ class FrameWindows(nn.Module):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("no_page")
 def test_windows_of_several_frames_get_frame_as_a_candidate(tmp_path: Path) -> None:
     torch.save(FrameWindows().state_dict(), tmp_path / "net.pth")
     video.write_clip(tmp_path / "clip.mkv", moving(3, 16, 24), 25)

@@ -1,13 +1,46 @@
+import copy
+import functools
 import weakref
 
 import pytest
 
+from oasis.data import builtin
 from oasis.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
 from oasis.redundancy.executing import execution
+from oasis.redundancy.inputs import generated_clips
 from oasis.redundancy.ranking import module_times
-from oasis.redundancy.reducing import verification
+from oasis.redundancy.reducing import reduction, verification
+
+
+def cached_copies(function):
+    """Return a cached function whose callers may change what they get."""
+    cached = functools.cache(function)
+    return lambda *arguments, **options: copy.deepcopy(cached(*arguments, **options))
+
+
+DRAWINGS = {
+    name: cached_copies(getattr(generated_clips, name)) for name in ("_cel", "_screen", "_shapes_clip", "_test_card")
+}
+RENDER_CLIP = cached_copies(builtin.render_clip)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def clips_made_once():
+    """Cache the clips that every analysis generates."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(builtin, "render_clip", RENDER_CLIP)
+        for name, draw in DRAWINGS.items():
+            patch.setattr(generated_clips, name, draw)
+        yield
+
+
+@pytest.fixture
+def no_reduction(monkeypatch):
+    """Let an analysis end with its variants: it times none, and searches for no reduced model."""
+    monkeypatch.setattr(reduction.Reducer, "time_variants", lambda *_: {})
+    monkeypatch.setattr(reduction.Reducer, "search", lambda *_: reduction.Reduction(best=None, rejected=()))
 
 
 @pytest.fixture(scope="module")
@@ -34,6 +67,7 @@ def counted_time():
         patch.setattr(module_times, "time_shares", lambda *_: {})
         patch.setattr(quality, "lpips_function", lambda device: None)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
+        patch.setattr(verification, "BUILTIN_SIZE", (24, 32))
         patch.setattr(verification, "FRAMES", 5)
         yield
 

@@ -149,6 +149,7 @@ def test_a_lower_precision_joins_pruning_only_if_it_saves_time(bfloat16_time, mo
 
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+@pytest.mark.usefixtures("no_reduction")
 def test_cuda_finds_what_the_cpu_finds():
     model = planted.Net(dead_block=True)
     on_cuda, on_cpu = (

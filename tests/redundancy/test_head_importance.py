@@ -47,7 +47,7 @@ def heads_axis(model):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("counted_time")
+@pytest.mark.usefixtures("counted_time", "no_reduction")
 def test_without_gradients_heads_are_ranked_by_ablation():
     class Frozen(planted.Attention):
         forward = torch.no_grad()(planted.Attention.forward)

@@ -199,6 +199,7 @@ def key_of(kind=None, name="", *, of_model=False):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", OTHER_VALUES)
+@pytest.mark.usefixtures("cards_parsed_once")
 def test_every_option_that_can_change_an_output_is_in_its_key(kind):
     options = {field.name for field in dataclasses.fields(kind)}
     assert options == {*OTHER_VALUES[kind], *WITHOUT_EFFECT[kind].split()}

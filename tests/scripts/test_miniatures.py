@@ -1,5 +1,6 @@
 """Scripts with the structures of published ones. CI runs them on torch 2.0; see `tox -e torch20`."""
 
+import functools
 import os
 import sys
 from pathlib import Path
@@ -29,8 +30,8 @@ def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def run(job: str, script: str, *arguments: str, launcher: list[str] | None = None) -> Reports:
-    command = CommandLine([PYTHON, *(launcher or ()), str(MINIATURES / script), *arguments])
+def run(job: str, script: str, *arguments: str, launcher: list[str] | None = None, python: str = PYTHON) -> Reports:
+    command = CommandLine([python, *(launcher or ()), str(MINIATURES / script), *arguments])
     return command.run(Job(name=job, on_cpu=True, options=STATISTICS))
 
 
@@ -60,15 +61,16 @@ def test_flops_are_summed_over_ranks_and_parameters_are_not() -> None:
     assert count.parameters == 4 * 48
 
 
-def test_heads_are_measured_on_one_rank_only() -> None:
-    (layer,) = run("statistics", "ranks_script.py", launcher=[*TORCHRUN, "--nproc-per-node=1"]).of("layer")
+def test_heads_are_measured_on_one_rank_only(warm_script_python: str) -> None:
+    measure = functools.partial(run, "statistics", "ranks_script.py", python=warm_script_python)
+    (layer,) = measure(launcher=[*TORCHRUN, "--nproc-per-node=1"]).of("layer")
     assert (layer["grid"], layer["is_ragged"], len(layer["heads"])) == ([2, 4, 4], True, 2)
     with pytest.raises(UserError, match="2 ranks"):
-        run("statistics", "ranks_script.py", launcher=[*TORCHRUN, "--nproc-per-node=2"])
+        measure(launcher=[*TORCHRUN, "--nproc-per-node=2"])
 
 
-def test_a_stream_is_counted_by_part_and_for_the_pairs_of_its_mask() -> None:
-    parts = ScriptCount.of(run("count", "stream_script.py")).parts
+def test_a_stream_is_counted_by_part_and_for_the_pairs_of_its_mask(warm_script_python: str) -> None:
+    parts = ScriptCount.of(run("count", "stream_script.py", python=warm_script_python)).parts
     attention = 4 * 16 * 128**2 * (3 + 7)
     assert {name: (part.flops, part.parameters) for name, part in parts.items()} == {
         "pipe.dit.projection": (2 * 512 * 3 * 16, 4 * 16),
@@ -84,9 +86,11 @@ def test_a_stream_is_measured_by_chunk_and_gains_nothing() -> None:
     assert all(layer["saves_nothing"] for layer in layers)
 
 
-def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(
+    warm_script_python: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PAUSE", "0.1")
-    command = CommandLine([PYTHON, str(MINIATURES / "stream_script.py")])
+    command = CommandLine([warm_script_python, str(MINIATURES / "stream_script.py")])
     cost = measure_cost(command, Job(on_cpu=True), time=True)
     assert cost.times.is_warm and cost.times.seconds.keys() == cost.count.parts.keys()
     assert cost.times.rest >= 2 * 0.2

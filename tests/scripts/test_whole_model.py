@@ -23,7 +23,7 @@ from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job
 from oasis.scripts.programs import CommandLine
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn")]
 PYTHON = os.environ.get("OASIS_SCRIPT_PYTHON", sys.executable)
 OLDEST_PYTHON = os.environ.get("OASIS_OLDEST_PYTHON", "")
 needs_torch_1 = pytest.mark.skipif(not OLDEST_PYTHON, reason="needs an environment with torch 1; see `tox -e torch112`")
@@ -44,15 +44,16 @@ def clip(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def script(clip: Path, output: Path, python: str = PYTHON) -> CommandLine:
+def script(clip: Path, output: Path, python: str) -> CommandLine:
     return CommandLine([python, SCRIPT, str(clip), str(output)])
 
 
 @pytest.fixture(scope="module")
-def profiled(clip: Path) -> Path:
+def profiled(clip: Path, warm_script_python: str) -> Path:
     out = clip.with_name("run")
     options = ["--device", "cpu", "--patterns", ",".join(PATTERNS), "--explorer-detail", "0.01", "--summaries"]
-    assert main(["profile", "--out", str(out), *options, "--", *script(clip, clip.with_name("dense")).arguments]) == 0
+    command = script(clip, clip.with_name("dense"), warm_script_python)
+    assert main(["profile", "--out", str(out), *options, "--", *command.arguments]) == 0
     return out
 
 
@@ -84,11 +85,11 @@ def test_the_routing_keeps_its_share_of_the_flops_and_equals_plain_masks(
     of_slider = {routing["file"] for group in groups for routing in group["routings"] if routing["name"] == "25%"}
     assert of_slider == {path.read_text(encoding="utf-8")}
 
-    count = ScriptCount.of(script(clip, tmp_path / "routed").run(Job(name="count", on_cpu=True, routing=table)))
+    count = ScriptCount.of(script(clip, tmp_path / "routed", PYTHON).run(Job(name="count", on_cpu=True, routing=table)))
     assert sum(count.attention.values()) == pytest.approx(table.ratio * DENSE_FLOPS)
     assert count.parameters == PARAMETERS
     monkeypatch.setenv("MASKS", str(path))
-    script(clip, tmp_path / "masked").run(Job(on_cpu=True))
+    script(clip, tmp_path / "masked", PYTHON).run(Job(on_cpu=True))
     routed = frames_in(tmp_path / "routed")
     assert abs(routed - frames_in(tmp_path / "masked")).max() <= 1
     assert abs(routed - frames_in(clip.with_name("dense"))).max() > 5

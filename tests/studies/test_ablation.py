@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from messages import assert_mentions
-from mini_models import moving
+from mini_models import moving, trainable_checkpoint
 
 from oasis import video
 from oasis.cli import main
@@ -117,7 +117,8 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     (workspace / "videos").mkdir()
     for seed, name in enumerate("abc"):
         video.write_clip(workspace / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
-    arguments = ["--model", "tiny", "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
+    model = str(trainable_checkpoint(workspace / "model"))
+    arguments = ["--model", model, "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
     options = [*arguments, "--clips", "3", "--seeds", "2"]
     assert ablate(workspace, "schedule", *options) == 0
     rows, metadata = tables.read_rows(workspace / "work" / "schedule.csv", tables.Ablation)

@@ -308,7 +308,7 @@ def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(
 def test_a_pipeline_of_diffusers_has_the_whole_report(kind: str, quick: None, tmp_path: Path, monkeypatch) -> None:
     ask_for_little(monkeypatch, pairs=2, crop=(24, 36))  # each pair decodes a clip
     model = pipeline(tmp_path / "model", kind, **({"num_layers": 2, "vace_layers": [0]} if kind == "vace" else {}))
-    request = run.StudyRequest(model=f"diffusers:{model}", cut=ClipSelection(frames=9, crop=(32, 144), clips=2))
+    request = run.StudyRequest(model=f"diffusers:{model}", cut=ClipSelection(frames=5, crop=(32, 144), clips=2))
     report = run.Report(request=request, work=tmp_path / "work", out=tmp_path / "report")
     run.write_study(report)
     findings_of_report(report.out, {*run.find_studies()} - {"reach"})

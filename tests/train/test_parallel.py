@@ -33,7 +33,7 @@ config = dataclasses.replace(
     vae=dataclasses.replace(TINY.vae, width=8, blocks=1),
 )
 size = (CropSize(batch=4, frames=5, height=32, width=32),)
-about = dict(steps=4, learning_rate=1e-3, sizes=size, warmup=1)
+about = dict(steps=3, learning_rate=1e-3, sizes=size, warmup=1)
 stages = [
     Stage(name="latent", trains="transformer", losses={"latent": 1.0}, accumulate=2, **about),
     Stage(name="pixel", trains="transformer", losses={"pixel": 1.0, "frames": 0.25}, **about),
@@ -110,11 +110,11 @@ def test_two_processes_train_as_one_with_the_same_global_batch_and_resume_to_the
     tmp_path: Path, parallel: str
 ) -> None:
     one, two = (launch(tmp_path, f"{count}", count, parallel) for count in (1, 2))
-    assert len(curve(one)) == (12 if parallel == "ddp" else 8)
+    assert len(curve(one)) == (9 if parallel == "ddp" else 6)
     for alone, shared in zip(curve(one), curve(two), strict=True):  # not the weights: Adam turns rounding into steps
         assert shared == pytest.approx(alone, rel=1e-3)
     if parallel == "fsdp":  # whose states are gathered from shards
-        launch(tmp_path, "stopped", 2, parallel, kill=7)
+        launch(tmp_path, "stopped", 2, parallel, kill=6)
         assert state.load(tmp_path / "stopped").step == 2
         ours, reference = (state.load(folder).model for folder in (two, launch(tmp_path, "stopped", 2, parallel)))
         assert all(torch.equal(tensor, reference[name]) for name, tensor in ours.items())

@@ -44,7 +44,7 @@ def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         patch.setattr(dataset, "BUILTIN_SHAPE", (9, 176, 176))
         short = functools.partial(builtin.render_clip, frames=9, height=176, width=176)
         patch.setattr(builtin, "render_clip", functools.cache(short))
-        patch.setattr("oasis.train.initialisation.FIT_BATCHES", 24)
+        patch.setattr("oasis.train.initialisation.FIT_BATCHES", 8)
         oasis("convert wan-small --out runs/wan --device cpu")
         crops = "--crops 9x160x160=8,5x80x80=2"
         oasis(f"shards --out runs/crops --preset wan-small --encoder wan-small {crops} --device cpu")

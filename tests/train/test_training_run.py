@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from mini_models import trainable_checkpoint
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from oasis import files, video
@@ -293,9 +294,10 @@ from pathlib import Path
 from oasis.model.checkpoint import save
 from oasis.train import loop
 from oasis.train.run import TrainingSettings, run_training
-shards, stages, out, parallel = *map(Path, sys.argv[1:4]), sys.argv[4]
+shards, stages, out = map(Path, sys.argv[1:4])
+parallel, start = sys.argv[4:]
 loop.SAVE_SECONDS = 0.0
-settings = TrainingSettings(preset="tiny", shards=shards, stages=stages, start="tiny", parallel=parallel)
+settings = TrainingSettings(preset="tiny", shards=shards, stages=stages, start=start, parallel=parallel)
 model = run_training(settings, out)
 if os.environ.get("RANK") == "0":
     save(model, out / "model", trained=True)
@@ -313,18 +315,18 @@ def launch_training(request: TrainingSettings, out: Path, parallel: str, *launch
         str(request.stages),
         str(out),
         parallel,
+        request.start,
     ]
     return subprocess.Popen(command, env=os.environ | {"OMP_NUM_THREADS": "1"})
 
 
 @pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
-    request = TrainingSettings(
-        preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start="tiny"
-    )
+    start = str(trainable_checkpoint(tmp_path / "start"))
+    request = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start=start)
     launcher = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
     assert launch_training(request, tmp_path / "two", "fsdp", *launcher).wait(600) == 0
-    alone, started = run_training(request, tmp_path / "one").state_dict(), load_model("tiny").model.state_dict()
+    alone, started = run_training(request, tmp_path / "one").state_dict(), load_model(start).model.state_dict()
     for name, tensor in load_model(tmp_path / "two" / "model").model.state_dict().items():
         # Three steps, gains at 15 times the rate.
         torch.testing.assert_close(tensor, alone[name], rtol=0, atol=3 * 15 * 1e-4)

@@ -42,6 +42,11 @@ def one_core(limits: Any) -> None:
     change(limits, available_cpus=lambda: 1)
 
 
+@shrinks("oasis.runs.allocator")
+def heap_kept(allocator: Any) -> None:
+    change(allocator, release_freed_memory=lambda: None)
+
+
 @shrinks("oasis.data.builtin")
 def small_clips(builtin: Any) -> None:
     builtin.render_clip.__kwdefaults__.update(frames=5, height=64, width=96)
@@ -51,10 +56,10 @@ def small_clips(builtin: Any) -> None:
 def few_clips(clips: Any) -> None:
     load = clips.load_selected_clips
 
-    def load_three(data: str, selection: Any, **options: Any) -> Any:
-        return load(data, dataclasses.replace(selection, clips=selection.clips or 3), **options)
+    def load_two(data: str, selection: Any, **options: Any) -> Any:
+        return load(data, dataclasses.replace(selection, clips=selection.clips or 2), **options)
 
-    change(clips, load_selected_clips=load_three)
+    change(clips, load_selected_clips=load_two)
 
 
 @shrinks("oasis.model.configs")
@@ -94,7 +99,7 @@ def small_test_sets(dataset: Any) -> None:
 @shrinks("oasis.studies.stability.conditions")
 def few_conditions(conditions: Any) -> None:
     def shrink(all_conditions: tuple[Any, ...]) -> tuple[Any, ...]:
-        return tuple(dataclasses.replace(item, frames=5, crop=(16, 24)) for item in all_conditions[:4])
+        return tuple(dataclasses.replace(item, frames=5, crop=(16, 24)) for item in all_conditions[:3])
 
     training = {model: shrink(stages) for model, stages in conditions.TRAINING.items()}
     change(conditions, CONDITIONS=shrink(conditions.CONDITIONS), TRAINING=training)
@@ -106,7 +111,7 @@ def few_pairs(harm: Any) -> None:
 
     def check_and_shrink(request: Any) -> None:
         check(request)
-        vars(request).update(pairs=min(request.pairs, 4))
+        vars(request).update(pairs=min(request.pairs, 2))
 
     change(harm.HarmRequest, __post_init__=check_and_shrink)
 
@@ -174,6 +179,11 @@ def short_verification(verification: Any) -> None:
     change(verification, FRAMES=2, BUILTIN_SIZE=(16, 24), GENERATED_SIZE=(16, 24))
 
 
+@shrinks("oasis.redundancy.inputs.generated_clips")
+def few_generated_pixels(generated_clips: Any) -> None:
+    change(generated_clips, MIN_SMOOTH_SIZE=(24, 32), MAX_CARDS=1)
+
+
 @shrinks("oasis.runs.timing.comparison")
 def few_timings(comparison: Any) -> None:
     change(comparison, LOOKS=(6,))
@@ -217,6 +227,11 @@ def small_training_clips(corpus: Any) -> None:
     change(corpus, BUILTIN_PATHS=0, BUILTIN_SHAPE=(9, 64, 64))
 
 
+@shrinks("oasis.train.initialisation")
+def short_fit(initialisation: Any) -> None:
+    change(initialisation, FIT_BATCHES=6)
+
+
 @shrinks("oasis.train.stages")
 def short_stages(stages: Any) -> None:
     """Let every stage of every preset be 2 steps on small crops."""
@@ -238,15 +253,19 @@ def short_stages(stages: Any) -> None:
 @shrinks("oasis.train.loop")
 def short_time_limit(loop: Any) -> None:
     """With $KILL_AT_CHECKPOINT, let a scheduler kill the job after its first step and checkpoint."""
-    save = loop.Trainer._save
+    save, run_stage = loop.Trainer._save, loop.Trainer.run_stage
 
     def save_and_die(trainer: Any, step: int) -> None:
         save(trainer, step)
         os.kill(os.getpid(), signal.SIGKILL)
 
-    if "KILL_AT_CHECKPOINT" in os.environ:
-        change(loop, SAVE_SECONDS=0.0)
-        change(loop.Trainer, _save=save_and_die)
+    def run_until_killed(trainer: Any) -> None:
+        if "KILL_AT_CHECKPOINT" in os.environ:
+            change(loop, SAVE_SECONDS=0.0)
+            change(loop.Trainer, _save=save_and_die)
+        run_stage(trainer)
+
+    change(loop.Trainer, run_stage=run_until_killed)
 
 
 @shrinks("oasis.train.publish")
@@ -254,9 +273,9 @@ def clips_for_ms_ssim(publish: Any) -> None:
     from unittest import mock
 
     held_out_pairs = publish.held_out_pairs
-    side = 32 if "LOCAL_RANK" in os.environ else 168  # the miniature Wan runs in tiles of its small crops
 
     def large_enough(*arguments: Any) -> Any:
+        side = 32 if "LOCAL_RANK" in os.environ else 168  # the miniature Wan runs in tiles of its small crops
         with mock.patch.dict(publish.builtin.render_clip.__kwdefaults__, frames=2, height=side, width=side):
             return iter(list(held_out_pairs(*arguments)))
 

@@ -1,5 +1,7 @@
 """MUSIQ and MANIQA, run by pyiqa, against plain versions of their papers, on random weights."""
 
+import functools
+
 import numpy as np
 import pytest
 import torch
@@ -171,11 +173,14 @@ def plain_maniqa(net, rgb):
 
 
 @pytest.mark.slow
-def test_maniqa_equals_its_paper_on_a_crop():
+def test_maniqa_equals_its_paper_on_a_crop(monkeypatch):
+    import timm
     from pyiqa.archs.maniqa_arch import MANIQA
 
+    width = 96  # of 768; all layers and heads stay
+    monkeypatch.setattr(timm, "create_model", functools.partial(timm.create_model, embed_dim=width))
     with loading.without_trunk_downloads():
-        network = MANIQA(pretrained=False, scale=0.8, test_sample=1)
+        network = MANIQA(embed_dim=width, dim_mlp=width, pretrained=False, scale=0.8, test_sample=1)
     # In float32 random weights, which give tens where learned ones give shares, differ by 4e-4 on some processors.
     state = {name: tensor.double() if tensor.is_floating_point() else tensor for name, tensor in drawn(network).items()}
     rgb = torch.rand(1, 3, 230, 240, generator=torch.Generator().manual_seed(1), dtype=torch.float64)
