@@ -252,13 +252,19 @@ def _unlike_parts(
     differences = frame.colours - before.colours, frame.colours - after.colours
     alike = (np.abs(before.thumbnail - after.thumbnail) < _ALIKE) & (_largest_difference(before, after) < 2 * _ALIKE)
     darker, lighter = (
-        (np.minimum(sign * differences[0], sign * differences[1]) > _UNLIKE).any(axis=-1) & alike for sign in (-1, 1)
+        (_largest_channel(np.minimum(sign * differences[0], sign * differences[1])) > _UNLIKE) & alike
+        for sign in (-1, 1)
     )
     return darker, lighter
 
 
 def _largest_difference(one: FrameQuality, other: FrameQuality) -> Float32[ndarray, "h w"]:
-    return np.abs(one.colours - other.colours).max(axis=-1)
+    return _largest_channel(np.abs(one.colours - other.colours))
+
+
+def _largest_channel(image: Float32[ndarray, "h w 3"]) -> Float32[ndarray, "h w"]:
+    """Return `image.max(axis=-1)`, for which NumPy takes many times as long."""
+    return np.maximum(np.maximum(image[..., 0], image[..., 1]), image[..., 2])
 
 
 def _is_intentional(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
