@@ -74,7 +74,7 @@ assert not any(map(importlib.util.find_spec, ("av", "scipy", "pytest", "torchvis
 
 class Pipeline(WanPipeline):
     def __call__(self, prompt, **options):
-        small = {"height": 144, "width": 144, "num_frames": 9, "guidance_scale": 1.0, "output_type": "latent"}
+        small = {"height": 160, "width": 160, "num_frames": 9, "guidance_scale": 1.0, "output_type": "latent"}
         return super().__call__(prompt_embeds=torch.randn(1, 7, 8), **small | options)
 
 vae = AutoencoderKLWan(base_dim=4, z_dim=4, dim_mult=[1] * 4, num_res_blocks=1)

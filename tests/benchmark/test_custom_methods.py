@@ -254,17 +254,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
     Path("REDS4/011").mkdir(parents=True)
     video_file = shared("data/testsets/reds4/011_truth.mp4")
     subprocess.run(
-        [
-            imageio_ffmpeg.get_ffmpeg_exe(),
-            "-i",
-            video_file,
-            "-frames:v",
-            "9",
-            "-compression_level",
-            "1",
-            "REDS4/011/%08d.png",
-        ],
-        check=True,
+        [imageio_ffmpeg.get_ffmpeg_exe(), "-i", video_file, "-frames:v", "9", "REDS4/011/%08d.png"], check=True
     )
     table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb", timing=False))
     assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table

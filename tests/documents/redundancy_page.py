@@ -12,7 +12,7 @@ from torch import nn
 
 class Block(nn.Sequential):
     def __init__(self):
-        super().__init__(nn.Conv2d(8, 32, 7, padding=3), nn.ReLU(), nn.Conv2d(32, 8, 7, padding=3))
+        super().__init__(nn.Conv2d(8, 64, 5, padding=2), nn.ReLU(), nn.Conv2d(64, 8, 7, padding=3))
 
     def forward(self, x):
         return x + 1e-4 * super().forward(x)

@@ -32,9 +32,9 @@ from oasis.errors import UserError
 from oasis.model import cuda_graphs
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.cuda_graphs import is_out_of_memory
-from oasis.model.loading import load_model, route
+from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, GLOBAL
 from oasis.upscale import processes, upscale
 from oasis.upscale.job import FinishedSegments, Job
 from oasis.upscale.kernels import fastest_kernels
@@ -463,20 +463,10 @@ CLEAN = multiprocessing.get_context("forkserver")  # forks of a process in which
 CLEAN.set_forkserver_preload(["oasis.upscale.run", "oasis.model"])
 
 
-def alone(model: Path, source: Path, out: Path) -> None:
+def alone(model: Path, source: Path, out: Path, tile: tuple[int, int, int] = (5, 12, 16)) -> None:
     """Upscale in a process of its own."""
     torch.set_num_threads(1)
-    upscale_clip(load_model(str(model)), job(source, out, tiling=Tiling.of(5, 12, 16)))
-
-
-def in_whole_frames(model: Path, source: Path, out: Path) -> None:
-    """Upscale in a process of its own. The only head gets small windows, or attention would take most of the time."""
-    torch.set_num_threads(1)
-    loaded = load_model(str(model))
-    route(
-        loaded.model, RoutingTable(model="little", weights_sha256="", patterns={"W": window(4, 4)}, layers=("W",)), None
-    )
-    upscale_clip(loaded, job(source, out, tiling=Tiling.of(9, 48, 64)))
+    upscale_clip(load_model(str(model)), job(source, out, tiling=Tiling.of(*tile)))
 
 
 def finished(out: Path) -> int:
@@ -633,7 +623,7 @@ def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
     for frames in (60, 540):
         source = clip(tmp_path / f"in{frames}.mkv", torch.zeros(frames, 3, 48, 64, dtype=torch.uint8))
         out = tmp_path / f"out{frames}.mp4"
-        process = CLEAN.Process(target=in_whole_frames, args=(model, source, out))
+        process = CLEAN.Process(target=alone, args=(model, source, out, (9, 48, 64)))
         process.start()
         process.join()
         peaks.append(json.loads(Path(f"{out}.json").read_text())["peak_mib"]["host"])
