@@ -150,9 +150,10 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["local", "ray"])
-def test_two_workers_give_the_same_quality(engine, finished, undrawn, no_reduction, monkeypatch, request):
+def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatch, request):
     if engine == "ray":
         request.getfixturevalue("warm_ray_workers")
+        request.getfixturevalue("no_reduction")  # the case with local workers also reduces the model
     else:
         request.getfixturevalue("warm_processes")
     monkeypatch.chdir(finished)
