@@ -2,10 +2,9 @@
 
 `started_server` yields the path of the stand-in. A fork gets its arguments, folder, environment and open files, and the
 stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. The server imports the
-modules in `$WARM_IMPORTS`, or else `LIBRARIES` and nothing of OASIS. Tests of start-up, resource limits or process
-groups need the real `python`.
+modules in `$WARM_IMPORTS`. Tests of start-up, resource limits or process groups need the real `python`.
 
-The probe starts in a fork as it does in a new interpreter, but finds `LIBRARIES` imported. So tests of a script that
+The probe starts in a fork as it does in a new interpreter, but finds those modules imported. So tests of a script that
 lacks one of them, or has its own package of that name, need the real `python` too.
 """
 
@@ -34,6 +33,12 @@ LIBRARIES = (
     *("pandas", "scipy.stats", "matplotlib.figure", "matplotlib.backends.backend_pdf", "seaborn"),
     *("av", "jaxtyping", "jinja2", "onnx", "psutil", "requests", "yaml"),
 )
+OASIS = (
+    *("oasis.cli", "oasis.benchmark.api", "oasis.benchmark.methods.python", "oasis.heads.profile.pipeline"),
+    *("oasis.networks.loading.onnx_model", "oasis.redundancy.api", "oasis.scripts.cost_table", "oasis.score.scoring"),
+    *("oasis.train.run", "oasis.upscale.run", "einops._torch_specific"),
+)
+"""The modules of the main commands, and what they import late."""
 IGNORED_OPTIONS = ("-u", "-B")
 MAX_FILES = 64
 YOUNG_OBJECTS = 20_000
@@ -46,7 +51,7 @@ def started_server(
 ) -> Iterator[tuple[str, int]]:
     """Yield FOLDER/python, which stands in for the Python `real`, and the server's process id.
 
-    `folder` must be short enough for a socket.
+    `folder` must be short enough for a socket. The stand-in can be started at once, and waits for the server's imports.
     """
     import subprocess  # here, because the stand-in must start quickly
 
@@ -88,24 +93,36 @@ def ask(folder: str, command_line: list[str]) -> int:
 
 def serve(folder: str) -> dict[str, Any]:
     """Fork for every client, and send it the exit status. Only forks return, each with its request."""
+    clients: dict[int, socket.socket] = {}
+    ended, signals = socket.socketpair()
+    with socket.create_server(os.path.join(folder, "socket"), family=socket.AF_UNIX) as listener, ended, signals:
+        os.write(1, b"ready\n")
+        _import_modules()
+        signals.setblocking(False)
+        signal.set_wakeup_fd(signals.fileno())  # the end of a fork wakes the server
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        while sys.stdin not in (ready := select.select([listener, ended, sys.stdin, *clients.values()], [], [])[0]):
+            if ended in ready:
+                ended.recv(1024)
+            _end_forks(clients, ready)
+            if listener in ready and (request := _fork(listener.accept()[0], clients)):
+                signal.set_wakeup_fd(-1)
+                signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+                return request
+    for pid in clients:
+        os.kill(pid, signal.SIGKILL)
+    raise SystemExit
+
+
+def _import_modules() -> None:
     gc.disable()
-    for name in os.environ.get("WARM_IMPORTS", "").split() or LIBRARIES:
+    for name in os.environ["WARM_IMPORTS"].split():
         importlib.import_module(name)
     for finalizer in weakref.finalize._registry:  # torch's would unregister its operators at the end of every fork
         finalizer.atexit = False
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()
-    clients: dict[int, socket.socket] = {}
-    with socket.create_server(os.path.join(folder, "socket"), family=socket.AF_UNIX) as listener:
-        os.write(1, b"ready\n")
-        while sys.stdin not in (ready := select.select([listener, sys.stdin, *clients.values()], [], [], 0.02)[0]):
-            _end_forks(clients, ready)
-            if listener in ready and (request := _fork(listener.accept()[0], clients)):
-                return request
-    for pid in clients:
-        os.kill(pid, signal.SIGKILL)
-    raise SystemExit
 
 
 def _fork(client: socket.socket, clients: dict[int, socket.socket]) -> dict[str, Any] | None:

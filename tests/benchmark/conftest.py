@@ -2,7 +2,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from oasis.benchmark.methods import isolation
 from oasis.score.align.inspection import Inspection
 from oasis.score.align.lag import Sketch
 
@@ -12,15 +11,6 @@ def small_traced_clip() -> Iterator[None]:
     """Let fvcore trace the OASIS models on fewer tokens; it executes their attention."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("oasis.benchmark.costs.method_profiling.SMALL", (5, 16, 24))
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def server_with_the_compiler() -> Iterator[None]:
-    """Import torch's compiler once for all isolated calls; each that counts FLOPs or memory would take 3 s for it."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(isolation, "_BOOTSTRAP", f"import torch._dynamo; {isolation._BOOTSTRAP}")
-        isolation._client.close()
         yield
 
 

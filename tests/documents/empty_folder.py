@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 from page_examples import Example, Page
 from user_files import material_of
-from warm_python import LIBRARIES, started_server
+from warm_python import LIBRARIES, OASIS, started_server
 
 HERE = Path(__file__).parent
 SCRIPTS = Path(sys.executable).parent
@@ -24,12 +24,7 @@ UNFINISHED = re.compile(
 )
 """What is said to a command that a sentence shows in part."""
 LAST_WORDS = 1500
-WARM_IMPORTS = (
-    *LIBRARIES,
-    *("oasis.cli", "oasis.benchmark.api", "oasis.heads.profile.pipeline", "oasis.redundancy.api"),
-    *("oasis.scripts.cost_table", "oasis.score.scoring", "oasis.train.run", "oasis.upscale.run"),
-    *("diffusers.pipelines.wan.pipeline_wan", "transformers.models.umt5.modeling_umt5"),
-)
+WARM_IMPORTS = (*LIBRARIES, *OASIS, "diffusers.pipelines.wan.pipeline_wan", "transformers.models.umt5.modeling_umt5")
 """What the server imports for all commands. Other tests start commands without OASIS imported."""
 
 

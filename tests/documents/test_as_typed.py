@@ -4,59 +4,19 @@ One page: `python -m pytest tests/documents -m slow -k metrics_page -s`. page_ex
 and how to mark one, user_files.py what readers bring, small_world/sitecustomize.py what is smaller here than at home.
 """
 
-import json
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
-import pandas as pd
 import pytest
-from empty_folder import Machine, Reader, started_machine
+from empty_folder import Machine, Reader
 from page_examples import REASONS, ROOT, page_name, page_paths, read_page
-from safetensors.torch import load_file, save_file
-from small_world.sitecustomize import DECODER_BLOCKS, HEADS, LAYERS
 
-from oasis import files
 from oasis.data import weights
-from oasis.model.configs import TRAINED
 
 PAGES = {page_name(path): read_page((ROOT / path).read_text(encoding="utf-8")) for path in page_paths()}
 LONG_PAGES = ("benchmarks_page", "reports_studies_ablations_page")
 """Pages whose studies take minutes. Their scripts and commands have tests of their own."""
-
-
-def cut_model(source: Path, folder: Path) -> None:
-    """Copy a model of the package with its first layers and fewer heads, and its tables cut to fit."""
-    shutil.copytree(source, folder)
-    tensors = load_file(source / "model.safetensors")
-    block_counts = {"dit.blocks.": LAYERS, "vae.trunk.": DECODER_BLOCKS}
-    removed = [
-        name
-        for part in block_counts
-        for name in tensors
-        if name.startswith(part) and int(name.split(".")[2]) >= block_counts[part]
-    ]
-    save_file({name: tensors[name] for name in tensors if name not in removed}, folder / "model.safetensors")
-    sha256 = files.sha256(folder / "model.safetensors")
-    config = json.loads((source / "config.json").read_text()) | {"weights_sha256": sha256}
-    config["dit"] |= {"layers": LAYERS, "heads": HEADS}
-    config["vae"]["blocks"] = DECODER_BLOCKS
-    (folder / "config.json").write_text(json.dumps(config))
-    routing = json.loads((source / "routing.json").read_text()) | {"weights_sha256": sha256}
-    routing["layers"] = [layer[:HEADS] for layer in routing["layers"][:LAYERS]]
-    (folder / "routing.json").write_text(json.dumps(routing))
-    heads = pd.read_csv(source / "heads.csv", comment="#")
-    heads = heads.query(f"layer < {LAYERS} and head < {HEADS}")
-    heads.assign(weights_sha256=sha256).to_csv(folder / "heads.csv", index=False)
-
-
-@pytest.fixture(scope="session")
-def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
-    models = tmp_path_factory.mktemp("models")
-    for name in TRAINED:
-        cut_model(ROOT / "oasis" / "assets" / name, models / name)
-    with started_machine(models) as started:
-        yield started
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from pathlib import Path
 import pandas as pd
 import pytest
 import torch
-from empty_folder import SCRIPTS, started_machine
+from empty_folder import SCRIPTS, Machine
 from page_examples import ROOT, read_page
 from user_files import copy_of_set
 
@@ -45,7 +45,7 @@ def write_training_videos(folder: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., str]]:
+def run(machine: Machine, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., str]]:
     """Work in a folder in which all commands before the training have run, and yield what runs another."""
     from mini_umt5 import write_text_encoder
 
@@ -57,7 +57,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., str]
         assert done.returncode == status, f"{command}\n{done.stderr[-8000:]}"
         return done.stdout + done.stderr
 
-    with started_machine(tmp_path_factory.mktemp("models")) as machine, pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("full"))
         write_text_encoder(shutil.copytree(SMALL_WAN, Path("Wan2.1-T2V-1.3B-Diffusers")), width=WAN_SMALL.dit.text_dim)
         write_training_videos(Path("VIDEOS"))

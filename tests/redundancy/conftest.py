@@ -1,8 +1,7 @@
-import copy
-import functools
 import weakref
 
 import pytest
+from caches import cached_copies
 
 from oasis.data import builtin
 from oasis.deploy.dispatch import GraphCall
@@ -12,13 +11,6 @@ from oasis.redundancy.executing import execution
 from oasis.redundancy.inputs import generated_clips
 from oasis.redundancy.ranking import module_times
 from oasis.redundancy.reducing import reduction, verification
-
-
-def cached_copies(function):
-    """Return a cached function whose callers may change what they get."""
-    cached = functools.cache(function)
-    return lambda *arguments, **options: copy.deepcopy(cached(*arguments, **options))
-
 
 DRAWINGS = {
     name: cached_copies(getattr(generated_clips, name)) for name in ("_cel", "_screen", "_shapes_clip", "_test_card")
@@ -69,6 +61,8 @@ def counted_time():
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "BUILTIN_SIZE", (24, 32))
         patch.setattr(verification, "FRAMES", 5)
+        patch.setattr(generated_clips, "MIN_SMOOTH_SIZE", (40, 52))
+        patch.setattr(generated_clips, "MAX_CARDS", 1)
         yield
 
 

@@ -173,7 +173,7 @@ def test_idle_workers_leave_the_gpus_before_a_task_of_the_caller_uses_them() -> 
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[None]:
+def cluster(ray_without_monitors: None) -> Iterator[None]:
     import ray
 
     with pytest.MonkeyPatch.context() as patch:
