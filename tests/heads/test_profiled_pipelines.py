@@ -29,7 +29,7 @@ Folder = Callable[[str], Path]
 
 
 def profiled(folder: Path, clips: Path, out: Path, *more: str) -> list[str]:
-    options = ("--patterns", "frame,window-2x2", "--frames", "9", "--device", "cpu")
+    options = ("--patterns", "frame,window-2x2", "--frames", "9", "--rounds", "1", "--device", "cpu")
     return ["profile", "--model", f"diffusers:{folder}", "--data", str(clips), *options, "--out", str(out), *more]
 
 

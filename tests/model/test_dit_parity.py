@@ -150,13 +150,13 @@ def test_diffusers_with_the_same_weights_in_float32_and_bfloat16(network: Networ
     half.load_state_dict(dit.state_dict())
     half, other = half.to(torch.bfloat16), other.to(torch.bfloat16)
     padded = padded.bfloat16()
+    prompts = [padded, network.contexts()[0].bfloat16()] if len(x) == 1 else [padded]
+    conditions = [half.condition(network.timestep, prompt) for prompt in prompts]
     for source in OUTPUTS.values():
         exact, x = dit(network.inputs[source], condition), network.inputs[source].bfloat16()
         error = (other(x, timestep, padded, return_dict=False)[0] - exact).float()
-        ours = [half(x, half.condition(network.timestep, padded))]
-        if len(x) == 1:
-            ours.append(half(x, half.condition(network.timestep, network.contexts()[0].bfloat16())))
-        for result in ours:
+        for half_condition in conditions:
+            result = half(x, half_condition)
             assert result.dtype == torch.bfloat16
             assert (result - exact).abs().max() <= 2 * error.abs().max()
             assert (result - exact).square().mean().sqrt() <= 2 * error.square().mean().sqrt()

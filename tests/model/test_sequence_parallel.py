@@ -1,7 +1,6 @@
 """A clip on three processes and on two of them against one process, and how heads and tokens are shared among them."""
 
 import itertools
-import multiprocessing
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -113,11 +112,10 @@ def work(rank: int, folder: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def results(tmp_path_factory: pytest.TempPathFactory) -> list[dict[str, Any]]:
+def results(warm_module: None, tmp_path_factory: pytest.TempPathFactory) -> list[dict[str, Any]]:
     """What each of three processes got."""
     folder = tmp_path_factory.mktemp("context")
-    multiprocessing.get_context("forkserver").set_forkserver_preload(["oasis.model.oasis", "oasis.heads.adapters.dit"])
-    torch.multiprocessing.start_processes(work, (folder,), nprocs=3, start_method="forkserver")
+    torch.multiprocessing.start_processes(work, (folder,), nprocs=3, start_method="spawn")
     return [torch.load(folder / f"{rank}.pt") for rank in range(3)]
 
 

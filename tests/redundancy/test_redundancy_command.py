@@ -106,7 +106,7 @@ def test_a_damaged_recipe_is_rejected(finished, tmp_path, damage):
 @pytest.mark.parametrize("crop", ["16x16", "12x16"])
 def test_oasis_models_keep_their_sections_even_on_clips_too_small_for_the_axes(crop, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    small = f"--data builtin-train --clips 2 --crop {crop} --seeds 1 --workers 1 --budget 1 --runtime torch"
+    small = f"--data builtin-train --clips 2 --frames 5 --crop {crop} --seeds 1 --workers 1 --budget 1 --runtime torch"
     assert main(["redundancy", "out", "--model", str(checkpoint(tmp_path / "model")), *small.split()]) == 0
     assert Path("out/similarity/similarity.csv").is_file() and Path("out/layers/skips.csv").is_file()
     assert Path("out/redundancy.csv").is_file() == (crop == "16x16")
@@ -139,7 +139,7 @@ REDUCTIONS = {
 def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_path, monkeypatch):
     if name != "tiny":
         monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
-    original, lq = loader.load(name), torch.rand(1, 3, 2, 16, 16) * 2 - 1
+    original, lq = loader.load(name), torch.rand(1, 3, 2, 8, 8) * 2 - 1
     model = apply_stored_steps(loader.load(name).model, REDUCTIONS[name])
     save_reduced(tmp_path / "fast", original, model, REDUCTIONS[name], {})
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path / "none"))
@@ -195,7 +195,7 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
 def test_a_published_network_on_the_built_in_clips(published, undrawn, warm_processes, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("animesr-v2")))
     monkeypatch.chdir(tmp_path)
-    small = "--clips 2 --frames 2 --crop 24x24 --seeds 1 --workers 1 --budget 1 --axes channels,blocks,heads,frames"
+    small = "--clips 2 --frames 2 --crop 16x16 --seeds 1 --workers 1 --budget 1 --axes channels,blocks,heads,frames"
     assert main(["redundancy", "--model", "animesr-v2", "--runtime", "torch", *small.split()]) == 0
     units = pd.read_csv("runs/redundancy-animesr-v2/importance.csv")
     assert (units["axis"] == "blocks").sum() == 10 and (units["axis"] == "channels").sum() > 640

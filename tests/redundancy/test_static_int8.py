@@ -94,6 +94,8 @@ def test_the_symmetric_file_meets_the_rules_of_tensorrt_and_computes_its_module(
 @pytest.mark.slow
 def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
+    monkeypatch.setattr(generated_clips, "MAX_CARDS", 1)
+    monkeypatch.setattr(generated_clips, "MIN_SMOOTH_SIZE", (40, 52))
     clips = read_samples(None, None, cropping((16, 16), 4, is_calibration=True))[:2]
     network = OriginalModel(loader.load("realesr-general-x4v3").model, clips, Options())
     sky = (torch.tensor([-0.3, 0.1, 0.6]).view(3, 1, 1, 1) + torch.linspace(0, 0.15, 24)[:, None]).expand(

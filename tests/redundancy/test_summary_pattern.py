@@ -10,7 +10,7 @@ RANDOM_HALF = "axis == 'heads' and selection == 'random' and level == 0.5"
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("counted_time", "warm_processes")
+@pytest.mark.usefixtures("counted_time", "no_reduction")
 def test_restricted_heads_lose_less_and_cost_more_with_a_summary(tmp_path):
     model, clips = str(checkpoint(tmp_path / "model")), planted.clips(2, side=24)
     options = {"calibration": planted.clips(1, side=96, seed=1), "crop": (24, 24), "size": (24, 24), "frames": 3}

@@ -80,8 +80,8 @@ def test_a_stream_is_counted_by_part_and_for_the_pairs_of_its_mask(warm_script_p
     assert parts["pipe.dit"].sparse_attention == attention
 
 
-def test_a_stream_is_measured_by_chunk_and_gains_nothing() -> None:
-    layers = run("statistics", "stream_script.py").of("layer")
+def test_a_stream_is_measured_by_chunk_and_gains_nothing(warm_script_python: str) -> None:
+    layers = run("statistics", "stream_script.py", python=warm_script_python).of("layer")
     assert [(layer["grid"], layer["has_cache"]) for layer in layers] == [([2, 8, 16], False), ([4, 8, 16], True)]
     assert all(layer["saves_nothing"] for layer in layers)
 

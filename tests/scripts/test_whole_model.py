@@ -72,7 +72,12 @@ def test_the_table_has_every_layer_with_its_name_and_flops(profiled: Path) -> No
 
 
 def test_the_routing_keeps_its_share_of_the_flops_and_equals_plain_masks(
-    profiled: Path, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    profiled: Path,
+    clip: Path,
+    warm_script_python: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     path = tmp_path / "routing.json"
     assert main(["route", str(profiled / "heads.csv"), "--rule", "budget:ratio=0.25", "--out", str(path)]) == 0
@@ -89,7 +94,7 @@ def test_the_routing_keeps_its_share_of_the_flops_and_equals_plain_masks(
     assert sum(count.attention.values()) == pytest.approx(table.ratio * DENSE_FLOPS)
     assert count.parameters == PARAMETERS
     monkeypatch.setenv("MASKS", str(path))
-    script(clip, tmp_path / "masked", PYTHON).run(Job(on_cpu=True))
+    script(clip, tmp_path / "masked", warm_script_python).run(Job(on_cpu=True))
     routed = frames_in(tmp_path / "routed")
     assert abs(routed - frames_in(tmp_path / "masked")).max() <= 1
     assert abs(routed - frames_in(clip.with_name("dense"))).max() > 5

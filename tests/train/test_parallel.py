@@ -44,8 +44,9 @@ clips = ClipCrops({"noise": np.random.default_rng(0).integers(0, 256, (6, 40, 40
 torch.manual_seed(0)
 model = Oasis(config)
 model.vae.basis.normal_(std=0.05)
-loop.SAVE_SECONDS, state.LOG_EVERY = 0.0, 1
+state.LOG_EVERY = 1
 if kill:
+    loop.SAVE_SECONDS = 0.0
     original, steps = loop.Trainer.train_step, []
     def step(self, *args):
         steps.append(1)

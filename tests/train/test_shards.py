@@ -188,6 +188,7 @@ shards.write_shards(Path(sys.argv[1]), clips, [size], 100000, seed=0)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_a_killed_writer_leaves_no_folder_that_looks_whole(tmp_path: Path) -> None:
     process = subprocess.Popen([sys.executable, "-c", KILLED, str(tmp_path / "made")], stdout=subprocess.PIPE)
     assert process.stdout is not None

@@ -459,8 +459,7 @@ def test_what_is_no_image_ends_the_run_and_loses_nothing(
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
 
 
-CLEAN = multiprocessing.get_context("forkserver")  # forks of a process in which torch has no threads yet
-CLEAN.set_forkserver_preload(["oasis.upscale.run", "oasis.model"])
+SPAWN = multiprocessing.get_context("spawn")  # torch has no threads yet in a new process
 
 
 def alone(model: Path, source: Path, out: Path, tile: tuple[int, int, int] = (5, 12, 16)) -> None:
@@ -474,13 +473,14 @@ def finished(out: Path) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_killed_at_random_points_it_ends_where_an_uninterrupted_run_does(tmp_path: Path) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", two_scenes(60, 50))
     whole, out = tmp_path / "whole.mp4", tmp_path / "out.mp4"
     alone(model, source, whole)
     draws, killed = random.Random(0), 0
     while killed < 4:
-        process = CLEAN.Process(target=alone, args=(model, source, out))
+        process = SPAWN.Process(target=alone, args=(model, source, out))
         begun, more = finished(out), draws.randint(0, 2)
         process.start()
         while process.is_alive() and finished(out) <= begun + more:
@@ -490,7 +490,9 @@ def test_killed_at_random_points_it_ends_where_an_uninterrupted_run_does(tmp_pat
         process.join()
         killed += 1
         assert out.exists() or process.exitcode == -signal.SIGKILL
-    alone(model, source, out)
+    process = SPAWN.Process(target=alone, args=(model, source, out))
+    process.start()
+    process.join()
     assert out.read_bytes() == whole.read_bytes()
     assert sorted(path.name for path in tmp_path.iterdir()) == [
         "in.mkv",
@@ -506,8 +508,8 @@ def under_torchrun(*command: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
-def in_two_forks(*command: str) -> tuple[int, str, str]:
-    """Return the same as `under_torchrun`, without importing torch three times."""
+def without_torchrun(*command: str) -> tuple[int, str, str]:
+    """Return the same as `under_torchrun`, without a process for the launcher."""
     statuses, outputs, errors = zip(*in_two_processes(run_command, *command), strict=True)
     return max(statuses), "".join(outputs), "".join(errors)
 
@@ -521,7 +523,7 @@ def in_two_processes(function: Callable[..., Any], *arguments: str) -> list[Any]
     """Return what a function returns in two processes, which find each other as those of `torchrun` do."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         free_port = probe.getsockname()[1]
-    with ProcessPoolExecutor(2, mp_context=CLEAN) as pool:  # one call in each, because they wait for one another
+    with ProcessPoolExecutor(2, mp_context=SPAWN) as pool:  # one call in each, because they wait for one another
         calls = [pool.submit(as_rank, rank, free_port, function, *arguments) for rank in range(2)]
         return [call.result() for call in calls]
 
@@ -534,7 +536,7 @@ def as_rank(rank: int, port: int, function: Callable[..., Any], *arguments: str)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("warm_processes")
-@pytest.mark.parametrize(("shared", "start"), [("segments", under_torchrun), ("context", in_two_forks)])
+@pytest.mark.parametrize(("shared", "start"), [("segments", under_torchrun), ("context", without_torchrun)])
 def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str, start: Callable[..., Any]) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", two_scenes(15, 14))
     alone(model, source, tmp_path / "one.mkv")
@@ -548,6 +550,7 @@ def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str, start: C
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
     for name in "ac":
@@ -560,7 +563,7 @@ def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Pat
         for frame in frames:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(frame, format="rgba").reformat(format="bgra")))
         container.mux(stream.encode(None))
-    status, _, errors = in_two_forks("upscale", str(tmp_path / "in"), str(tmp_path / "out"), "--model", "bicubic")
+    status, _, errors = without_torchrun("upscale", str(tmp_path / "in"), str(tmp_path / "out"), "--model", "bicubic")
     assert status
     assert f"error: {tmp_path}/in/b.mkv: frame 25: it has transparent" in errors
     assert "error: 1 of 3 clips failed" in errors
@@ -582,6 +585,7 @@ def three_turns_of_which_one_fails_in_the_second_process() -> list[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_what_fails_in_one_process_fails_in_all_with_the_same_words() -> None:
     first, second = in_two_processes(three_turns_of_which_one_fails_in_the_second_process)
     assert first == second == ["done", "the disk of one is full", "done"]
@@ -623,7 +627,7 @@ def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
     for frames in (60, 540):
         source = clip(tmp_path / f"in{frames}.mkv", torch.zeros(frames, 3, 48, 64, dtype=torch.uint8))
         out = tmp_path / f"out{frames}.mp4"
-        process = CLEAN.Process(target=alone, args=(model, source, out, (9, 48, 64)))
+        process = SPAWN.Process(target=alone, args=(model, source, out, (9, 48, 64)))
         process.start()
         process.join()
         peaks.append(json.loads(Path(f"{out}.json").read_text())["peak_mib"]["host"])

@@ -86,10 +86,10 @@ def run(folder):
 
 
 @pytest.fixture(scope="module")
-def verdicts(tmp_path_factory):
+def verdicts(warm_python, tmp_path_factory):
     # In another process: a crash or an endless loop in a decoder would take the tests with it. The last line names the
     # mutant.
-    command = [sys.executable, __file__, str(tmp_path_factory.mktemp("fuzz"))]
+    command = [warm_python, __file__, str(tmp_path_factory.mktemp("fuzz"))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=Path(__file__).parents[2])
     assert done.returncode == 0, (done.stdout[-300:], done.stderr[-3000:])
     result = {name: collections.Counter() for name in SOURCES}
