@@ -26,6 +26,7 @@ def cached_copies(function: Callable[..., Any]) -> Callable[..., Any]:
 
 def build_one_parser(cli: Any, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(cli, "_MainParser", functools.cache(cli._MainParser))
+    cli._MainParser()  # before a test changes what it is built from
 
 
 def keep_photographs(photos: Any, patch: pytest.MonkeyPatch) -> None:
