@@ -155,7 +155,7 @@ def heap_kept() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def module_searches() -> Iterator[list[caches.SysWithFewerModules]]:
-    """Install all of caches.py, and return what stands in for `sys` in the searches through all modules."""
+    """Install all of caches.py, and yield what stands in for `sys` in the searches through all modules."""
     with pytest.MonkeyPatch.context() as patch:
         caches.install(patch)
         yield caches.search_fewer_modules(patch)

@@ -2,7 +2,7 @@
 
 `started_server` yields the path of the stand-in. A fork gets its arguments, folder, environment and open files, and the
 stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. The server imports the
-modules in `$WARM_IMPORTS`. Tests of start-up, resource limits or process groups need the real `python`.
+modules in `$WARM_IMPORTS`. Tests of start-up, resource limits or the tree of processes need the real `python`.
 
 The probe starts in a fork as it does in a new interpreter, but finds those modules imported. So tests of a script that
 lacks one of them, or has its own package of that name, need the real `python` too.

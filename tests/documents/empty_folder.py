@@ -25,7 +25,7 @@ UNFINISHED = re.compile(
 """What is said to a command that a sentence shows in part."""
 LAST_WORDS = 1500
 WARM_IMPORTS = (*LIBRARIES, *OASIS, "diffusers.pipelines.wan.pipeline_wan", "transformers.models.umt5.modeling_umt5")
-"""What the server imports for all commands. Other tests start commands without OASIS imported."""
+"""What the server imports for all commands."""
 
 
 @dataclass(frozen=True)

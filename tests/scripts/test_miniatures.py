@@ -105,12 +105,14 @@ def test_a_script_has_the_same_flops_on_shapes() -> None:
 
 
 @pytest.mark.parametrize("is_installed", [False, True])
-def test_float16_and_xformers_run_on_the_cpu(is_installed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_float16_and_xformers_run_on_the_cpu(
+    is_installed: bool, warm_script_python: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if is_installed:
         Path("xformers").mkdir()
         Path("xformers/ops.py").write_text("def memory_efficient_attention(query, key, value): raise OSError")
         monkeypatch.setenv("PYTHONPATH", ".")
-    count = ScriptCount.of(run("count", "half_script.py", "xformers"))
+    count = ScriptCount.of(run("count", "half_script.py", "xformers", python=warm_script_python))
     assert {name: part.flops for name, part in count.parts.items()} == {"denoiser": 2 * 48 * 8 * (3 + 8 + 2 * 24)}
     assert count.parameters == 4 * 8 + 9 * 8
 
