@@ -493,6 +493,7 @@ def test_killed_at_random_points_it_ends_where_an_uninterrupted_run_does(tmp_pat
     process = SPAWN.Process(target=alone, args=(model, source, out))
     process.start()
     process.join()
+    assert process.exitcode == 0
     assert out.read_bytes() == whole.read_bytes()
     assert sorted(path.name for path in tmp_path.iterdir()) == [
         "in.mkv",
