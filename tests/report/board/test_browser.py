@@ -111,7 +111,8 @@ def test_every_number_leads_to_its_rows(page) -> None:
 
 def test_two_methods_are_compared_from_disk(page) -> None:
     page.get_by_text("Scores per clip and paired comparison").click()
-    until(page, "document.querySelectorAll('#pair-table tbody tr').length === 3")
+    until(page, "document.querySelector('#pair-table td')?.textContent === '6'")
+    assert page.locator("#pair-table tbody tr").count() == 3
     row = page.locator("#pair-table tbody tr", has_text="PSNR (RGB)").locator("td")
     page.select_option("#pair-a", label="Bicubic")
     page.select_option("#pair-b", label="Tiny-Dense (measured by others)")
@@ -124,6 +125,30 @@ def test_two_methods_are_compared_from_disk(page) -> None:
     page.get_by_role("tab", name="UDM10").click()
     until(page, "document.querySelector('#pair-table td')?.textContent === '10'")
     assert page.locator("#strips circle").count() == 50
+
+
+def test_the_compared_methods_stay_when_the_plots_are_drawn_again(page) -> None:
+    pair = ["Tiny-Dense (measured by others)", "Bicubic"]
+    page.get_by_text("Scores per clip and paired comparison").click()
+    until(page, "document.querySelector('#pair-table td')?.textContent === '6'")
+    page.select_option("#pair-a", label=pair[0])
+    page.select_option("#pair-b", label=pair[1])
+    table = page.inner_text("#pair-table")
+    for cause in (
+        "dispatchEvent(new Event('resize'))",
+        "document.querySelector('#plots details').dispatchEvent(new Event('toggle'))",
+        f"document.querySelector('{TABLE} th[data-measure^=psnr] button').click()",
+    ):
+        page.evaluate(cause)
+        assert page.locator("#plots select option:checked").all_text_contents() == pair, cause
+        assert page.inner_text("#pair-table") == table, cause
+
+
+def test_the_comparison_can_be_opened_before_its_data_has_arrived(page) -> None:
+    until(page, "document.querySelector('#pair-table td')?.textContent === '6'")
+    page.evaluate("loaded.clear(); document.querySelector('#pair-table tbody').replaceChildren()")
+    page.get_by_text("Scores per clip and paired comparison").click()
+    until(page, "document.querySelector('#pair-table td')?.textContent === '6'")
 
 
 def test_the_divider_moves_by_pointer_and_by_keyboard(page) -> None:
