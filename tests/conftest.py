@@ -137,6 +137,22 @@ def pytest_collection() -> Iterator[object]:
         gc.enable()
 
 
+def seed_torch() -> None:
+    """Make random weights independent of the tests that ran before in this process."""
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.manual_seed(0)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def seeded_module() -> None:
+    seed_torch()
+
+
+@pytest.fixture(autouse=True)
+def seeded_test() -> None:
+    seed_torch()
+
+
 @pytest.fixture(autouse=True)
 def frozen_heap() -> None:
     """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
