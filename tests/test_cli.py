@@ -335,7 +335,8 @@ def test_upscale_in_half_precision_is_asked_for_recorded_and_close(world, tmp_pa
 @pytest.mark.parametrize("overlap", [[], ["--decoder-overlap", "1"]])
 def test_upscale_and_estimate_with_tiles_of_the_decoder(world, tmp_path, capsys, overlap):
     command = [*world("@clip.mkv --model @wan"), str(tmp_path / "out.mkv"), "--decoder-tile", "9x9", *overlap]
-    assert main(["estimate", *command]) == 0 and "MiB" in capsys.readouterr().out
+    # Without a dtype, the estimate also times bfloat16 on a larger clip, on CPUs that have it.
+    assert main(["estimate", *command, "--dtype", "float32"]) == 0 and "MiB" in capsys.readouterr().out
     assert main(["upscale", *command]) == 0
     record = json.loads((tmp_path / "out.mkv.json").read_text())
     assert record["decoder_tiles"] == {"size": [9, 9], "overlap": 1 if overlap else 4}

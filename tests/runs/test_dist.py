@@ -319,13 +319,15 @@ def test_a_real_cluster_takes_its_token_and_asks_for_it(address_of_cluster_with_
         environment = os.environ | {"RAY_ADDRESS": address_of_cluster_with_token} | variables
         return subprocess.check_output([sys.executable, "-c", MEMBER], env=environment, text=True)
 
-    credentials = [
-        {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "a" * 40},
+    right = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "a" * 40}
+    wrong = [
         {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "b" * 40},
         {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN_PATH": "/dev/null"},
         {"RAY_AUTH_MODE": "disabled"},
     ]
-    with ThreadPoolExecutor(len(credentials)) as pool:  # Ray retries for 20 s before it gives up
+    few_retries = {"RAY_NUM_REDIS_GET_RETRIES": "3"}  # or Ray tries for 20 s before it gives up
+    credentials = [right, *(variables | few_retries for variables in wrong)]
+    with ThreadPoolExecutor(len(credentials)) as pool:
         accepted, *refused = pool.map(join, credentials)
     assert "joined" in accepted
     assert [WANTS_TOKEN in output for output in refused] == [True] * 3, refused

@@ -22,7 +22,8 @@ pytestmark = pytest.mark.slow
 PYTHON = os.environ.get("OASIS_SCRIPT_PYTHON", sys.executable)
 MINIATURES = Path(__file__).with_name("miniatures")
 STATISTICS = {"patterns": ["frame"], "queries": 4, "detail": 0.01}
-TORCHRUN = ["-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1"]
+TORCHRUN = ["-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1", "--monitor-interval=0.1"]
+"""The launcher of torch 2.0 otherwise looks at its ranks only every 5 s."""
 
 
 @pytest.fixture(autouse=True)
