@@ -15,6 +15,7 @@ from oasis.report.board.cells import ARROWS, BoardTable, TableCell, fixed_decima
 from oasis.report.board.datasets import title
 from oasis.report.board.measured import scored_datasets
 from oasis.report.board.rows import Rows
+from oasis.report.board.statistics import why_no_winner
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template
 from oasis.score import registry
 
@@ -106,7 +107,7 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
 
     A page opened from disk can load scripts but cannot fetch data. The script calls `oasisData` with `entries` (method,
     kind) and, per metric, `title`, `digits`, `values` (a list per entry) and `pairs`. `pairs` maps the entry indices
-    "a,b" to n, the difference a - b, its interval, p, and the better entry.
+    "a,b" to n, the difference a - b, its interval, p, the better entry, and what to show if neither is better.
     """
     pairs = {key: part for key, part in rows.comparisons.groupby(["dataset", "measure"], observed=True)}
     for dataset, scored in scored_datasets(rows).items():
@@ -129,7 +130,8 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
 def _numbers_by_pair(compared: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
     """Return the numbers of every comparison by "a,b", the indices of its two entries."""
     sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
-    numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), strict=True)
+    reasons = map(why_no_winner, compared["p"])
+    numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), reasons, strict=True)
     return {
         f"{indices[a]},{indices[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)
     }

@@ -198,3 +198,13 @@ def paired_tests(metric: Metric, first: Values, second: Values) -> dict[str, NDA
     winner = np.where((mean > 0) == (metric.better == "higher"), "a", "b")
     better = np.where(p < ALPHA, winner, "neither")
     return {"difference": mean, "low": mean - reach, "high": mean + reach, "p": p, "better": better}
+
+
+def why_no_winner(p: float) -> str:
+    """Return what to show for a row of `comparisons` whose `better` is "neither".
+
+    A significant lead is not enough on a sample of frames: it must also exceed the sampling error.
+    """
+    if np.isnan(p):
+        return "not compared"
+    return "undecided by the sample" if p < ALPHA else "not significant"

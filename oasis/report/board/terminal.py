@@ -12,6 +12,7 @@ from oasis.files import tables
 from oasis.report.board import rows
 from oasis.report.board.cells import TEST, fixed_decimals
 from oasis.report.board.rows import Rows
+from oasis.report.board.statistics import why_no_winner
 from oasis.report.escaping import escape_markdown
 from oasis.report.html import render_template
 from oasis.score import registry
@@ -100,7 +101,7 @@ def _comparison_row(row: dict[str, Any]) -> tuple[str, ...]:
         side: row[f"method_{side}"] + ("" if row[f"kind_{side}"] == "measured here" else " (others)")
         for side in ("a", "b")
     }
-    winner = names.get(row["better"], "not significant")
+    winner = names.get(row["better"]) or why_no_winner(row["p"])
     return (row["dataset"], metric.title, change, bounds, str(row["n"]), f"{row['p']:.3g}", winner)
 
 

@@ -127,6 +127,15 @@ def test_two_methods_are_compared_from_disk(page) -> None:
     assert page.locator("#strips circle").count() == 50
 
 
+def test_a_method_that_lacks_a_clip_is_not_compared(page) -> None:
+    page.get_by_text("Scores per clip and paired comparison").click()
+    until(page, "document.querySelector('#pair-table td')?.textContent === '6'")
+    page.select_option("#pair-a", label="Bicubic")
+    page.select_option("#pair-b", label="Star")
+    cells = page.locator("#pair-table tbody tr", has_text="SSIM").locator("td").all_inner_texts()
+    assert (cells[0], cells[-1]) == ("5", "not compared")
+
+
 def test_the_compared_methods_stay_when_the_plots_are_drawn_again(page) -> None:
     pair = ["Tiny-Dense (measured by others)", "Bicubic"]
     page.get_by_text("Scores per clip and paired comparison").click()

@@ -172,3 +172,8 @@ def test_no_scores_give_empty_tables(tmp_path: Path) -> None:
     assert (
         list(statistics.comparisons(result).columns) == statistics.COMPARISONS and statistics.comparisons(result).empty
     )
+
+
+@pytest.mark.parametrize(("p", "word"), [(float("nan"), "compared"), (0.02, "sample"), (0.05, "significant")])
+def test_a_pair_without_a_winner_has_a_reason_that_fits_its_p(p: float, word: str) -> None:
+    assert word in statistics.why_no_winner(p)
