@@ -25,8 +25,8 @@ from warm_python import LIBRARIES, OASIS, YOUNG_OBJECTS, started_server
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 # Processes that tests start reuse large blocks of memory, in huge pages. Mapping each anew costs page faults.
+# A larger `tcache_count` would pin the gaps between tensors: DOVER then needs 9 GB instead of 2.
 MALLOC = {"hugetlb": 1, "mmap_threshold": 2**30, "trim_threshold": 2**30, "top_pad": 2**26}
-MALLOC["tcache_count"] = 1000  # small blocks, too
 os.environ.setdefault("GLIBC_TUNABLES", ":".join(f"glibc.malloc.{name}={value}" for name, value in MALLOC.items()))
 # Ray lowers the priority of its workers, which then hardly run while other tests keep all cores busy.
 os.environ.setdefault("RAY_worker_niceness", "0")
