@@ -19,8 +19,9 @@ from typing import Any
 import caches
 import durations
 import pytest
+from _pytest.runner import runtestprotocol
 from hypothesis import HealthCheck, settings
-from warm_python import LIBRARIES, OASIS, YOUNG_OBJECTS, started_server
+from warm_python import LIBRARIES, OASIS, YOUNG_OBJECTS, reserve_stack, started_server
 
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -36,6 +37,8 @@ os.environ.setdefault("RAY_prestart_worker_first_driver", "0")
 # The tests compile only one C++ kernel, which repays neither precompiled headers nor a pool of processes.
 os.environ.setdefault("TORCHINDUCTOR_CPP_CACHE_PRECOMPILE_HEADERS", "0")
 os.environ.setdefault("TORCHINDUCTOR_COMPILE_THREADS", "1")
+# Nor does it repay a trial build for each instruction set that the CPU reports.
+os.environ.setdefault("TORCHINDUCTOR_VEC_ISA_OK", "1")
 # A package index is all that tests need; users get weights from their makers.
 os.environ.setdefault("OASIS_WEIGHTS_FROM", "packages")
 # The product never imports ONNX Runtime, but tests compare with it, and it would send telemetry.
@@ -52,6 +55,7 @@ SERVERS = pytest.StashKey[dict[str, str]]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    reserve_stack(runtestprotocol)
     path = os.environ.pop("OASIS_TEST_DURATIONS", None)  # the workers of `-n 2` must not inherit it
     if path:
         config.pluginmanager.register(durations.Recorder(Path(path)))

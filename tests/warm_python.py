@@ -15,17 +15,18 @@ import contextlib
 import fcntl
 import gc
 import importlib
-import json
+import marshal
 import os
 import runpy
 import select
 import shlex
 import signal
 import socket
+import subprocess
 import sys
 import types
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 LIBRARIES = (
@@ -39,10 +40,19 @@ OASIS = (
     *("oasis.train.run", "oasis.upscale.run", "einops._torch_specific"),
 )
 """The modules of the main commands, and what they import late."""
-IGNORED_OPTIONS = ("-u", "-B")
 MAX_FILES = 64
 YOUNG_OBJECTS = 20_000
 """New objects between two passes of the garbage collector. Python's 700 slow down imports and parsers."""
+STACK_WORDS = 2**15
+
+
+def reserve_stack(function: Callable[..., Any]) -> None:
+    """Give a function a frame so large that its block of Python's stack also holds all calls below it.
+
+    Since 3.11, Python maps and unmaps a block of 16 kB for every call that crosses the end of one. A large frame gets
+    a block of twice its size.
+    """
+    function.__code__ = function.__code__.replace(co_stacksize=STACK_WORDS)
 
 
 @contextlib.contextmanager
@@ -53,42 +63,17 @@ def started_server(
 
     `folder` must be short enough for a socket. The stand-in can be started at once, and waits for the server's imports.
     """
-    import subprocess  # here, because the stand-in must start quickly
-
     python, script = os.path.join(folder, "python"), [os.path.abspath(__file__), folder]
     client = os.path.join(folder, "client")  # without ".py", or the benchmark takes the tests for a method's code
-    os.symlink(os.path.abspath(__file__), client)
+    os.symlink(os.path.join(os.path.dirname(os.path.abspath(__file__)), "warm_client.py"), client)
     with open(python, "w") as file:
-        file.write(f'#!/bin/sh\nexec {shlex.join([real, "-IS", client, folder, "python"])} "$@"\n')
+        file.write(f'#!/bin/sh\nexec {shlex.join([real, "-IS", client, folder])} "$@"\n')
     os.chmod(python, 0o755)
     with subprocess.Popen(
         [real, *script], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as server:
         assert server.stdout.readline() == "ready\n"
         yield python, server.pid
-
-
-def ask(folder: str, command_line: list[str]) -> int:
-    """Let the server run `python GIVEN` in place of this process, and return the exit status."""
-    arguments = command_line[:]
-    while arguments[0] in IGNORED_OPTIONS:
-        del arguments[0]
-    has_other_option = arguments[0].startswith("-") and arguments[0] not in ("-c", "-m")
-    outlives_server = "multiprocessing.resource_tracker" in arguments[-1]
-    if has_other_option or outlives_server:
-        os.execv(sys.executable, [sys.executable, *command_line])
-    numbers = [int(name) for name in os.listdir("/proc/self/fd") if os.path.lexists(f"/proc/self/fd/{name}")]
-    request = {"arguments": arguments, "folder": os.getcwd(), "environment": dict(os.environ), "numbers": numbers}
-    with socket.socket(socket.AF_UNIX) as server:
-        server.connect(os.path.join(folder, "socket"))
-        socket.send_fds(server, [b"."], numbers)
-        server.sendall(json.dumps(request).encode() + b"\n")
-        status = int(server.makefile().readline())
-    if status < 0:
-        if -status != signal.SIGKILL:
-            signal.signal(-status, signal.SIG_DFL)
-        os.kill(os.getpid(), -status)
-    return status
 
 
 def serve(folder: str) -> dict[str, Any]:
@@ -128,16 +113,17 @@ def _import_modules() -> None:
 def _fork(client: socket.socket, clients: dict[int, socket.socket]) -> dict[str, Any] | None:
     """Read a client's request and fork. The fork gets the request, the server None."""
     files = socket.recv_fds(client, 1, MAX_FILES)[1]
-    with client.makefile() as lines:
-        line = lines.readline()
-    if not line.endswith("\n"):  # it was killed meanwhile
+    request = None
+    with client.makefile("rb") as stream, contextlib.suppress(EOFError):
+        request = marshal.load(stream)
+    if request is None:  # the client was killed meanwhile
         client.close()
     elif pid := os.fork():
         clients[pid] = client
     else:
         for item in (client, *clients.values()):
             item.close()
-        return json.loads(line) | {"files": files}
+        return request | {"files": files}
     for file in files:
         os.close(file)
     return None
@@ -217,15 +203,14 @@ class Ending:
         os._exit(self.status)
 
 
-def main(folder: str, *command: str) -> None:
-    if command:
-        sys.exit(ask(folder, list(command[1:])))
+def main(folder: str) -> None:
     ending = Ending()
     atexit.register(ending.end)
     try:
         request = serve(folder)
         take_over(request, os.path.join(folder, "python"))
         start_probe()
+        reserve_stack(run_as_python)
         run_as_python(*request["arguments"])
         ending.status = 0
     except SystemExit as stop:
@@ -235,4 +220,4 @@ def main(folder: str, *command: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main(sys.argv[1])
