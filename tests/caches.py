@@ -77,6 +77,19 @@ def compile_equal_graphs_once(runtime: Any, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(runtime._CompiledGraphs, "_compile", compile_unless_known)
 
 
+def try_each_encoder_once(targets: Any, patch: pytest.MonkeyPatch) -> None:
+    """Cache the sizes that an encoder accepted. ffmpeg is started to try each that is as small as those of tests."""
+    accepts_size, accepted = targets._encoder_accepts_size, set()
+
+    def try_unless_known(path: Path, target: Any) -> bool:
+        key = targets.ffmpeg.program(), *targets._ffmpeg_encoder_options(target)
+        if key not in accepted and accepts_size(path, target):
+            accepted.add(key)
+        return key in accepted
+
+    patch.setattr(targets, "_encoder_accepts_size", try_unless_known)
+
+
 class SysWithFewerModules:
     """Stands in for `sys` in code that searches all modules. The tests of one process import 7,000 of them.
 
@@ -126,6 +139,7 @@ CACHES = {
     "oasis.redundancy.analysis": hash_the_package_once,
     "oasis.report.board.rows": read_equal_scores_once,
     "oasis.runs.store": hash_the_package_once,
+    "oasis.video.target": try_each_encoder_once,
 }
 
 

@@ -207,6 +207,11 @@ def few_rounds(rounds: Any) -> None:
     change(rounds.StoppingRule, __post_init__=stop_early)
 
 
+@shrinks("oasis.upscale.precision")
+def small_trial_of_bfloat16(precision: Any) -> None:
+    change(precision, TRIAL_SIZE=(3, 32, 32))
+
+
 @shrinks("oasis.benchmark.costs.timing")
 def short_timed_clip(speeds: Any) -> None:
     change(speeds, SIZE=(2, 24, 32), TURNS=1, LENGTHS=(1, 2), FRAME=(4, 6))
