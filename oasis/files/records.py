@@ -1,13 +1,12 @@
 """Read and validate user-edited YAML and JSON files, and read CSV in the dialects of common programs."""
 
-import codecs
 import csv
+import functools
 import io
 import itertools
 import json
 import re
 import reprlib
-import warnings
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from dataclasses import dataclass, is_dataclass
 from pathlib import Path
@@ -147,10 +146,12 @@ def flatten_record(record: Mapping[str, Any], separator: str = ".") -> dict[str,
 
 MAX_BYTES = 400_000_000
 """Maximum size of a text file: enough for a million scores, or for 40 layers of 40 heads on 200 clips."""
+MAX_DEPTH = 100
+"""Maximum nesting of lists and mappings. The YAML library recurses in C, where a full stack ends the process."""
 
 
 def read_text(path: Path) -> str:
-    """Read a text file in UTF-8, or in UTF-16 if it has a byte order mark.
+    """Read a text file in UTF-8.
 
     Raises:
         UserError: For other encodings, and for files larger than `MAX_BYTES`.
@@ -163,10 +164,8 @@ def _read_text(path: Path) -> str:
     if (size := path.stat().st_size) > MAX_BYTES:
         limit = f"{MAX_BYTES // 10**6} MB, because text files are read into memory at once"
         raise UserError(f"the file has {size // 10**6} MB; the limit is {limit}")
-    with open(path, "rb") as file:
-        wide = file.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
     try:
-        return Path(path).read_text(encoding="utf-16" if wide else "utf-8-sig")
+        return Path(path).read_text(encoding="utf-8-sig")
     except UnicodeDecodeError as error:
         raise UserError(f"{error}; save it as UTF-8") from error
 
@@ -192,12 +191,12 @@ def read_sheet(path: Path, is_column: Callable[[str], bool], *, strict: bool = F
     Args:
         path: The file.
         is_column: Recognises the name of a column. The header is the first line that has the most of them.
-        strict: For tables that OASIS wrote: refuse rows that seem cut off, and Windows-1252.
+        strict: For tables that OASIS wrote: refuse rows that seem cut off.
 
     Raises:
-        UserError: If the file is not text, or a row cannot be parsed or does not fit the header.
+        UserError: If the file is not UTF-8, or a row cannot be parsed or does not fit the header.
     """
-    *lines, rest = (_decode(path, strict=strict) + "\n").split("\n", _HEADER_LINES)
+    *lines, rest = (read_text(path) + "\n").split("\n", _HEADER_LINES)
 
     def score(candidate: tuple[int, str]) -> tuple[int, bool, int, int]:
         cells = [cell.strip().strip('"').strip() for cell in lines[candidate[0]].split(candidate[1])]
@@ -209,25 +208,20 @@ def read_sheet(path: Path, is_column: Callable[[str], bool], *, strict: bool = F
     return Sheet(lines[:top], [name.strip() for name in next(rows, (0, []))[1]], rows, separator)
 
 
-def _decode(path: Path, *, strict: bool) -> str:
-    try:
-        return _read_text(path)
-    except UserError as error:
-        if strict or not isinstance(error.__cause__, UnicodeDecodeError) or b"\0" in path.read_bytes():
-            is_too_large = path.stat().st_size > MAX_BYTES
-            raise UserError(f"{path}: {error}" if is_too_large else f"{path} is not a valid table ({error})") from error
-    warnings.warn(f"{path} is not in UTF-8, so it is read as Windows-1252; check its names", stacklevel=2)
-    return path.read_text(encoding="cp1252", errors="replace")
-
-
 def _rows(
     path: Path, body: str, separator: str, top: int, *, spaced: bool, strict: bool
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the header, and then rows of its width; `spaced`: blanks follow separators."""
-    table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=spaced, strict=strict)
+    reader = functools.partial(csv.reader, delimiter=separator, skipinitialspace=spaced)
+    lines = io.StringIO(body).readlines()
+    table = reader(lines, strict=strict)
     before: list[str] = []
+    start = 0
     try:
         for row in table:
+            if "\n" in "".join(row):
+                _check_line_breaks(lines[start : table.line_num], reader, len(before))
+            start = table.line_num
             if len(row) == 1 != len(before):  # a spreadsheet that expects another separator keeps a line in one cell
                 row = next(csv.reader([row[0].replace("\n", " ")], delimiter=separator), [])
             if not any(map(str.strip, row)):
@@ -240,7 +234,17 @@ def _rows(
             before = row[:width] + [""] * (width - len(row))
             yield top + table.line_num, before
     except csv.Error as error:
-        raise UserError(f"{path} is not a valid table (line {top + table.line_num}: {error})") from error
+        problem = f"line {top + start + 1}: {error}"
+        raise UserError(
+            f"{path} is not a valid table ({problem}); look there for a quote that is not closed"
+        ) from error
+
+
+def _check_line_breaks(lines: list[str], reader: Callable[..., Iterator[list[str]]], width: int) -> None:
+    """Raise `csv.Error` if the lines of one row are really several rows, which an unclosed quote has joined."""
+    next(reader((re.sub('" +', '"', line) for line in lines), strict=True))  # blanks may follow a closing quote
+    if width > 1 and all(len(next(reader([line.replace('"', "")]))) >= width for line in lines if line.strip()):
+        raise csv.Error("a cell would hold the following rows")
 
 
 class TextTable(NamedTuple):
@@ -323,16 +327,27 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
     syntax = "YAML" if path.suffix.lower() in (".yaml", ".yml") else "JSON"
     try:
         if syntax == "YAML":
-            data = yaml.load(_read_text(path), _StrictYamlLoader)
+            data = _load_yaml(_read_text(path))
         else:
             data = json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
+    except RecursionError as error:
+        raise UserError(f"{path}: this {syntax} is nested too deeply; the limit is {MAX_DEPTH} levels") from error
+    except (yaml.YAMLError, ValueError) as error:
         raise UserError(f"{path} is not a valid {syntax} file ({one_line(error)})") from error
     with prefixed(path):
         if version is not None:
             Field("", data).mapping().get("format", Field("format", None)).require(version)
             del data["format"]
         return parse(Field("", data))
+
+
+def _load_yaml(text: str) -> Any:
+    depth = 0
+    for event in yaml.parse(text, SafeLoader):
+        depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+        if depth > MAX_DEPTH:
+            raise RecursionError
+    return yaml.load(text, _StrictYamlLoader)
 
 
 def _dict_of_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

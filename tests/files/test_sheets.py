@@ -5,6 +5,7 @@ import io
 import warnings
 
 import pytest
+from messages import raises_about
 
 from oasis.errors import UserError
 from oasis.files import records
@@ -28,7 +29,7 @@ DIALECTS = {
     "commas": (",", ".", "utf-8", csv.QUOTE_MINIMAL),
     "quoted": (",", ".", "utf-8-sig", csv.QUOTE_ALL),
     "semicolons": (";", ",", "utf-8-sig", csv.QUOTE_MINIMAL),
-    "tabs": ("\t", ",", "utf-16", csv.QUOTE_MINIMAL),
+    "tabs": ("\t", ",", "utf-8", csv.QUOTE_MINIMAL),
 }
 
 
@@ -62,13 +63,13 @@ def test_all_typed_tables_are_read_in_all_forms(change, dialect, tmp_path):
 def test_a_table_from_a_paper_keeps_its_digits_and_names_what_is_left_out(tmp_path):
     text = "No.;Method;PSNR (dB);Params (M);Source;Notes\n"
     text += "1;Net;2,720E+01 dB;\N{EN DASH};Müller;new\n;* retrained\n;Total;27,2\n"
-    (tmp_path / "table.csv").write_bytes(text.encode("cp1252"))
+    (tmp_path / "table.csv").write_bytes(text.encode())
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         rows = read_reported(tmp_path / "table.csv")
     assert rows == [ReportedRow(method="Net", dataset="", source="Müller", values={"psnr": "27.20"})]
     said = " ".join(str(warning.message) for warning in caught)
-    assert all(words in said for words in ("1252", "'notes'", "line 3", "line 4"))
+    assert all(words in said for words in ("'notes'", "line 3", "line 4"))
 
 
 @pytest.mark.parametrize("content", [b"", b"PK\x03\x04\x00\x00\xff\xfe"])
@@ -76,3 +77,50 @@ def test_an_empty_or_binary_file_is_refused(content, tmp_path):
     (tmp_path / "table.csv").write_bytes(content)
     with pytest.raises(UserError, match=r"table\.csv"):
         read_reported(tmp_path / "table.csv")
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "cp1251", "utf-16", "shift-jis"])
+def test_another_encoding_is_refused_and_not_guessed(encoding, tmp_path):
+    name = {"cp1251": "Сеть", "shift-jis": "超解像"}.get(encoding, "Müller")
+    (tmp_path / "table.csv").write_text(f"method,psnr\n{name},27.2\n", encoding=encoding)
+    with raises_about("table.csv UTF-8"):
+        read_reported(tmp_path / "table.csv")
+
+
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize(
+    "rows",
+    [
+        'A|27.5|"Table 1\nB|28.1|Table 1\n',
+        'A|27.5|"Table 1\nB|28.1|"Table 1"\nC|29.0|Table 2\n',
+        'A|27.5|"Table 1\nB|28.1|"Table 1\n',
+        'A|27.5|"Table 1\n\nB|28.1|Table 1"\n',
+        '"A|27.5|Table 1\nB|28.1|Table 1\n',
+        'A|"27.5|Table 1',
+    ],
+)
+def test_an_unclosed_quote_is_refused_with_its_line(rows, separator, tmp_path):
+    (tmp_path / "table.csv").write_text(f"Title\nmethod|psnr|source\n{rows}".replace("|", separator))
+    with raises_about("table.csv quote line 3"):
+        read_reported(tmp_path / "table.csv")
+
+
+def test_closed_quotes_may_hold_line_breaks_and_be_followed_by_blanks(tmp_path):
+    (tmp_path / "table.csv").write_text('method,psnr,source\n"A, v2"  ,27.5,"Table 1,\nrow 2"\nB,28.1,a 5" disk\n')
+    rows = records.read_sheet(tmp_path / "table.csv", "psnr".__eq__).rows
+    assert list(rows) == [(3, ["A, v2  ", "27.5", "Table 1,\nrow 2"]), (4, ["B", "28.1", 'a 5" disk'])]
+
+
+@pytest.mark.parametrize(
+    ("name", "opening", "closing"),
+    [("a.yaml", "[", "]"), ("a.yaml", "{a: ", "}"), ("a.yaml", "- ", ""), ("a.json", "[", "]")],
+)
+def test_nesting_has_a_stated_limit(name, opening, closing, tmp_path):
+    def depth_of(depth):
+        (tmp_path / name).write_text(f"{opening * depth}1{closing * depth}")
+        text = records.parse_file(tmp_path / name, lambda field: repr(field.value))
+        return text.count("[") + text.count("{")
+
+    assert depth_of(records.MAX_DEPTH) == records.MAX_DEPTH
+    with raises_about(f"{name} nested {records.MAX_DEPTH}"):
+        depth_of(200_000)

@@ -104,7 +104,7 @@ def test_numbers_of_numpy_are_written_as_numbers(tmp_path: Path) -> None:
 
 def test_bytes_that_are_no_text_are_refused(tmp_path: Path) -> None:
     (tmp_path / "t.csv").write_bytes(b"\xff\xfe\x00")
-    with pytest.raises(ValueError, match="not a valid"):
+    with pytest.raises(ValueError, match=r"t\.csv.*UTF-8"):
         tables.read_rows(tmp_path / "t.csv", Timing)
 
 
@@ -190,11 +190,11 @@ def one_cell(line: str) -> str:
 
 SAVED: dict[str, tuple[str, Callable[[str], str]]] = {
     "mark": ("utf-8-sig", str),
-    "notepad": ("utf-16", lambda text: text.replace("\n", "\r\n")),
+    "notepad": ("utf-8-sig", lambda text: text.replace("\n", "\r\n")),
     "excel": ("utf-8-sig", lambda text: excel(text, ",")),
     "german": ("utf-8", lambda text: excel(text, ";")),
     "separator": ("utf-8-sig", lambda text: "sep=;\r\n" + excel(text, ";")),
-    "unicode text": ("utf-16", lambda text: excel(text, "\t")),
+    "tabs": ("utf-8", lambda text: excel(text, "\t")),
     "empty rows": ("utf-8", lambda text: text.replace("\n", "\n\n") + ",,,,,,,,,,,\n  \n"),
     "lines in cells": ("utf-8", lambda text: "".join(map(one_cell, text.splitlines()))),
     "no empty last cells": ("utf-8", lambda text: text.removesuffix(",,\n")),

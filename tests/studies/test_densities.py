@@ -29,7 +29,7 @@ def test_a_table_comes_back_as_people_save_it(tmp_path: Path) -> None:
     for saved in (text, "\ufeff" + text.replace("\n", "\r\n"), text.replace(",", ";").replace(".", ",")):
         path.write_text(saved, encoding="utf-8", newline="")
         np.testing.assert_array_equal(densities.read(path), STEPS)
-    path.write_text(text.replace(",", "\t"), encoding="utf-16")  # Excel's "Unicode text"
+    path.write_text(text.replace(",", "\t"), encoding="utf-8-sig")
     assert densities.is_density_table(path)
     np.testing.assert_array_equal(densities.read(path), STEPS)
 
