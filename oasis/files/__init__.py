@@ -55,7 +55,7 @@ def replacing_file(path: Path, *, durable: bool = False) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def replacing_folder(path: Path, *, durable: bool = False) -> Iterator[Path]:
-    """Yield a temporary folder beside `path`; move its entries into `path` if the block succeeds, remove it if not.
+    """Yield a hidden temporary folder; move its entries into `path` if the block succeeds, remove it if not.
 
     Existing entries of the same name are replaced one by one; others are kept. Inside a replaced subfolder, files whose
     suffix does not occur among the new files are kept too, because the user must have added them. If one of
@@ -65,7 +65,8 @@ def replacing_folder(path: Path, *, durable: bool = False) -> Iterator[Path]:
     path.parent.mkdir(parents=True, exist_ok=True)
     prefix = f".{path.name[:_NAME_START]}."
     with _name_path_in_errors(path, prefix):
-        temporary = Path(tempfile.mkdtemp(prefix=prefix, dir=path.parent))
+        # An existing folder may be a link or a mount point, whose parent is on another disk or read-only.
+        temporary = Path(tempfile.mkdtemp(prefix=prefix, dir=path if path.is_dir() else path.parent))
         try:
             yield temporary
             durable = _flush_contents(temporary, always=durable)
@@ -117,7 +118,7 @@ def _replace_subfolder(old: Path, new: Path) -> None:
     """Replace a folder by renaming, so that it is never incomplete; keep the user's files in it."""
     written = {path.suffix for path in new.rglob("*") if path.is_file()}
     present = [] if old.is_symlink() else [path for path in old.rglob("*") if path.is_symlink() or path.is_file()]
-    if all(path.suffix in written for path in present):
+    if all(path.suffix in written for path in present) and not os.path.ismount(old):
         old.replace(new.with_name(f".{new.name}.old"))
         new.replace(old)
         return
@@ -125,7 +126,7 @@ def _replace_subfolder(old: Path, new: Path) -> None:
     for path in present:
         if path.suffix in written:
             path.unlink()
-    shutil.copytree(new, old, copy_function=os.replace, dirs_exist_ok=True)
+    shutil.copytree(new, old, copy_function=shutil.move, dirs_exist_ok=True)
 
 
 def first_unused_path(folder: Path, prefix: str = REPLACED) -> Path:
@@ -149,7 +150,7 @@ def set_aside(folder: Path, paths: Iterable[Path], backup: Path | None = None) -
     for path in [path for path in paths if os.path.lexists(path)]:
         target = backup / path.relative_to(folder)
         target.parent.mkdir(parents=True, exist_ok=True)
-        path.rename(target)
+        shutil.move(path, target)  # a subfolder may be a link to another disk
     return backup
 
 

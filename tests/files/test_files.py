@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import pytest
+from disks import other_disk as other_disk
 from messages import raises_about
 
 from oasis import files
@@ -263,3 +264,27 @@ def test_a_costly_file_reaches_the_disk_before_it_replaces_another(
         (temporary / path.name if in_folder else temporary).write_bytes(bytes(size))
     expected = [(path.stat().st_ino, True), (path.parent.stat().st_ino, False)]
     assert flushed[:2] == expected * is_flushed
+
+
+@pytest.mark.parametrize("linked", ["out", "out/results"])
+def test_results_are_written_and_set_aside_through_a_link_to_another_disk(linked, tmp_path, other_disk):
+    (tmp_path / linked).parent.mkdir(exist_ok=True)
+    (tmp_path / linked).symlink_to(other_disk)
+    results = tmp_path / "out/results"
+    for text in ("first", "second"):
+        with files.replacing_folder(tmp_path / linked) as temporary:
+            (temporary / "results").mkdir()
+            (temporary / "results/a.csv").write_text(text)
+    (table,) = results.rglob("a.csv")
+    backup = files.set_aside(tmp_path / "out", [table])
+    assert [path.read_text() for path in backup.rglob("a.csv")] == ["second"]
+    assert (tmp_path / linked).is_symlink() and not list(other_disk.glob(".*"))
+
+
+def test_the_current_folder_is_written_without_touching_its_parent(tmp_path, monkeypatch):
+    (tmp_path / "out").mkdir()
+    monkeypatch.chdir(tmp_path / "out")
+    with files.replacing_folder(".") as temporary:
+        (temporary / "a").touch()
+        assert os.listdir(tmp_path) == ["out"]
+    assert os.listdir() == ["a"]
