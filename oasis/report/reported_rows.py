@@ -206,7 +206,8 @@ def _ranked_again(cells: dict[Any, TableCell], column: Column) -> dict[Any, Tabl
 def _matching_column(wanted: Column, columns: list[ColumnWithCells], measured: Iterable[Any]) -> ColumnWithCells:
     """Return the column for a quantity of the file. A missing one is appended, empty for the `measured` methods."""
     for column, cells in columns:
-        if wanted.key in (column.key, family(column.key), registry.split_frames(column.key)[0]):
+        skips_frames = column.measure is not None and registry.selects_frames(column.key)
+        if wanted.key == column.key or (wanted.key == family(column.key) and not skips_frames):
             return column, cells
     columns.append((wanted, dict.fromkeys(measured, TableCell())))
     return columns[-1]

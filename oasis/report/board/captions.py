@@ -11,7 +11,7 @@ from oasis.report.board import datasets
 from oasis.report.board.cells import FRAGMENT, REPORTED, BoardTable, Column, legend
 from oasis.report.board.columns import WON_BY_BLUR, family
 from oasis.report.board.estimates import NOT_SAMPLED
-from oasis.score import bit_depth, registry, undefined_frames
+from oasis.score import bit_depth, undefined_frames
 
 MAX_CAPTION_WORDS = 60
 ALL_DATASETS = "All datasets"
@@ -123,26 +123,15 @@ def _short_definition(column: Column) -> str:
         return "FLOPs are per 320x180 input frame"
     if column.key == "time" and (hardware := column.note.partition(", on ")[2].partition(", with")[0]):
         return f"Runtime is on {hardware}"
-    if column.measure is None:
-        return ""
-    if column.measure.unit.startswith("x1e"):
-        return f"{name} is {column.unit}"
-    stride = _stride(column)
-    return stride and f"{name} uses {stride}"
-
-
-def _stride(column: Column) -> str:
-    frames = registry.split_name(column.key).frames
-    if not (column.measure and isinstance(frames, slice) and frames.step):
-        return ""
-    return f"one {'frame' if column.measure.single_frames else 'pair of frames'} in {frames.step}"
+    is_scaled = column.measure is not None and column.measure.unit.startswith("x1e")
+    return f"{name} is {column.unit}" if is_scaled else ""
 
 
 def _definition(column: Column) -> str:
     """Return the protocol and the unit of a column. Papers give different metrics the same name."""
     if column.measure is None:
         return column.note and f"{column.name}: {column.note}"
-    details = [column.note or column.key, column.unit, _stride(column)]
+    details = [column.note or column.key, column.unit]
     if family(column.key) in WON_BY_BLUR:
         details.append("favours blurry outputs")
     if family(column.key) == "ewarp_excess":

@@ -13,20 +13,20 @@ FULL_REFERENCE = (
     "psnr@y",
     "ssim@y",
     "lpips@alex",
-    "dists@pyiqa-every10",
+    "dists@pyiqa",
     "ewarp_excess@dis-full-occ-x1000",
     "dover@fused",
 )
 NO_REFERENCE = (
-    "musiq@pyiqa-every10",
-    "clipiqa@dove-every10",
-    "niqe@pyiqa-every10",
+    "musiq@pyiqa",
+    "clipiqa@dove",
+    "niqe@pyiqa",
     "dover@fused",
     "ewarp@dis-output-full-occ-x1000",
     "sharpness@laplacian",
 )
 """No-reference metrics. Sharpness needs no weights and balances the warping error, which rewards blur."""
-ON_DOVE_INPUT = ("psnr@pyiqa", "ssim@pyiqa", *FULL_REFERENCE[2:4], "clipiqa@dove-every10", *FULL_REFERENCE[4:])
+ON_DOVE_INPUT = ("psnr@pyiqa", "ssim@pyiqa", *FULL_REFERENCE[2:4], "clipiqa@dove", *FULL_REFERENCE[4:])
 WON_BY_BLUR = ("ewarp", "flicker")
 """Metric families that reward blur."""
 _NEVER_LEADING = (*WON_BY_BLUR, "clipiqa")
@@ -81,7 +81,7 @@ def metric_columns(names: Collection[str], card: DatasetCard | None = None) -> l
     columns = []
     for metric in metrics:
         title = metric.title
-        if counts[title] > 1:  # they differ only in their stride, or are custom metrics with one name
+        if counts[title] > 1:  # custom metrics with one name, or protocols without a variant
             title += f" [{metric.name.partition('@')[2]}]"
         columns.append(Column(title, metric.name, metric.better, measure=metric))
     return columns

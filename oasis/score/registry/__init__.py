@@ -118,7 +118,7 @@ class Metric:
 
     @property
     def title(self) -> str:
-        """Its heading in tables and plots, such as "PSNR (Y)". Only the suffix -everyN does not change it."""
+        """Its heading in tables and plots, such as "PSNR (Y)" or "DISTS (1 frame in 10)"."""
         return f"{self.label} ({self.variant})" if self.variant else self.label
 
     @property
@@ -273,12 +273,12 @@ def find(name: str) -> Metric:
         what = f"{metric.what}; computed from the mean squared error of all frames"
         metric = dataclasses.replace(metric, what=what, most=math.inf)
     if metric.module == "warping" and isinstance(frames, slice) and frames.step:
-        metric = dataclasses.replace(metric, what=f"{metric.what}; one pair of frames in {frames.step} only")
+        variants.append(f"1 pair in {frames.step}")
+        metric = dataclasses.replace(metric, what=f"{metric.what}; 1 pair of frames in {frames.step} only")
     elif frames != ALL_FRAMES:
         _check_frame_selection(name, metric)
+        variants.append(_describe_frames(frames))
         metric = dataclasses.replace(metric, what=f"{metric.what}; {_describe_frames(frames)} only")
-        if isinstance(frames, tuple) or not frames.step:
-            variants.append(_describe_frames(frames))
     return dataclasses.replace(metric, name=name, variant=", ".join(filter(None, variants)))
 
 
@@ -322,7 +322,7 @@ def _describe_frames(frames: tuple[int, ...] | slice) -> str:
     if isinstance(frames, tuple):
         return f"frames {', '.join(map(str, frames))}"
     if frames.step:
-        return f"one frame in {frames.step}"
+        return f"1 frame in {frames.step}"
     return f"all frames but the first and last {frames.start}" if frames.start else f"the first {frames.stop} frames"
 
 

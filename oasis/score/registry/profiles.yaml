@@ -7,13 +7,13 @@ profiles:
     measures: [sharpness@laplacian, ewarp@dis-output-full-occ-x1000]
     reproduces: no-reference metrics that need no weights; the default without ground truth
   leaderboard:
-    measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa-every10, ewarp_excess@dis-full-occ-x1000, sharpness@laplacian]
+    measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa, ewarp_excess@dis-full-occ-x1000, sharpness@laplacian]
     reproduces: the main columns of this project's leaderboard
   verify:
-    measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa-every10]
+    measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa]
     reproduces: the metrics of `oasis verify`; those without downloaded weights are skipped
   generated:
-    measures: [lpips@alex, dists@pyiqa-every10, ssim@y, musiq@pyiqa-every10, colour@shift, colour@drift, ewarp@dis-output-full-occ-x1000]
+    measures: [lpips@alex, dists@pyiqa, ssim@y, musiq@pyiqa, colour@shift, colour@drift, ewarp@dis-output-full-occ-x1000]
     reproduces: the metrics of `oasis verify` without ground truth; those without downloaded weights are skipped
   dove:
     measures: [psnr@pyiqa, ssim@pyiqa, lpips@alex, dists@pyiqa, clipiqa@dove]

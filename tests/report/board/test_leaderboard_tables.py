@@ -20,9 +20,11 @@ from oasis.data import cards
 from oasis.files.tables import Timing, write_rows
 from oasis.report import escaping, leaderboard, paper_table
 from oasis.report.board import figures, rows, statistics, tables
+from oasis.report.board.columns import dataset_metrics
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours, published_tables
 from oasis.report.leaderboard import rounded_text, write_tables
+from oasis.report.reported_rows import ReportedRow
 from oasis.score import registry
 
 NASTY = "<script>|x"
@@ -410,10 +412,30 @@ def test_a_column_that_several_tables_lack_is_explained_once(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(("metric", "unit"), [("niqe@basicsr", "frame"), ("ewarp@dis-output-full-occ-x1000", "pair")])
-def test_the_caption_says_what_a_metric_samples(tmp_path: Path, metric: str, unit: str) -> None:
+def test_the_heading_says_which_frames_a_metric_skips(tmp_path: Path, metric: str, unit: str) -> None:
     root = board_rows.board(tmp_path, {"one": [1.0]}, measure=f"{metric}-every3")
     loaded = rows.load(root / "results", root / "methods")
-    assert re.search(rf"one {unit}\b.* in 3", paper_table.as_latex(paper_table.paper_tables(loaded, all_metrics=True)))
+    (table,) = paper_table.paper_tables(loaded, all_metrics=True)
+    assert table.columns[0].name.endswith(f"1 {unit} in 3)")
+    assert f"1 {unit} in 3)" in paper_table.as_latex([table]).partition(r"\toprule")[2]
+
+
+def test_no_default_metric_skips_frames() -> None:
+    datasets = [*map(cards.load, cards.card_names()), *cards.cards_of_lq_inputs().values()]
+    defaults = {name for card in datasets for name in dataset_metrics(card)}
+    defaults.update(registry.parse_names("basic,blind,leaderboard,verify,generated"))
+    assert "dists@pyiqa" in defaults
+    assert not list(filter(registry.selects_frames, defaults))
+
+
+@pytest.mark.parametrize("heading", ["dists", "dists@pyiqa"])
+def test_a_reported_value_does_not_join_a_column_that_skips_frames(tmp_path: Path, heading: str) -> None:
+    root = board_rows.board(tmp_path, {"one": [0.25]}, measure="dists@pyiqa-every10")
+    reported = [ReportedRow(method="Theirs", dataset="", source="", values={heading: "0.125"})]
+    (table,) = paper_table.paper_tables(rows.load(root / "results", root / "methods"), reported=reported)
+    texts = {column.name: [cell.text for cell in table.cells_of(i)] for i, column in enumerate(table.columns)}
+    assert texts["DISTS (1 frame in 10)"] == ["", "0.2500"]
+    assert texts["DISTS"] == ["0.125", ""]
 
 
 def test_an_alignment_option_of_all_methods_is_stated_once(tmp_path: Path) -> None:

@@ -71,7 +71,7 @@ def test_three_frames_are_taken_of_metrics_that_look_at_single_frames():
                 registry.find(f"{name}-3f")
         else:
             assert registry.find(f"{name}-3f").what.endswith("; frames 0, 50, 99 only")
-            assert registry.find(f"{name}-every10").what.endswith("; one frame in 10 only")
+            assert registry.find(f"{name}-every10").what.endswith("; 1 frame in 10 only")
     with raises_about("boundary@chunk-5-3f consecutive"):
         registry.find("boundary@chunk-5-3f")
 
