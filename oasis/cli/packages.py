@@ -25,6 +25,7 @@ PACKAGES_OF_MODULES = {
     "timm": "timm",
     "torch": "torch",
     "torchvision": "torchvision",
+    "urllib3": "urllib3",
     "xxhash": "xxhash",
 }
 """Dependencies of oasis-vsr that oasis-vsr-light omits: the package name for each import name."""

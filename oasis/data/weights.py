@@ -45,8 +45,7 @@ class Packaged:
 class PublishedTensors:
     """The tensors of a published file whose names start with `tensors`, to be saved as safetensors.
 
-    `address` is the URL of a .pth file, or of a .safetensors file, which is downloaded only up to the last needed
-    tensor.
+    `address` is the URL of a .pth or .safetensors file.
     """
 
     address: str

@@ -132,6 +132,7 @@ brisque:
   size: 114997
   sources:
     - https://huggingface.co/chaofengc/IQA-PyTorch-Weights/resolve/main/brisque_svm_weights.pth
+    - https://github.com/photosynthesis-team/piq/releases/download/v0.4.0/brisque_svm_weights.pt
   licence: free with copyright notice (LIVE, UT Austin)
   what: BRISQUE's support vectors as used by pyiqa
 

@@ -64,6 +64,7 @@ def tensor_objects(dtypes: Mapping[str, Any], make_tensor: Callable[..., Any]) -
     return {
         **{(module, f"{name}Storage"): dtypes[name] for module in ("torch", "torch.cuda") for name in dtypes},
         ("collections", "OrderedDict"): OrderedDict,
+        ("torch", "Size"): tuple,
         ("torch._utils", "_rebuild_tensor"): rebuild,
         ("torch._utils", "_rebuild_tensor_v2"): rebuild,
         ("torch._utils", "_rebuild_parameter"): lambda tensor, *_: tensor,

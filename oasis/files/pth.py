@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
+import numpy as np
 import torch
 
 from oasis.files import pickles
@@ -29,6 +30,11 @@ _DTYPES = {
     "Char": torch.int8,
     "Byte": torch.uint8,
     "Bool": torch.bool,
+}
+_NUMPY_SCALARS = {
+    ("numpy", "scalar"): lambda dtype, content: np.frombuffer(content, dtype).item(),
+    ("numpy", "dtype"): np.dtype,
+    ("_codecs", "encode"): lambda text, _: text.encode("latin-1"),  # bytes, as protocol 2 writes them
 }
 
 
@@ -48,7 +54,13 @@ def read_pth(path: Path, *, mmap: bool = False) -> Any:
             return _read_old_format(file, path.stat().st_size)
     if len(beginning) < len(_BEGINNING) or (beginning.startswith(b"PK") and not zipfile.is_zipfile(path)):
         raise EOFError("the file is empty or truncated")
-    return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap)
+    try:
+        return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap and beginning.startswith(b"PK"))
+    except pickle.UnpicklingError:
+        if not zipfile.is_zipfile(path):
+            raise
+    # Training scripts, such as FAST-VQA's, save their validation scores as NumPy scalars, which torch refuses.
+    return read_archive(path, lambda module, name: _NUMPY_SCALARS.get((module.partition(".")[0], name)))
 
 
 def read_archive(path: Path, substitute: Callable[[str, str], Any]) -> Any:

@@ -58,8 +58,7 @@ def is_density_table(path: Path) -> bool:
 
 def _first_line(path: Path) -> bytes:
     with open(path, "rb") as file:
-        line = file.readline(2**20)  # a binary file may have no line breaks
-    return line.replace(b"\0", b"")  # spreadsheets may save text as UTF-16
+        return file.readline(2**20)  # a binary file may have no line breaks
 
 
 def write(path: Path, steps: Densities) -> None:

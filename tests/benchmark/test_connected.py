@@ -32,8 +32,14 @@ RAW_SCORES_OF_THE_DEMO = [-0.0788, 0.1483]
 
 
 class Mirror(SimpleHTTPRequestHandler):
+    def end_headers(self) -> None:
+        self.send_header("X-Repo-Commit", "0" * 40)  # the Hub's client requires both
+        self.send_header("ETag", '"0"')
+        super().end_headers()
+
     def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
-        self.server.answered.append((self.path, int(code)))
+        if self.command == "GET":
+            self.server.answered.append((self.path, int(code)))
 
     def log_error(self, *_: object) -> None: ...
 

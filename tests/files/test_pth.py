@@ -3,6 +3,7 @@
 import pickle
 from pathlib import Path
 
+import numpy as np
 import pytest
 import torch
 
@@ -54,3 +55,9 @@ def test_an_old_file_that_is_truncated_anywhere_is_refused(tmp_path: Path) -> No
         (tmp_path / "a.pth").write_bytes(whole[:length])
         with pytest.raises((EOFError, pickle.UnpicklingError)):
             read_pth(tmp_path / "a.pth")
+
+
+def test_numpy_scalars_beside_the_weights_are_read_as_numbers(tmp_path: Path) -> None:
+    torch.save({"state_dict": {"x": torch.ones(2)}, "best": (np.float64(0.875), np.int32(3))}, tmp_path / "a.pth")
+    content = read_pth(tmp_path / "a.pth", mmap=True)
+    assert content["best"] == (0.875, 3) and content["state_dict"]["x"].tolist() == [1, 1]

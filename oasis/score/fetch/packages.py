@@ -100,7 +100,7 @@ def unpack(archive: Path) -> Path:
         shutil.unpack_archive(archive, folder, "zip")
     else:
         shutil.unpack_archive(archive, folder, filter="data")
-    entries = list(folder.iterdir())
+    entries = list(folder.glob("[!.]*"))  # macOS packs a hidden twin of each entry
     return entries[0] if len(entries) == 1 else folder
 
 

@@ -1,95 +1,103 @@
-"""Download a file over https, and resume an interrupted download."""
+"""Download a file: from the Hugging Face Hub with its client, and from other servers with urllib3's retries."""
 
-from dataclasses import dataclass
+import tempfile
 from pathlib import Path
 
 import requests
+from requests.adapters import HTTPAdapter
 from tqdm import tqdm
+from urllib3 import Retry
 
-from oasis.errors import UserError
+from oasis.errors import UserError, one_line
 
-HUB = "https://huggingface.co"
+HUB = "https://huggingface.co/"
+RETRY = Retry(
+    total=6,
+    connect=1,  # a node without a route should say so soon
+    read=2,
+    other=0,
+    status_forcelist=(408, 429, 500, 502, 503, 504),
+    backoff_factor=1,
+    retry_after_max=300,
+    raise_on_status=False,
+)
+_TIMEOUT = (15, 60)  # seconds to connect, and between bytes
 
 
 class Unreachable(UserError):
     """A file could not be downloaded. The message says why."""
 
 
-def download(address: str, path: Path, size: int | None = None) -> None:
-    """Download to `path`, resuming a partial file and retrying as long as each attempt makes progress.
+def download(address: str, path: Path) -> None:
+    """Download a URL to `path`. Except from the Hub, a partial file at `path` is resumed.
 
-    With `size`, the download may stop after that many bytes. If the file changes on a server that sends ETags, the
-    download restarts. Raises `Unreachable` if the file stays incomplete (the partial file is kept), and OSError if it
-    cannot be written.
+    Raises:
+        Unreachable: If the file stays incomplete. The partial file is kept.
+        OSError: If the file cannot be written.
     """
-    transfer = _Transfer(*_address_of_hub(address), path=path, size=size)
-    while size is None or transfer.present_bytes < size:
-        before = transfer.present_bytes
-        try:
-            if transfer.resume():
-                return
-        except requests.HTTPError as error:
-            raise Unreachable(str(error)) from error
-        except requests.Timeout as error:
-            raise Unreachable(f"{transfer.address} timed out") from error
-        except requests.RequestException as error:
-            if transfer.present_bytes <= before:
-                raise Unreachable(f"{transfer.address} cannot be reached, or the connection was lost") from error
+    try:
+        (_download_from_hub if address.startswith(HUB) else _download_from_server)(address, path)
+    except requests.HTTPError as error:
+        raise Unreachable(str(error)) from error
+    except Exception as error:  # the Hub's client raises the errors of whichever HTTP library it is built on
+        if isinstance(error, OSError) and error.errno:
+            raise
+        raise Unreachable(f"{address} cannot be reached: {one_line(_first_cause(error), 200)}") from error
 
 
-@dataclass
-class _Transfer:
-    """A download that may take several requests. `version` is the last strong ETag, or ""."""
+def _first_cause(error: BaseException) -> BaseException:
+    earlier = error.__cause__ or error.__context__
+    return _first_cause(earlier) if earlier else error
 
-    address: str
-    timeout: float
-    path: Path
-    size: int | None
-    version: str = ""
 
-    @property
-    def present_bytes(self) -> int:
-        return self.path.stat().st_size if self.path.exists() else 0
+def _download_from_hub(address: str, path: Path) -> None:
+    from huggingface_hub import hf_hub_download
 
-    def resume(self) -> bool:
-        """Request the missing bytes, and return whether the file is complete. Errors of `requests` propagate."""
-        present = self.present_bytes
-        with requests.get(self.address, headers=self._headers(), stream=True, timeout=self.timeout) as response:
-            if present and response.status_code == 416:  # the server's file ends at our last byte, or before it
-                if response.headers.get("Content-Range") == f"bytes */{present}":
-                    return True
-                self.path.unlink()
-                return False
-            response.raise_for_status()
-            tag = response.headers.get("ETag", "")
-            self.version = "" if tag.startswith("W/") else tag  # a weak ETag does not guarantee equal bytes
-            self._write(response, start=present if response.status_code == 206 else 0)  # 200: it ignored the range
-        return True
+    repository, _, rest = address.removeprefix(HUB).partition("/resolve/")
+    revision, _, name = rest.partition("/")
+    # Not into the Hub's cache, which would keep a second copy in the home folder.
+    with tempfile.TemporaryDirectory(prefix=".downloads.", dir=path.parent) as folder:
+        Path(hf_hub_download(repository, name, revision=revision, local_dir=folder)).replace(path)
 
-    def _headers(self) -> dict[str, str]:
-        headers = {"Accept-Encoding": "identity"}
-        if self.present_bytes or self.size is not None:
-            headers["Range"] = f"bytes={self.present_bytes}-{'' if self.size is None else self.size - 1}"
-            if self.version:
-                headers["If-Range"] = self.version
-        return headers
 
-    def _write(self, response: requests.Response, start: int) -> None:
-        total = start + int(response.headers.get("Content-Length", 0))
-        how = {"desc": self.path.name, "initial": start, "disable": None, "leave": False}
-        with self.path.open("ab" if start else "wb") as file, tqdm.wrapattr(file, "write", total, **how) as progress:
+def _download_from_server(address: str, path: Path) -> None:
+    """Request the missing bytes until there are none. urllib3 repeats requests, but not a body that breaks off."""
+    headers = {"Accept-Encoding": "identity"}
+    with requests.Session() as session:
+        for scheme in ("http://", "https://"):
+            session.mount(scheme, HTTPAdapter(max_retries=RETRY))
+        while True:
+            present = _size(path)
+            byte_range = {"Range": f"bytes={present}-"} if present else {}
+            with session.get(address, headers=headers | byte_range, stream=True, timeout=_TIMEOUT) as response:
+                if _append(response, path):
+                    return
+            if (tag := response.headers.get("ETag", "")).startswith('"'):  # a weak ETag does not promise equal bytes
+                headers["If-Range"] = tag
+
+
+def _append(response: requests.Response, path: Path) -> bool:
+    """Write a response to a partial file, and return whether it is complete. A break without progress is an error."""
+    present = _size(path)
+    if present and response.status_code == 416:  # the server's file ends at our last byte, or before it
+        if response.headers.get("Content-Range") == f"bytes */{present}":
+            return True
+        path.unlink()
+        return False
+    response.raise_for_status()
+    start = present if response.status_code == 206 else 0  # 200: the server ignored the range
+    total = start + int(response.headers.get("Content-Length", 0))
+    style = {"desc": path.name, "initial": start, "disable": None, "leave": False}
+    try:
+        with path.open("ab" if start else "wb") as file, tqdm.wrapattr(file, "write", total, **style) as progress:
             for part in response.iter_content(1 << 16):
                 progress.write(part)
-                if self.size is not None and file.tell() >= self.size:
-                    break
+    except requests.RequestException:
+        if _size(path) <= present:
+            raise
+        return False
+    return True
 
 
-def _address_of_hub(address: str) -> tuple[str, float]:
-    """Return the URL and its timeout in seconds, applying the HF_* variables to Hugging Face Hub URLs."""
-    if not address.startswith(f"{HUB}/"):
-        return address, 30
-    from huggingface_hub import constants
-
-    if constants.HF_HUB_OFFLINE:
-        raise Unreachable(f"{address} was not tried because HF_HUB_OFFLINE is set")
-    return constants.ENDPOINT + address.removeprefix(HUB), max(30, constants.HF_HUB_DOWNLOAD_TIMEOUT)
+def _size(path: Path) -> int:
+    return path.stat().st_size if path.exists() else 0

@@ -21,6 +21,18 @@ def server() -> Iterator[Server]:
 
 
 @pytest.fixture
+def hub(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the server the Hugging Face Hub, as `HF_ENDPOINT` does before the import of its client."""
+    from huggingface_hub import constants
+
+    template = constants.HUGGINGFACE_CO_URL_TEMPLATE.replace(constants.ENDPOINT, server.address)
+    monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+    monkeypatch.setattr(constants, "ENDPOINT", server.address)
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+    monkeypatch.setenv("HF_TOKEN", "hf_madeup")
+
+
+@pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the empty folder of weights."""
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path / "weights"))

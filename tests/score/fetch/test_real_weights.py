@@ -1,5 +1,7 @@
 """The measures with the weights that papers use them with, which come through the package index."""
 
+import dataclasses
+import hashlib
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -84,6 +86,27 @@ def test_a_metric_that_fails_its_check_keeps_its_weights_and_is_not_used_until_i
     assert all(isinstance(error, weights.MissingWeights) and "0.2500" in str(error) for error in errors.values())
     assert main(["fetch", "lpips@alex"]) == 0
     assert not groups.make_meters(["lpips@alex-every10"], setting)[1]
+
+
+def test_a_check_that_was_skipped_is_repeated_until_it_has_passed(
+    mirror: Path, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    metric, content = registry.find("lpips@alex"), b"an input"
+    address, sha256 = f"{server.address}/demo.bin", hashlib.sha256(content).hexdigest()
+    example = dataclasses.replace(metric.example, address=address, sha256=sha256)
+    monkeypatch.setitem(registry.METRICS, metric.name, dataclasses.replace(metric, example=example))
+    inputs = []
+
+    def measure(names, path):
+        inputs.append(path)
+        return dict.fromkeys(names, example.value)
+
+    monkeypatch.setattr(groups, "measure_example", measure)
+    assert "not checked yet" in list(fetch.download(["lpips@alex"]))[-1] and not inputs
+    server.files["/demo.bin"] = content
+    for _ in range(2):
+        list(fetch.download(["lpips@alex"]))
+    assert inputs == [mirror / "demo.bin"] and inputs[0].read_bytes() == content
 
 
 def test_dovers_expected_values_follow_from_what_its_authors_published() -> None:

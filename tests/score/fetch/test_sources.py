@@ -21,10 +21,9 @@ from unittest import mock
 
 import numpy as np
 import pytest
-import torch
 from local_server import TOY, Server
 from messages import assert_mentions, raises_about
-from safetensors.numpy import load_file, save
+from safetensors.numpy import load_file
 
 from oasis import files
 from oasis.cli import main
@@ -416,41 +415,54 @@ def test_a_package_of_the_authors_needs_no_opt_in(
     arrives(folder)
 
 
-@pytest.mark.parametrize("suffix", ["safetensors", "pth"])
-@pytest.mark.parametrize("ranges", [True, False])
-def test_of_a_whole_network_the_backbone_is_kept(
-    suffix: str, ranges: bool, publish: Publish, folder: Path, server: Server
+ON_THE_HUB = "/maker/toy/resolve/main/toy.pth"
+
+
+def test_the_hub_is_where_its_variables_say_and_alone_gets_the_token(
+    publish: Publish, folder: Path, server: Server, hub: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    generator = np.random.default_rng(0)
-    network = {
-        name: generator.normal(size=size).astype(np.float32)
-        for name, size in {"features.0.weight": (3, 4), "features.0.bias": (3,), "head.weight": (1000, 2000)}.items()
-    }
-    trunk = save({name: value for name, value in network.items() if name.startswith("features.")})
-    if suffix == "pth":
-        file = io.BytesIO()
-        torch.save({name: torch.from_numpy(value) for name, value in network.items()}, file)
-        server.files["/whole.pth"] = file.getvalue()
-    else:
-        server.files["/whole.safetensors"] = save(network)
-    server.ranges = ranges
-    source = PublishedTensors(address=f"{server.address}/whole.{suffix}", tensors="features.")
-    publish(sources=(source,), sha256=hashlib.sha256(trunk).hexdigest())
-    list(fetch.download(["toy"]))
-    assert weights.find_weights("toy").read_bytes() == trunk and left(folder) == {"toy.pth"}
-    if suffix == "safetensors" and ranges:  # the head, which is nearly all of it, stays there
-        assert max(int(range_.rpartition("-")[2]) for _, range_ in server.asked if range_) < 1000
-
-
-def test_the_hub_is_where_its_variables_say(
-    publish: Publish, folder: Path, server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    from huggingface_hub import constants
-
-    monkeypatch.setattr(constants, "ENDPOINT", server.address)  # from HF_ENDPOINT
-    publish(sources=("https://huggingface.co/toy.pth",))
-    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
-    with raises_about("toy.pth HF_HUB_OFFLINE"):
+    server.files[ON_THE_HUB] = TOY
+    publish(sources=(f"https://huggingface.co{ON_THE_HUB}",))
+    with monkeypatch.context() as offline, raises_about("toy.pth HF_HUB_OFFLINE"):
+        offline.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
         list(fetch.download(["toy"]))
-    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+    monkeypatch.setenv("OASIS_MIRROR", f"{server.address}/mirror")
     arrives(folder)
+    tokens = {path: token for (path, _), token in zip(server.asked, server.tokens, strict=True)}
+    assert tokens["/mirror/toy.pth"] is None and tokens[ON_THE_HUB] == "Bearer hf_madeup"
+
+
+@pytest.mark.parametrize("status", [429, 502, 503])
+@pytest.mark.parametrize("is_hub", [False, True])
+def test_a_busy_server_is_asked_again(
+    status: int,
+    is_hub: bool,
+    publish: Publish,
+    folder: Path,
+    server: Server,
+    hub: None,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("time.sleep", (waits := []).append)
+    server.files[ON_THE_HUB], server.refusals = TOY, [status] * 3
+    publish(sources=(("https://huggingface.co" if is_hub else server.address) + ON_THE_HUB,))
+    arrives(folder)
+    assert sum(waits) >= 2
+
+
+def test_a_server_that_stays_busy_is_named_with_its_status(
+    toy: weights.Weight, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    server.refusals = [503] * 100
+    with raises_about("toy.pth 503 OASIS_MIRROR"):
+        list(fetch.download(["toy"]))
+    assert 2 < len(server.asked) < 10
+
+
+def test_a_login_page_is_not_kept_as_weights_of_unknown_hash(publish: Publish, folder: Path, server: Server) -> None:
+    server.files["/toy.pth"] = b"\n<!DOCTYPE html><html><body>Please sign in</body></html>"
+    publish(sha256=None)
+    with raises_about("toy.pth web page"):
+        list(fetch.download(["toy"]))
+    assert left(folder) == set()

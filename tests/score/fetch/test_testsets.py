@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import yaml
+from disks import other_disk as other_disk
 from local_server import Server
 from PIL import Image
 
@@ -121,7 +122,15 @@ def serve(root: Path, server: Server) -> None:
     server.files["/r.tar.gz"] = Path(shutil.make_archive(str(root.parent), "gztar", root.parent)).read_bytes()
 
 
+def test_a_test_set_goes_to_another_disk(small: Path, server: Server, other_disk: Path) -> None:
+    small.mkdir()
+    (small / "testsets").symlink_to(other_disk)
+    server.files["/commit.tar.gz"] = tarball()
+    assert main(["fetch", "vid4"]) == 0 and len(list(other_disk.glob("vid4/*/*.png"))) == 5
+
+
 def test_the_benchmark_finds_reds4_with_its_official_input(reds4: Path, server: Server) -> None:
+    (reds4.parent / "._REDS4").touch()  # as tar writes it on macOS
     serve(reds4, server)
     assert main(["fetch", "reds4"]) == 0 and main(["datasets", "check", "reds4"]) == 0
     fetched = layout.fetched_ground_truth_folder("reds4-bi")
