@@ -16,6 +16,7 @@ layouts:
   - used_by: SPMC (the original archive)
     gt: ["{clip}/truth"]
     lq: ["{clip}/input4"]
+    input: spmc
     note: input2 and input3 beside it are x2 and x3
   - used_by: mmagic (BIx4)
     gt: ["GT/{clip}"]
@@ -36,6 +37,7 @@ lq_recipe: >-
   The original inputs are bicubic, but aligned at the top-left corner instead of pixel centres. mmagic: BIx4 or BDx4. Real-world papers: a
   random degradation of their own; only DOVE distributes its LQ.
 recipes: {bi: bi-double, bd: bd-mmagic}
+input_shifts: {spmc: 1.5}
 source: README of jiangsutx/SPMC_VideoSR; opendatalab (mmagic's copy); DOVE's README (its own LQ and GT)
 downloads:
   SPMC: https://github.com/jiangsutx/SPMC_VideoSR

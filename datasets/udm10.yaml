@@ -42,6 +42,7 @@ lq_recipe: >-
   Classic: BDx4, a Gaussian blur of sigma 1.6 and every fourth pixel, in two phases that do not go together (PFNL: 13 taps, offset
   0; mmagic: 12 taps, offset 1). Real-world papers: a random second-order degradation of their own; only DOVE distributes its LQ.
 recipes: {bd: bd-mmagic, pfnl: bd-pfnl, bi: bi-double}
+input_shifts: {pfnl: 1.5}
 source: README of psychopa4/PFNL (Baidu and dubox links); mmagic's converter README (a Google Drive copy); DOVE's README (its own LQ and GT)
 downloads:
   PFNL: https://github.com/psychopa4/PFNL

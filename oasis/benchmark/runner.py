@@ -19,6 +19,7 @@ from pathlib import Path
 
 from oasis import files, runs
 from oasis.benchmark.costs import method_profiling
+from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.datasets.discovery import Dataset, find_datasets, unused_folders
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.execution import jobs
@@ -53,6 +54,7 @@ from oasis.runs import allocator, dist, limits
 from oasis.runs.executor import Executor, local_resources
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
+from oasis.score.align.policy import Matrix
 
 FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
@@ -113,7 +115,7 @@ class Bench:
                 self.datasets, self.remarks = _choose_datasets(request, ignored=[self.out, self.work])
             self.remarks += [remark for method in self.methods for remark in method.prepare(self.datasets)]
             self.prepared_datasets = [  # their files are generated when a job needs them
-                PreparedDataset(dataset, request.frames, self.work, request.allowed.matrix, generates=False)
+                PreparedDataset(dataset, request.frames, self.work, _matrices(dataset, request), generates=False)
                 for dataset in self.datasets
             ]
             self.paper = Paper(request, self.prepared_datasets, self.log)
@@ -400,6 +402,7 @@ class Bench:
         for row in finished:
             for clip, path in row.scored_outputs().items():
                 self.paper.outputs[row.prepared.dataset, clip][row.method] = path
+                self.paper.matrices[path] = row.output_matrix(clip)
         result = self.paper.with_figures(self._publish(plan), self.work)
         for row, (dataset, clip) in itertools.product(finished, self.paper.shown_clips()):
             if self.request.delete_outputs and row.prepared.dataset == dataset:
@@ -454,6 +457,10 @@ def _choose_datasets(request: BenchRequest, ignored: Sequence[Path]) -> tuple[li
         names = summarise_names(unused)
         remarks.append(f"Not recognised as a dataset, so skipped: {names}. Pass one as --data to use it.")
     return datasets, remarks
+
+
+def _matrices(dataset: Dataset, request: BenchRequest) -> Matrix:
+    return pair_checks.with_matrix_of_gt(dataset.gt_paths, dataset.inputs, request.allowed.matrix)
 
 
 def _sample_size(request: BenchRequest, datasets: Sequence[PreparedDataset]) -> int | None:

@@ -152,12 +152,16 @@ class Recurrent(PublishedNetwork):
 
 
 class Bicubic(nn.Module):
-    """Fourfold bicubic enlargement (Keys 1981, a = -0.5), as MATLAB's imresize and Pillow do it."""
+    """Bicubic enlargement (Keys 1981, a = -0.5), as MATLAB's imresize and Pillow do it."""
+
+    def __init__(self, scale: int = SCALE) -> None:
+        super().__init__()
+        self.scale = scale
 
     def forward(self, image: Float[Tensor, "b 3 h w"]) -> Float[Tensor, "b 3 y x"]:
-        """Return images, 4 times as large, in floating point."""
+        """Return the enlarged images, in floating point."""
         # `antialias` changes nothing where images grow, but takes a = -0.5 in place of torch's -0.75.
-        return F.interpolate(image, scale_factor=SCALE, mode="bicubic", antialias=True)
+        return F.interpolate(image, scale_factor=self.scale, mode="bicubic", antialias=True)
 
 
 def conv3x3(inputs: int, outputs: int) -> nn.Conv2d:

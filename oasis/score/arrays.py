@@ -4,8 +4,7 @@ import contextlib
 import functools
 import itertools
 import os
-import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,8 @@ from oasis.video.luma import BT601_LIMITED
 
 OVERSHOOT = 0.5
 """How far floats may lie outside 0..1, as outputs of networks do; they are clamped."""
+DEPTHS = {f"0..{2**bits - 1}": 2**bits - 1 for bits in (10, 12, 14, 16)}
+"""The ranges that uint16 may have besides 0..255, with their white levels."""
 _CHANNELS = (3, 1)
 _LAYOUTS = ("tchw", "thwc", "cthw")
 
@@ -41,8 +42,18 @@ class ArrayFormat:
             raise UserError(f"layout is {self.layout!r}; choose one of {', '.join(_LAYOUTS)}, with b first for a batch")
         if self.channels not in (None, "rgb", "bgr", "y", "gray"):
             raise UserError(f"channels is {self.channels!r}; choose one of rgb, bgr, y, gray")
-        if self.value_range is not None:
-            parse_range(self.value_range)
+        _ = self.ends
+
+    @property
+    def ends(self) -> tuple[float, float] | None:
+        """The values of black and white, if they were declared."""
+        ranges = RANGES | {name: (0.0, float(white)) for name, white in DEPTHS.items()}
+        return None if self.value_range is None else ranges[parse_range(self.value_range, ranges)]
+
+    @property
+    def integer_white(self) -> float | None:
+        """The declared white of uint16. The ranges 0..1 and -1..1 apply only to floats."""
+        return self.ends[1] if self.ends and self.ends[1] > 1 else None
 
 
 def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None, gt: Any = None) -> Path:
@@ -58,6 +69,9 @@ def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None, gt: A
     if isinstance(clips, str | os.PathLike):
         return files.existing_path(Path(clips).expanduser())
     by_name, declared = _clips_by_name(clips), declared or ArrayFormat()
+    _check_depth(_arrays_in(by_name), declared)
+    if clips is gt:
+        _check_gt_range(_arrays_in(by_name), declared)
     has_deep_gt = _is_deep(gt, declared)
     folder.mkdir(parents=True)
     for name, clip in by_name.items():
@@ -67,8 +81,37 @@ def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None, gt: A
             path = files.existing_path(Path(clip).expanduser()).resolve()
             (folder / (name if path.is_dir() else name + path.suffix)).symlink_to(path)
         else:
-            _write_clip(clip, folder / name, declared, has_deep_gt or _is_deep(clip, None))
+            _write_clip(clip, folder / name, declared, has_deep_gt or _has_deep_integers(clip, declared))
     return folder
+
+
+def _arrays_in(clips: Mapping[str, Any]) -> Iterator[ndarray]:
+    for clip in clips.values():
+        if not isinstance(clip, str | os.PathLike):
+            yield from map(_to_numpy, clip if isinstance(clip, list | tuple) else [clip])
+
+
+def _check_gt_range(arrays: Iterable[ndarray], declared: ArrayFormat) -> None:
+    """Raise UserError for a ground truth with negative values. Unlike an output, it does not overshoot."""
+    floats = (array for array in arrays if array.dtype.kind == "f" and declared.ends is None)
+    if (darkest := min((float(array.min(initial=0)) for array in floats), default=0)) < -0.01:
+        raise UserError(
+            f"the ground truth has values down to {darkest:.3g}; declare value_range='-1..1' if that is its range, or "
+            "value_range='0..1' to clamp them to 0"
+        )
+
+
+def _check_depth(arrays: Iterable[ndarray], declared: ArrayFormat) -> None:
+    """Raise UserError for uint16 that may have fewer bits, or more than were declared. Single frames may be dark."""
+    brightest = max((int(array.max(initial=0)) for array in arrays if array.dtype == np.uint16), default=0)
+    if declared.integer_white and brightest > declared.integer_white:
+        raise UserError(f"value_range is {declared.value_range!r}, but a uint16 clip has values up to {brightest}")
+    if not declared.integer_white and 0 < brightest <= DEPTHS["0..16383"]:
+        likely = "0..255" if brightest <= 255 else next(name for name, white in DEPTHS.items() if brightest <= white)
+        raise UserError(
+            f"the uint16 clips have no value above {brightest}, so they may have fewer than 16 bits; declare "
+            f"value_range={likely!r}, or value_range='0..65535' if they are just dark"
+        )
 
 
 def _is_deep(clips: Any, declared: ArrayFormat | None) -> bool:
@@ -79,10 +122,14 @@ def _is_deep(clips: Any, declared: ArrayFormat | None) -> bool:
         return _has_deep_file(Path(clips).expanduser())
     array = np.empty(0, np.uint8) if clips is None else _to_numpy(clips)
     if array.dtype.kind != "f" or declared is None:
-        return array.dtype == np.uint16
+        return array.dtype == np.uint16 and not (declared and declared.integer_white == 255)
     levels = _in_unit_range(array.flat[:: array.size // 10007 + 1].astype(np.float64), declared)
     fits = [np.allclose(levels * top, np.rint(levels * top), rtol=0, atol=0.02) for top in (255, 1023, 4095, 65535)]
     return any(fits) and not fits[0]
+
+
+def _has_deep_integers(clip: Any, declared: ArrayFormat) -> bool:
+    return declared.integer_white != 255 and _is_deep(clip, None)
 
 
 def _has_deep_file(path: Path) -> bool:
@@ -141,9 +188,10 @@ def _frames(clip: Any, declared: ArrayFormat, dtype: type[Any]) -> Iterator[UInt
 
 
 def _in_unit_range(pixels: ndarray, declared: ArrayFormat) -> ndarray:
-    if pixels.dtype.kind != "f" or declared.value_range is None:
+    has_fewer_bits = pixels.dtype == np.uint16 and declared.integer_white not in (None, 65535)
+    if declared.ends is None or not (pixels.dtype.kind == "f" or has_fewer_bits):
         return pixels
-    low, high = RANGES[parse_range(declared.value_range)]
+    low, high = declared.ends
     return (pixels.astype(np.promote_types(pixels.dtype, np.float32)) - low) / (high - low)
 
 
@@ -157,12 +205,11 @@ def _to_rgb(frame: UInt[ndarray, "h w c"], channels: str | None) -> UInt[ndarray
 
 def _check_channels(count: int, channels: str | None) -> None:
     if channels is None and count == 1:
-        warnings.warn(
-            "a clip has a single channel, which is scored as grey RGB. If it is BT.601 luma (16..235), its PSNR-Y is "
-            "then 1.32 dB too high; declare channels='y' or channels='gray'",
-            stacklevel=1,
+        raise UserError(
+            "a clip has a single channel, whose PSNR depends by 1.32 dB on what it holds; declare channels='y' for "
+            "BT.601 luma (16..235), or channels='gray'"
         )
-    elif channels is not None and count != (1 if channels in ("y", "gray") else 3):
+    if channels is not None and count != (1 if channels in ("y", "gray") else 3):
         raise UserError(f"channels is {channels!r}, but a clip has {counted(count, 'channel')}")
 
 
@@ -196,7 +243,7 @@ def _channels_last(array: Shaped[ndarray, "..."], layout: str | None) -> Shaped[
         if pixels.shape[-1] not in _CHANNELS or not pixels.size:
             raise UserError(f"layout is {layout!r}, but a clip has the shape {array.shape}")
         return pixels
-    _warn_of_ambiguous_axes(array)
+    _check_ambiguous_axes(array)
     if array.ndim == 2:
         return array[None, :, :, None]
     pixels = array[None] if array.ndim == 3 else array
@@ -209,20 +256,17 @@ def _channels_last(array: Shaped[ndarray, "..."], layout: str | None) -> Shaped[
     )
 
 
-def _warn_of_ambiguous_axes(array: Shaped[ndarray, "..."]) -> None:
+def _check_ambiguous_axes(array: Shaped[ndarray, "..."]) -> None:
     if array.ndim == 4 and array.shape[:2] == (3, 3) and array.size:
         means = array.mean(axis=(2, 3), dtype=np.float64)  # they differ between colours, and hardly between frames
         if means.std(axis=0).mean() > 5 * means.std(axis=1).mean() > 0:
-            warnings.warn(
-                f"a clip of the shape {array.shape} is read as (t, c, h, w), but looks like (c, t, h, w); declare "
-                "layout='tchw' or layout='cthw'",
-                stacklevel=1,
+            raise UserError(
+                f"a clip of the shape {array.shape} would be read as (t, c, h, w), but looks like (c, t, h, w); "
+                "declare layout='tchw' or layout='cthw'"
             )
 
 
 def _check_range(pixels: Shaped[ndarray, "t h w c"], declared: ArrayFormat) -> None:
-    if pixels.dtype == np.uint16 and 0 < pixels.max() < 4096:
-        warnings.warn("a uint16 clip is nearly black in 0..65535; if it has 10 bits, divide it by 1023", stacklevel=1)
     if pixels.dtype in (np.uint8, np.uint16):
         return
     if pixels.dtype.kind != "f":
@@ -236,10 +280,9 @@ def _check_range(pixels: Shaped[ndarray, "t h w c"], declared: ArrayFormat) -> N
             "value_range='-1..1' or value_range='0..255'"
         )
     if declared.value_range is None and low < -0.1 and (share := float((pixels < -0.1).mean())) > 0.02:
-        warnings.warn(
-            f"{share:.0%} of a clip's values are below -0.1 and are clamped to 0; if its range is -1..1, declare "
-            "value_range='-1..1'",
-            stacklevel=1,
+        raise UserError(
+            f"{share:.0%} of a clip's values are below -0.1; declare value_range='-1..1' if that is its range, or "
+            "value_range='0..1' to clamp them to 0"
         )
 
 

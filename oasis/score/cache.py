@@ -12,9 +12,9 @@ from tqdm import tqdm
 from oasis import runs
 from oasis.files import records, tables
 from oasis.results import legacy
-from oasis.score import provenance, registry
+from oasis.score import provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE as ACCEPTED_CODE
-from oasis.score.request import ClipJob
+from oasis.score.request import ClipJob, has_untagged_video
 
 _OUTDATED_FAILURES = ("which is not a valid score", "with constant luma", "cannot be averaged over clips")
 """Parts of the reasons with which earlier versions failed a whole clip for one undefined frame."""
@@ -88,7 +88,13 @@ def is_accepted(code: str) -> bool:
     return code[:12] in ACCEPTED_CODE.split()
 
 
-def mistook_positions(job: ClipJob, metric: str, facts: Mapping[str, Any]) -> bool:
+def is_superseded(job: ClipJob, metric: str, reason: str, facts: Mapping[str, Any]) -> bool:
+    """Return whether a stored score, with this `reason` and these `facts`, may suffer from a fault that was fixed."""
+    has_guessed_matrix = "matrix" not in facts and has_untagged_video(job)
+    return has_guessed_matrix or undefined_frames.is_unchecked(reason) or _mistook_positions(job, metric, facts)
+
+
+def _mistook_positions(job: ClipJob, metric: str, facts: Mapping[str, Any]) -> bool:
     """Return whether a stored score, whose record has these `facts`, depends on taking positions for frame numbers.
 
     Earlier versions did so in clips that lack frames. They got only plain means over all frames that exist right.

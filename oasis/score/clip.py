@@ -10,7 +10,7 @@ import functools
 import itertools
 import math
 import statistics
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -24,7 +24,7 @@ from oasis.errors import UserError
 from oasis.runs.failures import is_out_of_memory
 from oasis.runs.user_code import describe_bug
 from oasis.score import bit_depth, custom_meter, pairing, registry
-from oasis.score.align import check, policy
+from oasis.score.align import check, matrix, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
@@ -35,7 +35,7 @@ from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailab
 from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS
 from oasis.score.pairing import PairedFrames
 from oasis.score.registry import Metric
-from oasis.score.request import ClipJob, Region
+from oasis.score.request import ClipJob, Region, has_untagged_video
 from oasis.video import cuts, pixels
 
 Item = TypeVar("Item")
@@ -47,7 +47,7 @@ class ClipFacts:
 
     `compared` describes the part of the reference that was scored. `high_bit_depth` lists those of "output",
     "reference" and "lq" that were scored with more than 8 bits. `frame_numbers` lists the compared frames of a clip
-    that lacks some.
+    that lacks some. `matrix` has the colour matrices that were chosen for untagged videos, as --align would state them.
     """
 
     frames: int = 0
@@ -61,6 +61,12 @@ class ClipFacts:
     compared: str = ""
     high_bit_depth: str = ""
     frame_numbers: str = ""
+    matrix: str = ""
+
+    @property
+    def fitted_matrices(self) -> Matrix:
+        """The value of `matrix`."""
+        return policy.parse_policy(self.matrix or "none").matrix
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -129,9 +135,9 @@ def _find_region(job: ClipJob) -> Region | None:
 
 
 @functools.lru_cache(maxsize=3)  # output, ground truth and input
-def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
-    """Open a clip restricted to the frames in `mask`, or with all frames if that is None."""
-    untagged = None if matrix is None else MATRICES[matrix]
+def _decoded_clip(path: Path, number: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
+    """Open a clip with the frames in `mask`, or all if that is None. `number` names the matrix of an untagged one."""
+    untagged = None if number is None else MATRICES[number]
 
     def read() -> Iterator[Rgb]:
         if by_opencv:
@@ -145,8 +151,8 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     """Align an output with its reference, using the first pairing of frames that passes the check."""
     allowed = policy.parse_policy(job.policy)
     if job.sample:
-        if job.sample.checks_alignment:
-            _check_sample(replace(job, sample=None), output, job.sample.paired)
+        if job.sample.checks_alignment or has_untagged_video(job):
+            allowed = _check_sample(replace(job, sample=None), output, job.sample.paired).stated
         return _AlignedClips(job, output, replace(allowed, as_is=not allowed.unregistered), job.sample.paired)
     compared = job.reference if job.has_reference else job.lq
     by_name: Sequence[PairedFrames | None] = []
@@ -170,45 +176,48 @@ def _named_like(job: ClipJob, output: Path) -> Path:
     return output
 
 
-def _check_sample(job: ClipJob, output: Path, sampled: PairedFrames) -> None:
+def _check_sample(job: ClipJob, output: Path, sampled: PairedFrames) -> "_AlignedClips":
     """Run the alignment check on the beginning of a whole output, or on the frames of one that has only a sample."""
     if job.reference and job.reference.is_dir() and video.clip_info(job.reference).frames != len(sampled.other):
         raise UserError("the ground truth and the input have different frames; leave out --sample and --budget")
     if len(sampled.output) < len(sampled.other):
-        _AlignedClips(job, output, policy.parse_policy(job.policy), sampled)
-    elif _align_output(job, output).paired:
+        return _AlignedClips(job, output, policy.parse_policy(job.policy), sampled)
+    if (aligned := _align_output(job, output)).paired:
         raise UserError("the output lacks some frames, so it cannot be sampled; leave out --sample and --budget")
+    return aligned
 
 
 class _AlignedClips:
     """An output and its reference, restricted to the `paired` frames (None for all).
 
     Raises `check.Mismatch` if the policy `stated` does not cover their differences. Clips that do not fit into memory
-    are checked on their beginnings first, and are `settled` only after a full pass together with the metrics.
+    are checked on their beginnings first, and are `settled` only after a full pass together with the metrics. `stated`
+    gains the colour matrix of an untagged video that fits better than the assumed one.
     """
 
     def __init__(self, job: ClipJob, path: Path, stated: Policy, paired: PairedFrames | None) -> None:
         self.job = job
+        self.path = path
         self.stated = stated
         self.paired = paired
         self.rendered = builtin.render_clip(job.clip, degraded=False) if job.rendered else None
-        self.clips = self._open_clips(path)
+        self.clips = self._open_clips()
         self.other = next(name for name in ("reference", "lq", "output") if name in self.clips)
         self.own_numbers = pairing.frame_numbers(path)
         self.other_numbers = pairing.frame_numbers(job.reference if job.has_reference else job.lq)
         self.settled = self.clips["output"].whole and self.clips[self.other].whole
         try:
-            self._settle(self._sketching({name: clip.beginning for name, clip in self.clips.items()}))
+            self._settle_by_beginnings()
         except ValueError:
             if self.settled:
                 raise
             self.settle_by_all_frames()
 
-    def _open_clips(self, output: Path) -> dict[str, DecodedClip]:
+    def _open_clips(self) -> dict[str, DecodedClip]:
         """Open those of the clips "output", "reference" and "lq" that the job has."""
         job, matrices, rendered = self.job, self.stated.matrix, self.rendered
         output_mask, other_mask = self.paired or (None, None)
-        clips = {"output": _decoded_clip(output, matrices.output, output_mask, job.opencv)}
+        clips = {"output": _decoded_clip(self.path, matrices.output, output_mask, job.opencv)}
         if rendered is not None:
             clips["reference"] = DecodedClip(lambda: iter(rendered.hr))
         elif job.has_reference:
@@ -216,18 +225,24 @@ class _AlignedClips:
                 raise UserError("there is no ground truth for this clip")
             clips["reference"] = _decoded_clip(job.reference, matrices.reference, other_mask, job.opencv)
         if job.lq:
-            matrix = None if "reference" in clips else matrices.reference
+            number = None if "reference" in clips else matrices.reference
             # The input may have the frames of the output, and not those of the ground truth.
             is_like_output = self.paired and not job.sample and video.clip_info(job.lq).frames != len(self.paired.other)
-            clips["lq"] = _decoded_clip(job.lq, matrix, output_mask if is_like_output else other_mask, job.opencv)
+            clips["lq"] = _decoded_clip(job.lq, number, output_mask if is_like_output else other_mask, job.opencv)
         return clips
+
+    def _settle_by_beginnings(self) -> None:
+        self._settle(self._sketching({name: clip.beginning for name, clip in self.clips.items()}))
 
     def settle_by_all_frames(self) -> None:
         """Run the alignment check on the complete clips, unless that was done."""
         if not self.settled:
             self.settled = True
-            frames: dict[str, Iterable[Rgb]] = {name: self.clips[name]() for name in {"output", self.other}}
-            self._settle(self._sketching(frames), self.clips[self.other])
+            self._settle_by_decoding()
+
+    def _settle_by_decoding(self) -> None:
+        frames: dict[str, Iterable[Rgb]] = {name: self.clips[name]() for name in {"output", self.other}}
+        self._settle(self._sketching(frames), self.clips[self.other])
 
     def scores(self) -> ClipScores:
         """Return the results of all metrics."""
@@ -246,6 +261,7 @@ class _AlignedClips:
             compared=str(self.fit),
             high_bit_depth=" ".join(deep),
             frame_numbers=" ".join(map(str, self._numbering()[0])),
+            matrix=str(Policy(matrix=fitted)) if (fitted := self._fitted_matrices()) else "",
             **{f"{name}_sha256": frames.content().sha256 for name, frames in hashed.items()},
         )
         return ClipScores(facts=facts, values=values)
@@ -274,28 +290,38 @@ class _AlignedClips:
         sizes = output.size, other.size
         if not self.settled:  # these are the beginnings
             sizes = replace(output.size, frames=clip.frames), replace(other.size, frames=other_clip.frames)
-        allowed = Policy(unregistered=True) if self.other == "output" else self.stated
         if not self.other_numbers:  # otherwise it depends on the metric
             self._check_frame_count(sizes[0].frames, sizes[1].frames)
         inspection = Inspection(output=sizes[0], reference=sizes[1])
-        if self.job.generated:
-            self.alignment = "not checked: generated videos drift apart"
-        elif self.job.sample:
-            self.alignment = "not checked on sampled frames"
-        elif self.other == "output":
-            self.alignment = "not checked: neither --gt nor --lq was given"
+        if skipped := self._why_unchecked():
+            self.alignment = f"not checked{skipped}"
         else:
             read_reference = reference or (lambda: iter(other_clip.beginning))
             inspection = measure_alignment(output, other, read_reference, degraded=self.other == "lq")
             inspection = replace(inspection, output=sizes[0], reference=sizes[1])
             self.alignment = str(inspection)
-            if not (allowed.as_is or allowed.unregistered):
-                _check_frame_rates((clip.info, other_clip.info), (sizes[0].frames, sizes[1].frames))
-        assumed = Matrix(
-            output=_assumed_matrix(clip.info, allowed.matrix.output),
-            reference=_assumed_matrix(other_clip.info, allowed.matrix.reference),
-        )
-        allowed = check.check_alignment(inspection, allowed, assumed)
+            if self._adopt_fitting_matrices(inspection):
+                return self._settle_by_decoding() if reference else self._settle_by_beginnings()
+        self._check(inspection, is_measured=not skipped)
+
+    def _why_unchecked(self) -> str:
+        if self.job.generated:
+            return ": generated videos drift apart"
+        if self.job.sample:
+            return " on sampled frames"
+        return ": neither --gt nor --lq was given" if self.other == "output" else ""
+
+    def _check(self, inspection: Inspection, *, is_measured: bool) -> None:
+        """Choose the compared parts. Raises UserError if the policy does not cover the differences."""
+        sizes = inspection.output, inspection.reference
+        allowed = Policy(unregistered=True) if self.other == "output" else self.stated
+        if is_measured and not (allowed.as_is or allowed.unregistered):
+            infos = self.clips["output"].info, self.clips[self.other].info
+            _check_frame_rates(infos, (sizes[0].frames, sizes[1].frames))
+        allowed = check.check_alignment(inspection, allowed)
+        uses_gt = is_measured and self.other == "reference" and not allowed.unregistered
+        if uses_gt and (doubt := matrix.describe_doubt(inspection.colour, self._guessed_matrices())):
+            raise UserError(doubt)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
             # Without ground truth, the output keeps its size and the input is upscaled to match.
             allowed = replace(allowed, resize=None)
@@ -303,6 +329,32 @@ class _AlignedClips:
         self.allowed = allowed
         self.sizes = sizes
         self.fit = self._restrict_to_common(allowed.fit(*sizes))
+
+    def _guessed_matrices(self) -> Matrix:
+        """Return the matrices of the untagged videos that nothing but their size has decided."""
+        known = self.stated.matrix
+        if self.job.opencv or self._fitted_matrices():
+            return Matrix()
+        is_reference_known = known.reference or self.job.trusts_reference
+        return Matrix(
+            output=None if known.output else matrix.assumed_matrix(self.clips["output"].info),
+            reference=None if is_reference_known else matrix.assumed_matrix(self.clips[self.other].info),
+        )
+
+    def _fitted_matrices(self) -> Matrix:
+        given, used = policy.parse_policy(self.job.policy).matrix, self.stated.matrix
+        return Matrix(
+            output=None if given.output else used.output, reference=None if given.reference else used.reference
+        )
+
+    def _adopt_fitting_matrices(self, inspection: Inspection) -> bool:
+        """Open the clips again if another matrix fits their colours. Return whether that was so."""
+        fitting = matrix.fitting_matrices(inspection.colour, self._guessed_matrices(), self.stated.matrix)
+        if fitting == self.stated.matrix:
+            return False
+        self.stated = replace(self.stated, matrix=fitting)
+        self.clips = self._open_clips()
+        return True
 
     def _check_frame_count(self, output_frames: int, other_frames: int) -> None:
         """Reject a clip whose length differs from the dataset card, unless a part of it was requested."""
@@ -428,7 +480,7 @@ class _AlignedClips:
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
         """Return the results by metric, and the fully hashed clips."""
-        fit = self.fit
+        fit, stated = self.fit, self.stated
         setting = self.setting()
         groups, values = self._make_meters(setting)
         frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
@@ -440,7 +492,7 @@ class _AlignedClips:
         if not self.settled:
             self.settled = True
             self._settle(sketching, self.clips[self.other])
-            if self.fit != fit:
+            if (self.fit, self.stated) != (fit, stated):
                 return self._measure_all()
         has_deep_gt = "reference" in hashed and hashed["reference"].high_bit_depth
         # DOVER does its work now, so it comes after the other meters have been freed.
@@ -472,18 +524,21 @@ class _AlignedClips:
     def _frames_to_measure(
         self, clips: Mapping[str, Iterable[Rgb]], *, with_input: bool
     ) -> Iterator[tuple[Frame, Frame | None, Frame | None]]:
-        """Return the compared parts of the output, the ground truth, and the input at the size of the output."""
-        fit, grid = self.fit, self.sizes[1]
+        """Yield the compared parts of the output, the ground truth, and the input at the size of the output."""
+        fit = self.fit
         outputs, references = self._compared_parts(clips["output"], clips.get("reference", ()))
         has_gt = fit.reference_region and "reference" in clips
         gts: Iterator[Frame | None] = references if has_gt else itertools.repeat(None)
-        inputs: Iterator[Frame | None] = itertools.repeat(None)
-        if fit.reference_region and with_input:
-            inputs = (
-                Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.reference_region])
-                for frame in _part(clips["lq"], fit.reference_frames)
-            )
-        return zip(outputs, gts, inputs, strict=False)  # a header's frame count may be wrong; checked later
+        inputs: Iterator[Callable[[], Frame] | None] = itertools.repeat(None)
+        if fit.reference_region and "lq" in clips and (with_input or not has_gt):
+            inputs = (functools.partial(self._resized, frame) for frame in _part(clips["lq"], fit.reference_frames))
+        for output, gt, resized in zip(outputs, gts, inputs, strict=False):  # the frame counts are checked later
+            output.source = gt.itself if gt else resized
+            yield output, gt, resized() if resized and with_input else None
+
+    def _resized(self, lq: Rgb) -> Frame:
+        grid = self.sizes[1]
+        return Frame(pixels.resize_like_opencv(lq, grid.height, grid.width)[self.fit.reference_region])
 
 
 def _as_defined(output: Frame, other: Frame | None, rounds: bool) -> tuple[Frame, Frame | None]:
@@ -496,13 +551,6 @@ def _without_failed(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) 
 
 def _part(frames: Iterable[Item], numbers: range) -> Iterator[Item]:
     return itertools.islice(frames, numbers.start, numbers.stop)
-
-
-def _assumed_matrix(info: video.Info | None, stated_matrix: int | None) -> int | None:
-    """Return the colour matrix assumed for a clip without a tag, None for a clip that has one."""
-    if info is None or not info.colour.assumed:
-        return None
-    return stated_matrix or (601 if info.colour.matrix == video.Colorspace.ITU601 else 709)
 
 
 def _check_frame_rates(clips: Sequence[video.Info | None], counts: Sequence[int]) -> None:
@@ -555,7 +603,7 @@ def _limit_frame_values(results: dict[str, Result], has_deep_gt: bool = False) -
         if any(value > cap for value in result.series):
             series = tuple(min(value, cap) for value in result.series)
             result = replace(result, value=statistics.fmean(series), series=series)
-        if not math.isfinite(result.value):
+        if result.status == "ok" and not math.isfinite(result.value):
             result = _result_of_error(NoScore(f"{name} is {result.value} for this clip, which cannot be averaged"))
         values[name] = result
     return values

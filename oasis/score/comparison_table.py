@@ -49,7 +49,7 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
         paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_with_backslashes, notes)]
         files.write_text(path, "\n\n".join(paragraphs) + "\n")
         return
-    values = [[result.plan.method, result.plan.card.name, *map(_whole_mean, result.outcome.means)] for result in scored]
+    values = [[one.plan.method, one.plan.card.name, *(mean.mean for mean in one.outcome.means)] for one in scored]
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
 
 
@@ -66,11 +66,7 @@ def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
     return [["method", "dataset", *columns], *rows]
 
 
-def _whole_mean(mean: MetricMean) -> float | None:
-    return mean.mean if mean.n_ok == mean.n_expected else None
-
-
 def _cell(mean: MetricMean) -> str:
     if mean.n_ok in (0, mean.n_expected):
         return mean.format()
-    return f"{mean.format()} ({mean.n_ok} of {mean.n_expected} clips)"
+    return f"- (only {mean.n_ok} of {mean.n_expected} clips)"

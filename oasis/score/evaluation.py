@@ -87,8 +87,10 @@ def evaluate(
         gt: The ground truth, in any form that `outputs` takes. Without it only no-reference metrics have a value.
         baselines: Outputs of other methods by name, which are scored beside these.
         layout: The axes of all clips in memory: "tchw", "thwc" or "cthw", with "b" first for a batch.
-        value_range: The range of all floats in memory: "0..1", "-1..1" or "0..255".
-        channels: The channels of all clips in memory: "rgb", "bgr", "y" (BT.601 luma, 16..235) or "gray".
+        value_range: The range of all floats in memory: "0..1", "-1..1", "0..255", or "0..1023", "0..4095", "0..16383"
+            and "0..65535". All but the first two also apply to uint16, which needs one if it is dark or has fewer bits.
+        channels: The channels of all clips in memory: "rgb", "bgr", "y" (BT.601 luma, 16..235) or "gray". A single
+            channel must be declared.
 
     Returns:
         One row per method, clip or frame, and metric.

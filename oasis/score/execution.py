@@ -16,7 +16,8 @@ from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
 from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
-from oasis.score.cache import ScoreCache, mistook_positions
+from oasis.score.align.matrix import describe_matrices
+from oasis.score.cache import ScoreCache, is_superseded
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
 from oasis.score.metrics.meter import Result
@@ -190,7 +191,7 @@ class ScoreRun:
         is_deep = functools.cache(lambda: _has_deep_clip(job))
         for name in job.measures:
             record = self.cache.get(job, name, self.hashes[job.clip])
-            if record is None or mistook_positions(job, name, record["facts"]):
+            if record is None or is_superseded(job, name, record["result"].get("reason", ""), record["facts"]):
                 continue
             # Earlier versions rounded every clip to 8 bits and had no frame numbers. Their records lack these facts.
             lacks_numbers = self.per_frame and job.numbers and "frame_numbers" not in record["facts"]
@@ -271,7 +272,8 @@ class ScoreRun:
     def done(self) -> ScoreOutcome:
         """Return the outcome for the user."""
         scores = list(self.scores())
-        parts = [(name, facts.alignment.partition("; ")[0]) for name, facts in self._facts_by_clip().items()]
+        facts = self._facts_by_clip()
+        parts = [(name, one.alignment.partition("; ")[0]) for name, one in facts.items()]
         noted = [score for score in scores if score.status == "ok" and score.reason not in ("", *bit_depth.NOTES)]
         means = self._metric_means(scores)
         if self.plan.mean == "clips":
@@ -283,6 +285,7 @@ class ScoreRun:
             lines=(
                 *summary.format_means(means),
                 *(f"{name}: {compared}" for name, compared in parts if compared.endswith(pairing.BY_NAME)),
+                *(f"{name}: {describe_matrices(one.fitted_matrices)}" for name, one in facts.items() if one.matrix),
                 *(f"{score.clip}: {score.reason}" for score in noted),
                 *bit_depth.describe(scores, self.fingerprint()),
                 *_describe_gt_copies(scores),
@@ -296,7 +299,8 @@ class ScoreRun:
         profile = self.plan.profile
         by_frames = self.plan.mean == "frames"
         means = summary.metric_means(scores, profile.clip_digits if profile else None, by_frames=by_frames)
-        return [replace(mean, n_expected=len(self.plan.jobs)) for mean in means]
+        count = len(self.plan.jobs)  # an unfinished run has fewer rows
+        return [replace(mean, mean=mean.mean if mean.n_ok == count else None, n_expected=count) for mean in means]
 
     def _facts_by_clip(self) -> dict[str, ClipFacts]:
         return {job.clip: self.results[job.clip].facts for job in self.plan.jobs if job.clip in self.results}

@@ -27,7 +27,7 @@ def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path
 
     The leaderboard takes whole test sets that have a card in `oasis datasets list`, and no custom metrics.
     """
-    means = [mean for mean in outcome.means if mean.n_ok == mean.n_expected]
+    means = [mean for mean in outcome.means if mean.mean is not None]
     written = []
     if means and _may_write(folder / MODEL_INDEX):
         text = yaml.safe_dump({"model-index": [model_index(plan, means)]}, sort_keys=False, allow_unicode=True)

@@ -1,7 +1,7 @@
 """Find the value range that a user's metric expects. Metrics of common packages do not all take 0..1."""
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from oasis.errors import UserError
@@ -10,11 +10,11 @@ RANGES = {"0..1": (0.0, 1.0), "-1..1": (-1.0, 1.0), "0..255": (0.0, 255.0)}
 _BY_DATA_RANGE = {1.0: "0..1", 2.0: "-1..1", 255.0: "0..255"}
 
 
-def parse_range(value: object) -> str:
-    """Return a key of `RANGES` for text such as ``"-1..1"`` or a pair such as ``(-1, 1)``."""
-    name = next((name for name, ends in RANGES.items() if value in (name, ends, list(ends))), None)
+def parse_range(value: object, ranges: Mapping[str, tuple[float, float]] = RANGES) -> str:
+    """Return a key of `ranges` for text such as ``"-1..1"`` or a pair such as ``(-1, 1)``."""
+    name = next((name for name, ends in ranges.items() if value in (name, ends, list(ends))), None)
     if name is None:
-        raise UserError(f"value_range is {value!r}; choose one of {', '.join(RANGES)}")
+        raise UserError(f"value_range is {value!r}; choose one of {', '.join(ranges)}")
     return name
 
 

@@ -11,6 +11,7 @@ from oasis.data.cards import DatasetCard
 from oasis.errors import UserError
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
+from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import Fit
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.discovery import BUILTIN, LocatedClips, find_clips_to_score
@@ -64,6 +65,7 @@ class KnownClip:
     scale: int
     frames: int
     numbers: tuple[int, ...] = ()
+    trusts_reference: bool = False
 
 
 class Region(NamedTuple):
@@ -104,6 +106,7 @@ class ClipJob:
         own: The custom metrics among `measures`.
         sample: The frames to score, if not all.
         numbers: `pairing.frame_numbers` of the reference, the input and the output, in this order.
+        trusts_reference: Whether an untagged reference is known to be decoded like the method's input.
     """
 
     clip: str
@@ -124,8 +127,17 @@ class ClipJob:
     own: tuple[CustomMetric, ...] = field(default=(), repr=False)  # a job's repr is in every metric's cache key
     sample: FrameSample | None = None
     numbers: tuple[int, ...] = field(default=(), repr=False)  # the hashes of the files cover them
+    trusts_reference: bool = field(default=False, repr=False)  # the benchmark's keys cover it
     device: str
     threads: int
+
+
+def has_untagged_video(job: ClipJob) -> bool:
+    """Return whether the alignment check has to choose the colour matrix of one of a job's clips."""
+    compared = job.reference if job.has_reference else job.lq
+    if compared is None or job.opencv or job.generated:
+        return False
+    return is_untagged_video(job.output) or (not job.trusts_reference and is_untagged_video(compared))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -214,6 +226,7 @@ def plan_known_clips(
             generated=False,
             own=functions,
             numbers=clip.numbers,
+            trusts_reference=clip.trusts_reference,
             device=device,
             threads=1,
         )

@@ -12,7 +12,7 @@ from oasis.score import registry
 
 @dataclass(frozen=True, kw_only=True)
 class MetricMean:
-    """The mean of one metric over the clips that have a value; None if none has.
+    """The mean of one metric over all clips; None if any lacks a value, because hard clips fail first.
 
     `low`, `high`: its 95 % confidence interval, NaN unless `with_intervals` found one.
     """
@@ -52,7 +52,7 @@ def with_intervals(means: Iterable[MetricMean], scores: Sequence[Score]) -> list
     results = []
     for mean in means:
         by_clip = {row.clip: row.value for row in scores if row.measure == mean.measure and row.value is not None}
-        if len(by_clip) >= intervals.MIN_CLIPS:
+        if mean.mean is not None and len(by_clip) >= intervals.MIN_CLIPS:
             _, low, high = intervals.mean_with_interval(pd.Series(by_clip))
             lowest, highest = registry.find(mean.measure).bounds
             mean = replace(mean, low=max(low, lowest), high=min(high, highest))
@@ -79,5 +79,5 @@ def _metric_mean(name: str, rows: list[Score], digits: int | None, by_frames: bo
     reason = reasons[0] if reasons else ""
     if len(reasons) > 1:
         reason += f" (and {len(reasons) - 1} other reasons)"
-    mean = statistics.fmean(values, weights) if values else None
+    mean = statistics.fmean(values, weights) if len(values) == len(rows) else None
     return MetricMean(measure=name, mean=mean, n_ok=len(values), n_expected=len(rows), reason=reason)

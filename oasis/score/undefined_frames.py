@@ -8,17 +8,35 @@ from oasis.runs.formatting import format_ranges, runs_of
 
 MAX_RANGES = 20
 """The number of frame ranges that a note lists; frames.csv shows which frames were scored."""
+_UNAVOIDABLE = "as for the ground truth or input"
 
 
 def describe(metric: str, causes: Mapping[int, str], selected: int) -> str:
-    """Return the note for the `causes` by frame number, among so many `selected` frames; "" if there are none."""
+    """Return the note on frames that are left out, with their `causes` by number; "" if there are none."""
     if not causes:
         return ""
+    return f"{_list_frames(metric, causes)}, {_UNAVOIDABLE}: {len(causes)} of {selected} frames left out"
+
+
+def describe_ruined(metric: str, causes: Mapping[int, str], *, has_source: bool) -> str:
+    """Return why there is no mean: frames lack a score, and the method may be the cause."""
+    remedy = "the ground truth or input has a score there, so check the method"
+    if not has_source:
+        remedy = "if the input is blank there too, pass it with --lq"
+    return f"{_list_frames(metric, causes)}, and a mean of the other frames could flatter the method; {remedy}"
+
+
+def _list_frames(metric: str, causes: Mapping[int, str]) -> str:
     ranges = [format_ranges(run) for run in runs_of(causes)]
     listed = ", ".join(ranges[:MAX_RANGES]) + (" and later ones" if len(ranges) > MAX_RANGES else "")
     noun = "frames" if len(causes) > 1 else "frame"
     cause = ", or ".join(list(dict.fromkeys(causes.values()))[:3])
-    return f"{metric} is undefined for {noun} {listed} ({cause}): {len(causes)} of {selected} frames left out"
+    return f"{metric} is undefined for {noun} {listed} ({cause})"
+
+
+def is_unchecked(reason: str) -> bool:
+    """Return whether a stored score is of an earlier version, which left frames out whatever the cause was."""
+    return count(reason) > 0 and _UNAVOIDABLE not in reason
 
 
 def count(reason: str) -> int:

@@ -10,7 +10,7 @@ from av.codec import Codec
 from av.video.frame import VideoFrame
 
 from oasis import files
-from oasis.video import containers
+from oasis.video import containers, ffmpeg
 from oasis.video.colour import colour_of_frame, convert_pixel_format, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
 from oasis.video.source import Pixels, chroma_location_of_clip, upright_pixels
@@ -79,3 +79,18 @@ def _with_pixels(frame: VideoFrame, pixels: Pixels, chroma: str) -> VideoFrame:
         target = np.frombuffer(memoryview(to), np.uint8).reshape(-1, to.line_size)
         target[:, :width] = rows[: len(target), :width]
     return copy
+
+
+def copy_without_conversion(path: Path, out: Path, frames: int, size: tuple[int, int] | None = None) -> None:
+    """Copy the first frames of a video into FFV1, with their pixel format and colour tags.
+
+    Args:
+        path: The video.
+        out: The copy, a Matroska file.
+        frames: How many frames to copy at most.
+        size: The height and width of the top left part to keep, if not the whole frame.
+    """
+    crop = ["-vf", f"crop={size[1]}:{size[0]}:0:0:exact=1"] if size else []
+    options = ["-an", "-sn", "-frames:v", str(frames), "-fps_mode", "passthrough", *crop, "-c:v", "ffv1"]
+    with files.replacing_file(out) as temporary:
+        ffmpeg.run_checked(path, "-i", f"file:{path}", *options, "-f", "matroska", f"file:{temporary}")

@@ -9,6 +9,8 @@ from jaxtyping import Float, Float32, UInt, UInt8, UInt16
 from numpy import ndarray
 from numpy.typing import NDArray
 
+MAX_BLANK_DEVIATION = 2.0
+"""The largest standard deviation of a blank frame, in 8-bit levels."""
 _BLOCK = 32  # output values per matrix product; filtering by products takes half the time of scipy.ndimage
 
 
@@ -83,3 +85,8 @@ def filter_rows_and_columns(image: Float32[ndarray, "*c h w"], taps: NDArray[np.
         blocks = np.lib.stride_tricks.sliding_window_view(padded, len(band), axis=-1)[..., ::_BLOCK, :]
         image = (blocks @ band).reshape(*image.shape[:-1], -1)[..., :length].swapaxes(-1, -2)
     return image
+
+
+def is_blank(frame: ndarray) -> bool:
+    """Return whether an RGB frame in 0..255 has one colour, apart from noise."""
+    return bool(frame[::7, ::7].std(axis=(0, 1)).max() <= MAX_BLANK_DEVIATION)

@@ -110,11 +110,6 @@ def test_luma_of_16_bits_in_memory():
     assert mean(output, gt, "psnr@y", channels="y") == pytest.approx(psnr(output / 65535, gt / 65535), abs=0.01)
 
 
-def test_unscaled_10_bit_arrays_get_a_warning():
-    with pytest.warns(UserWarning, match="1023"):
-        mean(*pair(top=1023), align="as-is")
-
-
 @pytest.mark.parametrize("factor", [2, 0.5])
 def test_resizing_keeps_the_depth(factor):
     gt = np.full((2, 48, 64, 3), 30000, np.uint16)

@@ -36,17 +36,41 @@ def test_declared_conventions_give_the_same_psnr(convert, declared: dict) -> Non
 
 def test_luma_planes_are_questioned_or_scored_as_luma() -> None:
     output, gt = luma(OUTPUT).round(), luma(GT).round()
-    with pytest.warns(UserWarning, match="channels='y'"):
+    with pytest.raises(UserError, match="channels='y'"):
         oasis.evaluate(output / 255, gt / 255, "psnr")
     table = oasis.evaluate(output / 255, gt / 255, "psnr", channels="y")
     assert table["mean"][0] == pytest.approx(psnr(output, gt), abs=0.01)
 
 
-def test_suspicious_ranges_and_axes_are_questioned() -> None:
-    with pytest.warns(UserWarning, match=r"value_range='-1\.\.1'"):
-        oasis.evaluate(*[GT / 200 - 0.45] * 2, "psnr")
-    with pytest.warns(UserWarning, match="layout='cthw'"):
+def test_suspicious_ranges_and_axes_are_refused() -> None:
+    with pytest.raises(UserError, match=r"value_range='-1\.\.1'"):
+        oasis.evaluate(GT / 200 - 0.45, GT, "psnr")
+    bright = GT / 255 * 0.9 + 0.1
+    bright[0, :, 0, 0] = -0.2
+    with pytest.raises(UserError, match=r"ground truth .*value_range='-1\.\.1'"):
+        oasis.evaluate(bright.abs(), bright, "psnr")
+    with pytest.raises(UserError, match="layout='cthw'"):
         oasis.evaluate(*[(GT / 255 * LUMA).transpose(0, 1)] * 2, "psnr")
+
+
+@pytest.mark.parametrize("white", [255, 1023, 4095, 16383])
+def test_uint16_of_fewer_bits_needs_its_range_and_then_has_the_psnr_of_numpy(white: int) -> None:
+    output, gt = ((frames / 255 * white).round() for frames in (OUTPUT, GT))
+    arrays = [frames.numpy().astype("uint16") for frames in (output, gt)]
+    with pytest.raises(UserError, match=f"value_range='0..{white}'"):
+        oasis.evaluate(*arrays, "psnr@rgb")
+    table = oasis.evaluate(*arrays, "psnr@rgb", value_range=(0, white))
+    assert table["mean"][0] == pytest.approx(psnr(output * 255 / white, gt * 255 / white), abs=1e-3)
+    with pytest.raises(UserError, match=f"up to {4 * int(output.max())}"):
+        oasis.evaluate(4 * arrays[0], arrays[1], "psnr@rgb", value_range=(0, white))
+
+
+def test_a_dark_frame_in_a_list_of_16_bit_frames_needs_no_range() -> None:
+    output, gt = (frames.permute(0, 2, 3, 1).numpy().astype("uint16") * 257 for frames in (OUTPUT, GT))
+    output[0] //= 100
+    gt[0] //= 100
+    table = oasis.evaluate(list(output), list(gt), "psnr@rgb", align="as-is", per="frame")
+    assert table["value"][1:].mean() == pytest.approx(psnr(OUTPUT[1:].float(), GT[1:].float()), abs=1e-3)
 
 
 def test_aliases() -> None:

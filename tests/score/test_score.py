@@ -364,7 +364,7 @@ def test_datasets_are_listed_shown_and_checked(pairs: Path, capsys: pytest.Captu
 
 @pytest.mark.slow
 @pytest.mark.parametrize("side", ["output", "reference"])
-def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: Path, side: str) -> None:
+def test_the_matrix_of_untagged_video_is_fitted_or_stated_and_recorded(tmp_path: Path, side: str) -> None:
     clip = builtin.render_clip("chelsea-zoom", frames=3, height=192, width=256)
     gt, untagged = tmp_path / "truth.mkv", tmp_path / "untagged.mp4"
     video.write_clip(gt, frames_to_tensor(clip.hr), 25)
@@ -379,10 +379,11 @@ def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: P
             container.mux(stream.encode(frame))
         container.mux(stream.encode(None))
     clips = {"outputs": untagged, "gt": gt} if side == "output" else {"outputs": gt, "gt": untagged}
-    _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", **clips)
-    assert row.status == "failed" and row.reason.endswith(f": --align matrix:{side}=709")
+    _, (fitted,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", **clips)
+    assert (tmp_path / "out/clips.csv").read_text().rstrip().endswith(f",matrix:{side}=709")
     _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", align=f"matrix:{side}=709", **clips)
     assert row.value is not None and row.value > 40 and row.align == f"matrix:{side}=709"
+    assert (fitted.value, fitted.align) == (row.value, "none")
 
 
 def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ def test_baselines_share_one_table(gt_frames: np.ndarray, capsys: pytest.Capture
         "| method | dataset | PSNR (RGB) ↑ |",
         "| --- | --- | ---: |",
         r"| a\|b-out | truth | 42.1102 |",
-        "| theirs-out | truth | 30.0690 (2 of 3 clips) |",
+        "| theirs-out | truth | - (only 2 of 3 clips) |",
         "",
         "PSNR (RGB) is psnr@rgb.",
     ]

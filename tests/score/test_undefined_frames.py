@@ -1,6 +1,7 @@
 """Black, flat and repeated frames, and the promises that hold for custom metrics too."""
 
 import math
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -11,6 +12,7 @@ import oasis
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.score import clip, comparability, registry, undefined_frames
+from oasis.score.cache import is_superseded
 from oasis.score.request import ScoreRequest, plan
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*left out")
@@ -48,21 +50,52 @@ def asserting(output):
         asserting,
     ],
 )
-def test_undefined_frames_are_left_out_and_named(function):
+def test_undefined_frames_are_left_out_only_if_the_source_is_blank_too(function):
     pixels = pan(black=(0, 1, 4))
     expected = [float(function(torch.from_numpy(pixels[t]) / 255)) for t in (2, 3, 5)]
     with pytest.warns(UserWarning, match="frames 0-1, 4 "):
-        frames = oasis.evaluate(pixels, metrics=function, per="frame")
+        frames = oasis.evaluate(pixels, metrics=function, lq=pixels, per="frame")
     assert list(frames["frame"]) == [2, 3, 5]
     assert list(frames["value"]) == pytest.approx(expected, rel=1e-5)
-    (mean,) = oasis.evaluate(pixels, metrics=function).itertuples()
+    (mean,) = oasis.evaluate(pixels, pixels, metrics=function).itertuples()
     assert mean.mean == pytest.approx(np.mean(expected), rel=1e-5)
     assert undefined_frames.count(mean.reason) == 3
+    for source, remedy in (({}, "--lq"), ({"lq": pan(black=(0, 1))}, "frame 4 .*check"), ({"gt": pan()}, "check")):
+        with pytest.warns(UserWarning, match=remedy):
+            table = oasis.evaluate(pixels, metrics=[function, "sharpness"], align="as-is", strict=False, **source)
+        assert list(table["mean"].isna()) == [True, False]
+
+
+def test_a_frame_for_which_the_source_has_no_score_either_is_left_out():
+    gt = pan()
+    gt[2] //= 4
+
+    def brightness(output):
+        return output.mean() if output.max() > 0.5 else math.nan
+
+    (mean,) = oasis.evaluate(gt ^ 1, gt, brightness).itertuples()
+    assert mean.mean == pytest.approx(np.delete(gt ^ 1, 2, axis=0).mean() / 255, rel=1e-5)
+
+
+def test_a_mean_over_only_some_clips_is_withheld(tmp_path):
+    gt = {name: pan(2) for name in "abc"}
+    outputs = {"a": gt["a"] ^ 1, "b": gt["b"] ^ 1, "c": pan(3)}
+    with pytest.warns(UserWarning, match="3 frames"):
+        (mean,) = oasis.evaluate(outputs, gt, "psnr", strict=False, out=tmp_path).itertuples()
+    assert (math.isnan(mean.mean), mean.n_ok, mean.n_expected) == (True, 2, 3)
+    assert (tmp_path / "summary.csv").read_text().splitlines()[1].startswith("psnr@y,,2,3")
+
+
+def test_a_stored_mean_that_left_frames_out_unchecked_is_not_reused():
+    job = plan(ScoreRequest(outputs=Path(data.data_dir, "astronaut.png"))).jobs[0]
+    earlier = "niqe@basicsr is undefined for frames 2-3 (flat output): 2 of 4 frames left out"
+    current = undefined_frames.describe("niqe@basicsr", dict.fromkeys((2, 3), "flat output"), 4)
+    assert [is_superseded(job, "niqe@basicsr", reason, {}) for reason in (earlier, current)] == [True, False]
 
 
 def test_a_clip_without_a_defined_frame_fails():
     with pytest.raises(UserError, match=r"0-1 .*flat.*AssertionError"):
-        oasis.evaluate(pan(2, black=(0, 1)), metrics=asserting)
+        oasis.evaluate(pan(2, black=(0, 1)), pan(2, black=(0, 1)), metrics=asserting)
 
 
 def test_an_error_on_an_ordinary_frame_still_fails_the_clip():

@@ -8,10 +8,8 @@ from pathlib import Path
 from oasis import video
 from oasis.results.aggregate import FrameDraw
 from oasis.score import sampled_metrics
-from oasis.video import folders
+from oasis.video import folders, pixels
 
-MAX_DEVIATION = 2.0
-"""The largest standard deviation of a blank frame, in 8-bit levels."""
 MAX_BLANK_FRAMES = 8
 """A sample scores about so many of a clip's blank frames."""
 
@@ -47,4 +45,4 @@ def draw_frames(metric: str, length: int, blank: Sequence[int], *, size: int, se
 
 
 def _are_blank(path: Path) -> list[bool]:
-    return [frame[::7, ::7].std(axis=(0, 1)).max() <= MAX_DEVIATION for frame in video.frame_arrays(path)]
+    return list(map(pixels.is_blank, video.frame_arrays(path)))

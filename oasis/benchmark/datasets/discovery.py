@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oasis import runs, video
+from oasis.benchmark.datasets import pair_checks
 from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
 from oasis.data.dataset_discovery import DatasetCopy
 from oasis.data.degrade.recipes import SCALE
@@ -23,8 +24,6 @@ from oasis.video import folders
 BUILTIN = "builtin-test"
 DEFAULT_RECIPE = "bi"
 """The recipe for the LQ input of plain clips: MATLAB's bicubic, as in REDS."""
-OFF_CENTRE = ("bd-pfnl",)
-"""Recipes whose input is shifted against the ground truth; only networks trained on them give aligned outputs."""
 
 
 class InputSize(NamedTuple):
@@ -237,17 +236,30 @@ def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]
         return possible
     if inputs is not None:
         return [name for name in inputs.split(",") if name in possible] or [name for name in copy.inputs if not name]
-    centred = [name for name in possible if recipes.get(name) not in OFF_CENTRE]
+    centred = [name for name in possible if not _shift_of(copy, name)]
     return [name for name in centred if name in copy.inputs][:1] or centred[:1]
+
+
+def _shift_of(copy: DatasetCopy, name: str) -> float:
+    """Return how far an input is off centre: as the card states, or measured if the card does not know the input."""
+    if not name and name in copy.inputs and copy.card.task == "synthetic":
+        return pair_checks.input_shift(copy.gt, copy.inputs[name])
+    return copy.card.input_shifts.get(name, 0.0)
+
+
+def _describe_generated_input(copy: DatasetCopy) -> str:
+    for name in copy.inputs:
+        if shift := _shift_of(copy, name):
+            option = f"--inputs {name or 'all'}"
+            return f"LQ input will be generated (its own is {shift} pixels off centre; pass {option} to use it anyway)"
+    return "LQ input will be generated"
 
 
 def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
     card = cards.with_input(copy.card, name) if name else copy.card
     lq = copy.inputs.get(name, {})
     present = [clip for clip in copy.gt or lq if not lq or clip in lq]
-    description = f"in {copy.folder}, {'with its LQ input' if lq else 'LQ input will be generated'}"
-    if not lq and any(copy.card.recipes.get(key) in OFF_CENTRE for key in copy.inputs):
-        description += " (the archive's input is shifted by 1.5 pixels; pass --inputs pfnl to use it anyway)"
+    description = f"in {copy.folder}, {'with its LQ input' if lq else _describe_generated_input(copy)}"
     dataset = Dataset(
         card=card,
         clips=tuple(present),

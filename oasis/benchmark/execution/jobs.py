@@ -22,7 +22,7 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.network import release_models
-from oasis.benchmark.planning import previews, scores
+from oasis.benchmark.planning import scores
 from oasis.benchmark.planning.forecast import PlanForecast, ready_jobs
 from oasis.benchmark.planning.plan import Item, PlannedJob
 from oasis.benchmark.planning.rows import BenchRow, Wanted
@@ -151,7 +151,7 @@ class Execution:
             return None
         output = row.outputs[item.clip]
         if job.kind == "preview":
-            return previews.ClipPreviews(clip, output, item.previewed_frame).write
+            return row.previews_of(item.clip, item.previewed_frame).write
         if job.kind == "align" and output.path:
             return partial(scores.find_output_region, row.clip_job(item.clip), was_run=row.method.gets_input)
         if wanted := row.missing(item.clip, item.wanted(job.metrics)):  # a new output may equal one that was scored

@@ -41,10 +41,12 @@ from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
 from oasis.runs.timing.machine import processor_name
 from oasis.score import workload
+from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.logs import describe_log, lines_in_log
+from oasis.video.lossless import copy_without_conversion
 
 INPUT, OUTPUT = "{input}", "{output}"
 WARM_UP_FRAMES = 2
@@ -377,11 +379,15 @@ class CommandMethod(Method):
     def _convert(self, clip: BenchClip, path: Path, fps: Fraction) -> Path:
         count, height, width, scale = clip.size
         matrix = 601 if self.script.recipe.untagged_bt601 else clip.matrix
+        target = clip.scratch_path(self.name, ".mkv")
+        if matrix is None and is_untagged_video(path):  # the alignment check chooses its matrix
+            copy_without_conversion(path, target, count, (scale * height, scale * width))
+            return target
         frames = itertools.islice(
             video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
         )
         cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
-        video.write_clip(target := clip.scratch_path(self.name, ".mkv"), cropped, fps)
+        video.write_clip(target, cropped, fps)
         return target
 
 

@@ -7,7 +7,7 @@ import tempfile
 import time
 import weakref
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from pathlib import Path
 from statistics import fmean
@@ -25,6 +25,7 @@ from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
+from oasis.networks.base import Bicubic, SingleImage
 from oasis.networks.loader import LoadedModel
 from oasis.networks.state import preserved_state, seeded
 from oasis.results.records import OutputRecord
@@ -239,6 +240,9 @@ def _merged(outputs: Iterable[_Upscaled], earlier: StoredFrames, shares: dict[in
 def _upscale_clip(
     loaded: LoadedModel, protocol: InferenceProtocol, clip: BenchClip, wanted: set[int] | None, clock: _ModelClock
 ) -> Generator[_Upscaled, None, None]:
+    if isinstance(getattr(loaded.model, "network", None), Bicubic):  # at x1, this baseline is the input itself
+        model = SingleImage(loaded.model.name, clip.size.scale, Bicubic(clip.size.scale))
+        loaded = replace(loaded, model=model.to(loaded.model.device, loaded.model.dtype))
     shrink = max(1, loaded.model.scale // clip.size.scale)
     if wanted is None or loaded.capabilities.key_frames or not loaded.capabilities.is_frame_wise:
         yield from _upscale(loaded, protocol, clock.reading(_read(clip.lq)), shrink, wanted)

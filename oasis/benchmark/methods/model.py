@@ -16,6 +16,7 @@ from oasis.benchmark.methods.inference import StoredFrames, Written
 from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
 from oasis.model.loading import select_routing
+from oasis.networks import BICUBIC
 from oasis.networks.loader import LoadedModel
 from oasis.results import code_version, legacy
 from oasis.results.identity import Identity
@@ -175,7 +176,7 @@ class ModelMethod(Method):
     def caveats(self, dataset: Dataset) -> list[str]:
         """Return its routing, what the protocol omits of a reduced model, and any downscaling."""
         notes = self.describe_routing()
-        if any(size.scale < self.summary.scale for size in dataset.sizes.values()):
+        if self.summary.name != BICUBIC and any(size.scale < self.summary.scale for size in dataset.sizes.values()):
             notes.append(f"The x{self.summary.scale} output of {self.title} was downscaled to the ground truth")
         sizes = [size[:3] for size in dataset.sizes.values()]
         computed = sum(math.prod(call) * count for size in sizes for call, count in self.protocol.calls(size).items())

@@ -17,6 +17,7 @@ from oasis.report.board.datasets import accepted_clip_names, card_of, dataset_na
 from oasis.results.file_hashes import hash_if_readable
 from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
+from oasis.score.align.matrix import is_untagged_video
 from oasis.score.output_matching import find_outputs, is_lossy, match_only_output, match_outputs
 from oasis.video import folders
 
@@ -129,7 +130,7 @@ class OutputsMethod(Method):
 
     def _settings_for(self, clip: BenchClip) -> object:
         path = self.supplied_output(clip)
-        return [path and hash_if_readable(path), clip.matrix]
+        return [path and hash_if_readable(path), clip.matrix or ("untagged" if is_untagged_video(path) else None)]
 
 
 def _is_for_other_input(parts: Sequence[str], dataset: Dataset) -> bool:

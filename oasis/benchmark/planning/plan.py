@@ -183,12 +183,12 @@ def _jobs_of_group(group: Sequence[Item], earlier: tuple[PlannedJob, ...], setti
         jobs += [_reading_job("align", item, (*earlier, *jobs), len(item.frames)) for item in group]
     ready = (*earlier, *jobs)
     for item in group:
-        for names in (item.metrics, tuple(item.sample)):
-            jobs += [
-                _score_job(item, part, ready, settings) for part in workload.split_by_device(names, settings.device)
-            ]
-        if item.lacks_previews:
-            jobs.append(_reading_job("preview", item, ready, min(len(item.frames), previews.MAX_FRAMES)))
+        parts = [workload.split_by_device(names, settings.device) for names in (item.metrics, tuple(item.sample))]
+        scoring = [_score_job(item, part, ready, settings) for part in itertools.chain(*parts)]
+        jobs += scoring
+        if item.lacks_previews:  # scoring finds the colour matrix of an untagged output
+            after = (*ready, *scoring[:1])
+            jobs.append(_reading_job("preview", item, after, min(len(item.frames), previews.MAX_FRAMES)))
     return jobs + [PlannedJob("finish", item, (*earlier, *jobs)) for item in group]
 
 

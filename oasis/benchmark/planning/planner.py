@@ -15,7 +15,6 @@ from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.planning import plan
 from oasis.benchmark.planning.forecast import UNKNOWN_SECONDS, PlanForecast, typical_seconds
-from oasis.benchmark.planning.previews import ClipPreviews
 from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.benchmark.planning.scores import reads_input
 from oasis.benchmark.request import BenchRequest
@@ -64,7 +63,7 @@ class Planner:
         if computed or (missing and row.peers):
             missing = wanted  # a new output may differ from one that was deleted
         shown = row.previewed_frames.get(name) if is_sample else None
-        lacks_previews = bool(computed) or ClipPreviews(clip, row.outputs[name], shown).are_missing
+        lacks_previews = bool(computed) or row.previews_of(name, shown).are_missing
         return plan.Item(
             dataset=row.prepared.dataset,
             method=row.method.name,

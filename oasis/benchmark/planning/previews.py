@@ -14,6 +14,7 @@ from oasis import files, video
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.base import MethodOutput
 from oasis.report.board.site import GT_NAME, SLICE
+from oasis.score.align.policy import MATRICES
 from oasis.video.upright import Pixels
 
 MAX_SIZE = (288, 480)
@@ -29,21 +30,25 @@ MAX_SAMPLED_CLIPS = 4
 class ClipPreviews(NamedTuple):
     """The previews of an output and of its ground truth: of a sampled `frame`, or else of the whole clip.
 
-    They are stored under the hashes of their sources, and outlive --delete-outputs.
+    They are stored under the hashes of their sources, and outlive --delete-outputs. `matrix` is the colour matrix of
+    an untagged output.
     """
 
     clip: BenchClip
     output: MethodOutput
     frame: int | None
+    matrix: int | None = None
 
     def _sources(self) -> Iterator[tuple[Path, Path, Sequence[int] | None]]:
         """Yield the image, the source and the source's frames, first for the output."""
         folder = _folder(self.clip.store.work)
         record = self.output.record
         first = record.extends[0] if record.extends and self.frame is not None else record.sha256  # as a sample grows
-        for path, key, frames in ((self.output.path, first, record.frames), (self.clip.gt, self.clip.gt_key, None)):
+        first = f"{first[:24]}-{self.matrix}" if self.matrix else first[:24]
+        sources = (self.output.path, first, record.frames), (self.clip.gt, self.clip.gt_key[:24], None)
+        for path, key, frames in sources:
             if path and self.output.path:
-                yield folder / f"{key[:24]}-{'all' if self.frame is None else self.frame}.png", path, frames
+                yield folder / f"{key}-{'all' if self.frame is None else self.frame}.png", path, frames
 
     @property
     def are_missing(self) -> bool:
@@ -53,12 +58,13 @@ class ClipPreviews(NamedTuple):
     def write(self) -> None:
         """Write the missing images into the work folder."""
         for image, source, frames in self._sources():
+            untagged = MATRICES[self.matrix] if self.matrix and source == self.output.path else None
             with contextlib.suppress(ValueError, FileNotFoundError):  # an unreadable clip is reported in its scores
                 if self.frame is None and not image.exists():
-                    write_previews(source, image.parent, image.stem)
+                    write_previews(source, image.parent, image.stem, untagged)
                 elif not image.exists():
                     mask = [number == self.frame for number in frames or range(self.clip.size.frames)]
-                    (pixels,) = video.frame_arrays(source, mask=mask)
+                    (pixels,) = video.frame_arrays(source, untagged=untagged, mask=mask)
                     _save(image, _centre(pixels))
 
     def copy(self, method: str, folder: Path) -> None:
@@ -80,14 +86,14 @@ def _folder(work: Path) -> Path:
     return work / "pictures" / "by-hash"
 
 
-def write_previews(clip: Path, folder: Path, name: str, checked: object = None) -> None:
-    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `checked` is no longer used.
+def write_previews(clip: Path, folder: Path, name: str, untagged: int | None = None) -> None:
+    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `untagged` is as in `video.frame_arrays`.
 
     The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
     downwards.
     """
     frame_path, slice_path = _paths(folder, name)
-    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip), MAX_FRAMES)]
+    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip, untagged=untagged), MAX_FRAMES)]
     rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
     _save(slice_path, repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT))
     _save(frame_path, parts[2 * len(parts) // 3])

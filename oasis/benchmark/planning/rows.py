@@ -19,7 +19,8 @@ from oasis.results.aggregate import FrameDraw, KnownScores
 from oasis.results.records import ScoreRecord
 from oasis.results.store import ResultStore
 from oasis.score import registry, sampled_metrics, sampling
-from oasis.score.cache import mistook_positions
+from oasis.score.cache import is_superseded
+from oasis.score.clip import ClipFacts
 from oasis.score.execution import ScoreRun
 from oasis.score.request import ClipJob, Region
 
@@ -152,7 +153,9 @@ class BenchRow:
         output = self.outputs[clip].record
         keys = (self.score_key(clip, metric, sha256) for sha256 in (*output.extends, output.sha256) if sha256)
         records = (record for key in keys for record in self.store.find(ScoreRecord, key))
-        return [record for record in records if not mistook_positions(self.jobs[clip], metric, record.facts)]
+        records = (record for record in records if not scores.is_conversion_mistake(record.misalignment))
+        job = replace(self.jobs[clip], output=self.outputs[clip].path)
+        return [record for record in records if not is_superseded(job, metric, record.reason, record.facts)]
 
     def _take(self, clip: str, metric: str, record: ScoreRecord) -> None:
         known = self.known(clip, metric)
@@ -216,6 +219,16 @@ class BenchRow:
 
         whole = ((clip, output.path) for clip, output in self.outputs.items() if output.frames is None)
         return {clip: path for clip, path in whole if path and has_score(clip)}
+
+    def output_matrix(self, clip: str) -> int | None:
+        """Return the colour matrix with which an untagged output was scored, unless that was the assumed one."""
+        records = (record for metric in self.jobs[clip].measures for record in self.known(clip, metric).records)
+        fitted = (ClipFacts(**record.facts).fitted_matrices.output for record in records)
+        return self.clips[clip].matrix or next(filter(None, fitted), None)
+
+    def previews_of(self, clip: str, frame: int | None) -> previews.ClipPreviews:
+        """Return the previews of a sampled frame, or of a whole clip."""
+        return previews.ClipPreviews(self.clips[clip], self.outputs[clip], frame, self.output_matrix(clip))
 
     @property
     def made_by(self) -> str:

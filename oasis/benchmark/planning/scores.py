@@ -14,6 +14,7 @@ from oasis.files import tables
 from oasis.report.board.columns import dataset_metrics
 from oasis.results.records import ScoreRecord
 from oasis.score import registry, undefined_frames, workload
+from oasis.score.align.colour import AS_IF
 from oasis.score.align.policy import parse_policy
 from oasis.score.clip import ClipScores, find_region
 from oasis.score.metrics import feature_cache
@@ -119,15 +120,22 @@ def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScore
         job: The clip, with the metrics of one device.
         features: A folder in which the work on the ground truth is shared with other methods.
         was_run: Whether the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
-            change is scored uncorrected. Outputs that the user supplied fail the alignment check instead.
+            change is scored uncorrected, unless it is a known mistake of conversion. Outputs that the user supplied
+            fail the alignment check instead.
     """
     with feature_cache.caching_in(features) if features else contextlib.nullcontext():
         scores = workload.score_group(job)
-        if scores.mismatch and was_run and uncorrected(job) != job:
+        is_own_fault = scores.mismatch and was_run and not is_conversion_mistake(scores.mismatch)
+        if is_own_fault and uncorrected(job) != job:
             again = workload.score_group(uncorrected(job))
             if not again.mismatch:
                 return CheckedScores(again, scores.mismatch)
     return CheckedScores(scores)
+
+
+def is_conversion_mistake(finding: str) -> bool:
+    """Return whether the alignment check has found swapped channels, or a wrong colour matrix or range."""
+    return AS_IF in finding
 
 
 def find_output_region(job: ClipJob, *, was_run: bool) -> Region | None:
@@ -149,6 +157,7 @@ def _known_clip(method: Method, clip: BenchClip, dataset: Dataset) -> KnownClip:
         scale=clip.size.scale,
         frames=clip.size.frames,
         numbers=numbers,
+        trusts_reference=method.gets_input or bool(dataset.inputs),  # see `pair_checks.with_matrix_of_gt`
     )
 
 

@@ -19,7 +19,7 @@ from oasis.report.reported_rows import read_reported
 from oasis.report.stored_run import FIGURES, write_quality_plots
 from oasis.results.file_hashes import hash_if_readable
 
-_STYLE = 2
+_STYLE = 3
 """The version of the qualitative figure's layout. Figures of another version are drawn again."""
 
 
@@ -32,6 +32,7 @@ class Paper:
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
         self.regions = {prepared.dataset: list[FigureRegion]() for prepared in datasets}
         self.outputs = defaultdict[tuple[str, str], dict[Method, Path]](dict)  # by dataset and clip
+        self.matrices: dict[Path, int | None] = {}
         for text in request.figure:
             self._add_region(FigureRegion.parse(text))
         self._check_reported(request.reported)
@@ -103,7 +104,7 @@ class Paper:
             if is_complete and (region is None or region.clip == clip.name):
                 titled = {titles[method.name]: outputs[method] for method in methods}
                 comparisons[clip.name] = FigureClip(
-                    name=clip.name, size=clip.size, lq=clip.lq, gt=clip.gt, outputs=titled
+                    name=clip.name, size=clip.size, lq=clip.lq, gt=clip.gt, outputs=titled, matrices=self.matrices
                 )
                 identities.append([[title, hash_if_readable(output)] for title, output in titled.items()])
         if not comparisons:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, Self
@@ -14,6 +14,7 @@ from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.errors import UserError
 from oasis.report.qualitative import CropBox, Panel, as_pdf, draw_comparison
+from oasis.score.align.policy import MATRICES
 
 SEARCHED_FRAMES = 64
 """Frames of a dataset that are searched for the largest difference, shared among its clips; at least 2 of each."""
@@ -52,18 +53,23 @@ class FigureRegion(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class FigureClip:
-    """The LQ input, the ground truth and the outputs (by method title) of one clip."""
+    """The LQ input, the ground truth and the outputs (by method title) of one clip.
+
+    `matrices` has the colour matrices with which untagged outputs were scored.
+    """
 
     name: str
     size: InputSize
     lq: Path
     gt: Path | None
     outputs: Mapping[str, Path]
+    matrices: Mapping[Path, int | None] = field(default_factory=dict)
 
     def frames(self, path: Path, span: range) -> Iterator[np.ndarray]:
         """Yield frames in the size of the output: the input enlarged by repetition, others cropped or padded."""
         height, width, scale = self.size.height * self.size.scale, self.size.width * self.size.scale, self.size.scale
-        for frame in islice(video.frame_arrays(path), span.start, span.stop):
+        untagged = MATRICES.get(self.matrices.get(path) or 0)
+        for frame in islice(video.frame_arrays(path, untagged=untagged), span.start, span.stop):
             part = (frame.repeat(scale, 0).repeat(scale, 1) if path == self.lq else frame)[:height, :width]
             yield np.pad(part, ((0, height - part.shape[0]), (0, width - part.shape[1]), (0, 0)), mode="edge")
 

@@ -3,16 +3,17 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from statistics import fmean
 from typing import Any
 
 from oasis.benchmark.costs import peak_memory, scaled_flops, timing
 from oasis.benchmark.costs.method_profiling import MethodCosts
+from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.methods.base import MethodOutput
 from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.methods.stopwatch import Elapsed
-from oasis.benchmark.planning import previews
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws
 from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
@@ -26,10 +27,16 @@ from oasis.results.aggregate import ClipValue, FrameDraw
 from oasis.results.records import ScoreRecord
 from oasis.runs.formatting import list_names
 from oasis.score import bit_depth, registry, undefined_frames
+from oasis.score.align.inspection import PLACED
+from oasis.score.align.matrix import describe_matrices
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.sampled_metrics import sampled_name, unit_of
 
 SCALED_FLOPS = "The FLOPs of {} were counted on one clip of each size, and scaled by the number of pixels"
+SHIFTED_INPUT = (
+    "the LQ input is sampled {} pixels off centre, which shifts this output; pass only the ground truth as --data for "
+    "a centred input, or --align as-is to score the shift"
+)
 
 
 @dataclass
@@ -71,7 +78,7 @@ class Tabulation:
         shown = row.previewed_frames if draws else dict.fromkeys(row.scored_outputs())
         row.link_outputs()
         for name in shown.keys() & row.outputs.keys():
-            previews.ClipPreviews(row.clips[name], row.outputs[name], shown[name]).copy(row.method.name, folder / name)
+            row.previews_of(name, shown[name]).copy(row.method.name, folder / name)
         return has_changed
 
     def _scale_alike(self, export: "_RowExport", scored: Scored) -> None:
@@ -103,6 +110,7 @@ class Tabulation:
         misaligned = [
             f"{export.row.method.title} on {clip}: {finding}; it is scored without correction"
             for clip, finding in export.misalignments.items()
+            if not export.inherited_shift(clip)
         ]
         for line in (*self.problems[where], *unavailable, *misaligned, *map("warning: {}".format, export.warnings())):
             if line not in self._logged:
@@ -180,6 +188,8 @@ class _RowExport:
     def _value(self, clip: str, metric: str, draw: FrameDraw | None) -> ClipValue:
         if clip in self.copies and self._is_supplied_as_output(clip) and registry.find(metric).needs_gt:
             return ClipValue(status="failed", reason="this file is a copy of the ground truth, and not an output")
+        if registry.find(metric).needs_gt and (shift := self.inherited_shift(clip)):
+            return ClipValue(status="failed", reason=SHIFTED_INPUT.format(shift))
         known = self.row.known(clip, metric)
         value = known.clip_value(draw)
         if draw is None or known.failure:
@@ -189,6 +199,19 @@ class _RowExport:
         reason = "; ".join(filter(None, (undefined, value.reason, *rounding)))
         is_skipped = unit_of(metric) == "pair" and not value.sample  # the protocol skips pairs, as at cuts
         return replace(value, reason=reason, status="unavailable" if is_skipped else value.status)
+
+    def inherited_shift(self, clip: str) -> float:
+        """Return the shift of the input, if an output is shifted too and the dataset's card does not expect that."""
+        dataset = self.row.prepared.original
+        if PLACED not in self.misalignments.get(clip, "") or dataset.card.input_shifts or not dataset.inputs:
+            return 0.0
+        measure = partial(pair_checks.input_shift, dataset.gt_paths, dataset.inputs)
+        return self.row.store.cached(["shift of the input", dataset.content], measure)
+
+    def _caveats_of_matrices(self) -> Iterator[str]:
+        for text in dict.fromkeys(describe_matrices(facts.fitted_matrices) for facts in self.facts.values()):
+            if text:
+                yield f"{self.row.method.title}: {text}"
 
     def warnings(self) -> Iterator[str]:
         """Yield what casts doubt on the outputs that were scored."""
@@ -226,6 +249,7 @@ class _RowExport:
             ),
             caveats=(
                 *self._caveats_of_command(),
+                *self._caveats_of_matrices(),
                 *method.caveats(dataset),
                 *scaled_flops.caveats(method.title, flops, self._flops_of_command(global_attention=True)),
                 *prepared.caveats(),

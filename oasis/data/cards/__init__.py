@@ -65,7 +65,10 @@ def with_input(card: DatasetCard, name: str) -> DatasetCard:
     """Return the card of a dataset with one of its `input_names`, and the protocol that papers use for that input."""
     recipes = {name: card.recipes[name]} if name in card.recipes else {}
     protocol = PROTOCOLS_OF_INPUTS.get(name, card.protocol_classic)
-    return replace(card, name=f"{card.name}-{name}", aliases=(), recipes=recipes, protocol_classic=protocol)
+    shifts = {name: card.input_shifts[name]} if name in card.input_shifts else {}
+    return replace(
+        card, name=f"{card.name}-{name}", aliases=(), recipes=recipes, input_shifts=shifts, protocol_classic=protocol
+    )
 
 
 def ground_truth_name(name: str) -> str:

@@ -143,6 +143,8 @@ class DatasetCard:
     """A test set; the fields are those of the file and are described in docs/datasets.md.
 
     `recipes` maps the name of each low-quality input (`cards.cards_of_lq_inputs`) to the recipe that creates it.
+    `input_shifts` has the inputs that are not sampled at the centres of their blocks, each with its shift in pixels of
+    the ground truth.
     """
 
     name: Name
@@ -160,6 +162,7 @@ class DatasetCard:
     ] = ()
     lq_recipe: str = "not stated"
     recipes: Annotated[dict[str, str], _parse_recipe_names] = field(default_factory=dict)
+    input_shifts: dict[str, float] = field(default_factory=dict)
     source: str
     downloads: dict[str, Link] = field(default_factory=dict)
     licence: str = "not stated"
@@ -183,12 +186,15 @@ def read_card(path: Path) -> DatasetCard:
 
 
 def _parse_card(file: Field) -> DatasetCard:
-    optional = ("recipes", "downloads", "fingerprints", "look_alikes")  # older cards lack them
+    optional = ("recipes", "input_shifts", "downloads", "fingerprints", "look_alikes")  # older cards lack them
     card, file_fields = file.as_dataclass(DatasetCard, optional), file.mapping()
     card_fields = [item.name for item in fields(DatasetCard) if item.name not in ("name", "uncertain")]
     for item in file_fields["uncertain"].items():
         if item.value not in card_fields:
             item.refuse(f"one of {', '.join(card_fields)}")
+    inputs = [*card.recipes, *(layout.input for layout in card.layouts if layout.input)]
+    if not set(inputs).issuperset(card.input_shifts):
+        file_fields["input_shifts"].refuse(f"shifts of the inputs that the card names: {', '.join(inputs) or 'none'}")
     _check_clips(card, file_fields)
     _check_ground_truth(card, file_fields)
     for clip in card.clips.names or ("",):

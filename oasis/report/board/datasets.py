@@ -17,7 +17,14 @@ ESTIMATES = "+estimates"
 """What a report adds to the dataset of sampled scores, which never share a table with exact or published ones."""
 PROVISIONAL = "+provisional"
 """The suffix under which earlier versions stored the scores of the first frames."""
-_INPUTS = {"bi": "BI", "bd": "BD", "real": "RealBasicVSR degradation", "dove": "DOVE's input", "pfnl": "PFNL's input"}
+_INPUTS = {
+    "bi": "BI",
+    "bd": "BD",
+    "real": "RealBasicVSR degradation",
+    "dove": "DOVE's input",
+    "pfnl": "PFNL's input",
+    "spmc": "SPMC's input",
+}
 
 
 @lru_cache

@@ -45,7 +45,6 @@ DEGRADED = Limits(shift=1.0, drift=1.0, gain=1.6, offset=40.0)
 
 
 UNSTATED = Matrix()
-_MATRICES_OF_MISTAKE = {"BT.601 decoded as BT.709": (601, 709), "BT.709 decoded as BT.601": (709, 601)}
 
 
 class Mismatch(UserError):
@@ -59,16 +58,16 @@ class Mismatch(UserError):
         self.finding = finding
 
 
-def check_alignment(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATED) -> Policy:
+def check_alignment(inspection: Inspection, policy: Policy) -> Policy:
     """Check the alignment, and return the policy with `common` resolved into explicit offsets.
 
     Raises:
-        Mismatch: If the clips differ in a way that `policy` does not cover. See `suggest_policy` for `assumed`.
+        Mismatch: If the clips differ in a way that `policy` does not cover.
     """
     exact = _resolve_common(policy, inspection)
     if problems := mismatches(inspection, exact):
         stated_policy = "" if policy == NONE else f" (not resolved by --align {shlex.quote(str(policy))})"
-        suggestion = suggest_policy(inspection, assumed, policy.matrix)
+        suggestion = suggest_policy(inspection, policy.matrix)
         remedy = "no suitable alignment could be inferred from the frames"
         if suggestion:
             remedy = f"--align {shlex.quote(str(suggestion))}"
@@ -117,18 +116,11 @@ def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]
         yield inspection.moved
 
 
-def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: Matrix = UNSTATED) -> Policy | None:
-    """Return a policy that makes these clips (and others with the same problem) comparable, or None.
-
-    `assumed` has the colour matrices assumed for untagged clips (None for tagged ones), `stated` those that the user
-    gave.
-    """
+def suggest_policy(inspection: Inspection, stated: Matrix = UNSTATED) -> Policy | None:
+    """Return a policy with the `stated` matrices that makes these clips, and others like them, comparable, or None."""
     if inspection.placement and not inspection.registered:
         return Policy(unregistered=True, matrix=stated)
-    matrix = _matrix_for_colours(inspection.colour, assumed, stated)
-    policy = Policy(matrix=matrix, resize=Resize() if inspection.resized else None)
-    if policy.matrix != stated:
-        inspection = replace(inspection, colour=None)
+    policy = Policy(matrix=stated, resize=Resize() if inspection.resized else None)
     if _resolve_common(common := replace(policy, common=True), inspection) != policy:
         policy = common
     if inspection.runs and not policy.frames:
@@ -138,18 +130,6 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
     if mismatches(inspection, _resolve_common(policy, inspection)):
         policy = replace(policy, as_is=True)
     return None if mismatches(inspection, _resolve_common(policy, inspection)) else policy
-
-
-def _matrix_for_colours(colour: ColourFit | None, assumed: Matrix, stated: Matrix) -> Matrix:
-    """Return the `stated` matrices, corrected for an untagged clip whose colours reveal a wrong assumption."""
-    if colour is None or colour.mistake not in _MATRICES_OF_MISTAKE:
-        return stated
-    encoded, decoded = _MATRICES_OF_MISTAKE[colour.mistake]
-    if assumed.output == decoded:
-        return replace(stated, output=encoded)
-    if assumed.reference == encoded:
-        return replace(stated, reference=decoded)
-    return stated
 
 
 def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:

@@ -9,6 +9,11 @@ from numpy import ndarray
 from oasis.video.luma import BT601, BT709
 
 SWAPPED = "red and blue swapped"
+MATRIX_MISTAKES = {"BT.601 decoded as BT.709": (601, 709), "BT.709 decoded as BT.601": (709, 601)}
+"""The matrices with which a clip was encoded and decoded, by the name of the mistake."""
+AS_IF = ", as if "
+"""Precedes a mistake in a description of colours."""
+_CLEAR = 0.3  # how far from 0 or 1 a regression coefficient may be; the colour changes of GANs reach 0.37 by both
 _MIN_CHANGE = 0.5  # mean squared change, in grey levels, below which a mistake cannot be detected
 _SHARE_OF_MISTAKE = (0.6, 1.4)  # regression coefficients that count as this mistake; 1 is an exact match
 _MIN_REDUCTION = 3.0  # factor by which undoing a mistake of range must reduce the mean squared difference
@@ -19,17 +24,22 @@ _MIN_CHANNEL_REDUCTION = 1.5  # the same for channels; the colour changes of pub
 class ColourFit:
     """output = gain * (reference - 128) + 128 + offset per channel, by least squares over means of cells, 0..255.
 
-    `mistake` is the known mistake that explains the difference, None if there is none.
+    Attributes:
+        mistake: The known mistake that explains the difference, None if there is none.
+        clear_matrix_mistakes: The `MATRIX_MISTAKES` that the colours show.
+        possible_matrix_mistakes: Those that they neither show nor rule out, and that would change the scores.
     """
 
     gain: tuple[float, ...]
     offset: tuple[float, ...]
     mistake: str | None
+    clear_matrix_mistakes: tuple[str, ...] = ()
+    possible_matrix_mistakes: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         gains = " ".join(f"{gain:.2f}" for gain in self.gain)
         offsets = " ".join(f"{offset:+z.1f}" for offset in self.offset)
-        mistake = f", as if {self.mistake}" if self.mistake else ""
+        mistake = f"{AS_IF}{self.mistake}" if self.mistake else ""
         return f"colours have gain {gains} and offset {offsets}{mistake}"
 
 
@@ -67,7 +77,29 @@ def compare_colours(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 
     gain = np.where(variance > len(reference), (spread * output).sum(axis=0) / np.maximum(variance, 1), 1)
     offset = output.mean(axis=0) - 128 - gain * (reference.mean(axis=0) - 128)
     mistake = _channel_mistake(output, reference) or _range_mistake(output, reference)
-    return ColourFit(gain=tuple(gain.tolist()), offset=tuple(offset.tolist()), mistake=mistake)
+    verdicts = {name: _has_matrix_mistake(output, reference, name) for name in MATRIX_MISTAKES}
+    return ColourFit(
+        gain=tuple(gain.tolist()),
+        offset=tuple(offset.tolist()),
+        mistake=mistake,
+        clear_matrix_mistakes=tuple(name for name, verdict in verdicts.items() if verdict or name == mistake),
+        possible_matrix_mistakes=tuple(name for name, verdict in verdicts.items() if verdict is None),
+    )
+
+
+def _has_matrix_mistake(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 3"], name: str) -> bool | None:
+    """Return whether the difference contains the change that a mistake causes, or None if that is unclear.
+
+    The difference is regressed on that change, once as it is and once after a gain per channel. Either alone can be
+    misled by the colours of a GAN, so both must agree. A change too small to matter never counts as unclear.
+    """
+    change, difference = np.clip(reference @ _CHANNEL_MISTAKES[name].T, 0, 255) - reference, output - reference
+    pairs = [(change, difference), (_residuals_of_gain(change, reference), _residuals_of_gain(difference, reference))]
+    shares = [float(np.mean(x * y) / np.mean(x**2)) for x, y in pairs if np.mean(x**2) > _MIN_CHANGE / 10]
+    for is_mistaken in (False, True):
+        if all(abs(share - is_mistaken) <= _CLEAR for share in shares):
+            return is_mistaken
+    return None if np.mean(change**2) >= _MIN_CHANGE else False
 
 
 def _channel_mistake(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 3"]) -> str | None:

@@ -19,6 +19,8 @@ from oasis.score.align.registration import Placement, register, track_placement
 
 FrameReader = Callable[[], Iterator[UInt8[ndarray, "h w 3"]]]
 """Every call decodes the clip from its first frame on."""
+PLACED = "registration places the output"
+"""Starts the description of an output's position."""
 _REGISTERED_FRAMES = 5
 _BLOCK_SIDES = (16, 8)  # pixels; the smaller is used if there are too few large blocks
 _MIN_BLOCKS = 64  # per frame, needed for comparing colours
@@ -103,7 +105,7 @@ class Inspection:
         whole = ", resized as a whole," if self.resized else ""
         drift = f"drift to the borders {placement.drift_x:+z.2f}, {placement.drift_y:+z.2f} px"
         corner = f"left {placement.x:z.2f}, top {placement.y:z.2f}"
-        return f"registration places the output{whole} at {corner} ({drift}; {support})"
+        return f"{PLACED}{whole} at {corner} ({drift}; {support})"
 
 
 def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, degraded: bool = False) -> Inspection:

@@ -46,11 +46,18 @@ class NoScore(UserError):
 class Frame:
     """One decoded frame, and conversions that several metrics share, each computed once.
 
-    `rgb` is in 0..255: uint8, or float32 for a frame of more than 8 bits.
+    Attributes:
+        rgb: The pixels in 0..255: uint8, or float32 for a frame of more than 8 bits.
+        source: For an output, returns its ground truth or else its resized input, if either is known.
     """
 
-    def __init__(self, rgb: Shaped[ndarray, "h w 3"]) -> None:
+    def __init__(self, rgb: Shaped[ndarray, "h w 3"], source: "Callable[[], Frame] | None" = None) -> None:
         self.rgb = rgb / np.float32(257) if rgb.dtype == np.uint16 else rgb
+        self.source = source
+
+    def itself(self) -> "Frame":
+        """Return the frame. This makes it the `source` of another."""
+        return self
 
     @property
     def rounded(self) -> "Frame":
@@ -59,7 +66,7 @@ class Frame:
 
     @cached_property
     def _rounded(self) -> "Frame":
-        return Frame(np.rint(self.rgb).astype(np.uint8))
+        return Frame(np.rint(self.rgb).astype(np.uint8), self.source)
 
     @property
     def signed(self) -> Shaped[ndarray, "h w 3"]:
@@ -164,7 +171,8 @@ class Meter(Protocol):
 class Framewise:
     """A meter for metrics that are means of per-frame scores.
 
-    A frame whose score is undefined is left out, and named in the result's `reason`.
+    A frame without a score is left out only if its ground truth or input has none either, and is then named in the
+    result's `reason`. Otherwise the mean is withheld, because a method could win by ruining its hard frames.
 
     Args:
         scores: For each metric, a function of an output `Frame` and its reference. It returns the score, or a string
@@ -183,6 +191,8 @@ class Framewise:
         self._frames = {name: setting.sampled.get(name) or scored_frames(name, setting, first) for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
         self._undefined: dict[str, dict[int, str]] = {name: {} for name in scores}
+        self._ruined: dict[str, dict[int, str]] = {name: {} for name in scores}
+        self._lacks_source = False
         self._errors: dict[str, str] = {}
         self._reasons = dict.fromkeys(scores, "none of the clip's frames is selected")
 
@@ -193,8 +203,27 @@ class Framewise:
     def _add(self, frames: "FramePair", *args: object) -> None:
         for name in self._scores:
             if self._index in self._frames[name] and (cause := self._score(name, frames, args)):
-                self._undefined[name][self._numbers[self._index] if self._numbers else self._index] = cause
+                causes = self._undefined if self._is_unavoidable(name, frames.output) else self._ruined
+                causes[name][self._numbers[self._index] if self._numbers else self._index] = cause
         self._index += 1
+
+    def _is_unavoidable(self, name: str, output: Frame) -> bool:
+        """Return whether the ground truth or input of a frame without a score has none either."""
+        if output.source is None:
+            self._lacks_source = True
+            return False
+        source = output.source().rounded
+        return pixels.is_blank(source.rgb) or self._is_undefined_for(name, source)
+
+    def _is_undefined_for(self, name: str, source: Frame) -> bool:
+        try:
+            with exact_inference():
+                value = self._scores[name](source, source)
+        except Exception as error:
+            if not _means_undefined(error, FramePair(source, source)):
+                raise
+            return True
+        return not isinstance(value, str) and math.isnan(value)
 
     def _score(self, name: str, frames: "FramePair", args: Sequence[object]) -> str:
         """Record the score of the current frame. Return why it is undefined, or "" if it is not."""
@@ -220,6 +249,9 @@ class Framewise:
 
     def _result(self, name: str) -> Result:
         values = self._values[name]
+        if ruined := self._ruined[name]:
+            reason = undefined_frames.describe_ruined(name, ruined, has_source=not self._lacks_source)
+            return Result(status="failed", reason=f"{reason}{self._errors.get(name, '')}", lasting=True)
         note = undefined_frames.describe(name, self._undefined[name], len(self._frames[name]))
         if not values:
             reason = note or f"{name} {NO_USABLE_PAIR}: {self._reasons[name]}"
@@ -276,6 +308,11 @@ class Pairwise(Framewise):
         now = FramePair(output, reference)
         self._add(now, self._index, self._before, now)
         self._before = now
+
+    def _is_undefined_for(self, name: str, source: Frame) -> bool:
+        """Ask only whether the frame before was blank, because a score of pairs may keep state."""
+        earlier = self._before and self._before.output.source
+        return earlier is not None and pixels.is_blank(earlier().rgb)
 
 
 def scored_frames(name: str, setting: Setting, first: int = 0) -> Sequence[int]:
@@ -360,7 +397,7 @@ def measure_clip(
     meter = make(names, Setting(**{"clip": "clip"} | facts, frames=len(frames), height=height, width=width))
     references = itertools.repeat(None, len(frames)) if reference is None else map(Frame, reference)
     for frame, other in zip(frames, references, strict=True):
-        meter.add(Frame(frame), other)
+        meter.add(Frame(frame, other and other.itself), other)
     return meter.result()
 
 
