@@ -63,7 +63,7 @@ def adopt_legacy_output(method: Method, clip: BenchClip) -> MethodOutput | None:
         hardware=stored.get("hardware", ""),
         computed=stored.get("computed"),
         drift=stored["drift"],
-        code=code_version.hash_of_package(),
+        code=code_version.current(),
     )
     clip.store.add(method.output_key(clip), record)
     return method.cached_output(clip)

@@ -104,7 +104,7 @@ class Bench:
         self.log = self.progress = self.log if isinstance(self.log, Progress) else Progress(self.log)
         self.results = ResultsFolder(self.out, self.log)
         check_folders(self.out, self.work)
-        code_version.hash_of_package()  # reads the code of OASIS, before anyone can edit it during the run
+        code_version.current()  # reads the code of OASIS, before anyone can edit it during the run
         self.store = ResultStore(self.work)
         self.store.load_hashes()
         self.profiler = method_profiling.CostProfiler(request, self.store, self.log)

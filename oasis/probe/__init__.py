@@ -4,7 +4,7 @@
     startup/      the only folder on the script's PYTHONPATH; its `sitecustomize` loads this package
     reports       the settings of the probe, and how an observer writes a report
     imports       runs a function as soon as the script has imported a module, such as torch
-    file_access   an observer: which files the script reads, writes and lists
+    file_access   an observer: which files, packages and variables the script uses; `variables` has its hook
     models        an observer: starts `oasis.scripts.inside` once torch is imported
     cuda_answers  pretends a GPU, on the CPU or on shapes; `cuda_calls` redirects its tensors, and `loaders` its files
     patching      replaces attributes for a block

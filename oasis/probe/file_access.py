@@ -1,4 +1,4 @@
-"""Report which of the user's files a script uses, and how it found each when it first did.
+"""Report which files, packages and variables a script uses, and how it found each file when it first did.
 
 An entry of the report has a `kind`, a `time` in nanoseconds, and usually an absolute `path` with its `state`:
 
@@ -9,6 +9,12 @@ An entry of the report has a `kind`, a `time` in nanoseconds, and usually an abs
     write     a path is about to be written, created, replaced or removed
     program   another program began, whose files cannot be observed
     argument  a file among the arguments of that program
+
+These kinds have a `name` instead:
+
+    package   a module in site-packages was imported or looked for; the name is the path of its package
+    variable  an environment variable was looked up; the name is "" if any variable may have been read
+    command   the script's own code started a program that PATH finds
 """
 
 from __future__ import annotations
@@ -24,7 +30,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from . import native_files
+from . import native_files, variables
 from .imports import on_failed_import
 from .reports import report
 
@@ -36,6 +42,7 @@ SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/", "/usr/lib/", "/usr/lib64/", "/usr
 REDIRECTION = re.compile(r"""(?:>+|\btee +(?:-a +)?) *["']?([^\s"';|&)]+)""")
 """Finds the files to which a shell command writes."""
 _PROBE = os.path.dirname(os.path.abspath(__file__)) + os.sep
+_OASIS = os.path.dirname(os.path.dirname(_PROBE)) + os.sep
 _LIBRARY = os.path.dirname(os.__file__)
 _ZIPPED_LIBRARY = os.path.join(os.path.dirname(_LIBRARY), "python{}{}.zip".format(*sys.version_info))
 _STANDARD = (_LIBRARY + os.sep, _ZIPPED_LIBRARY, "<frozen ")
@@ -50,6 +57,8 @@ _WRITTEN_ARGUMENTS = {
     "shutil.rmtree": (0,),
 }
 _COMMAND_ARGUMENT = {"os.exec": 1, "os.posix_spawn": 1, "os.system": 0, "subprocess.Popen": 1}
+_OBSERVED_OR_KNOWN = re.compile(r"python[\d.]*|torchrun|accelerate|ff(mpeg|probe).*|.*\.py")
+_PACKAGE = re.compile(r".*/(?:site|dist)-packages/(?!__pycache__|_virtualenv|_distutils)\w+(?=/|$|\.(?!pth$|libs/))")
 _TEXTS = (str, bytes, os.PathLike)
 _stat = os.stat
 _thread = threading.local()
@@ -83,6 +92,22 @@ def names_in(path: str) -> list[str]:
         return []
 
 
+def package_of(path: str) -> str:
+    """Return the path of the installed package or module that a file belongs to, without a suffix; "" for others."""
+    match = _PACKAGE.match(path)
+    return match[0] if match else ""
+
+
+def may_hide_variables(caller: str) -> bool:
+    """Return whether code in a file that lists all variables may take settings from them. tqdm, for one, does not."""
+    return bool(caller) and (not _is_in_package(caller) or "/pydantic" in caller)
+
+
+def is_transparent(program: str) -> bool:
+    """Return whether a program is Python, whose reading is observed, or takes its settings only from arguments."""
+    return _OBSERVED_OR_KNOWN.fullmatch(os.path.basename(program)) is not None
+
+
 def install(settings: dict[str, Any]) -> None:
     """Observe this process from now on. The paths below those in `settings["ignored"]` are not reported."""
     observer = _Observer(settings)
@@ -91,6 +116,9 @@ def install(settings: dict[str, Any]) -> None:
     native_files.watch(native_files.READERS, observer.guarded(observer.read_natively))
     native_files.watch(native_files.WRITERS, observer.guarded(observer.write_natively))
     on_failed_import(observer.guarded(observer.miss_module))
+    hooks = observer.guarded(observer.read_variable), observer.guarded(observer.list_variables)
+    for name, method in variables.observing_methods(*hooks).items():
+        setattr(type(os.environ), name, method)
     os.stat = _ObservedStat(observer.guarded(observer.check))
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         if _stat in functions:
@@ -146,11 +174,18 @@ class _Observer:
         if _is_called_by_script():
             self._note("check", path)
 
+    def read_variable(self, name: str) -> None:
+        self._note_name("variable", name)
+
+    def list_variables(self) -> None:
+        if may_hide_variables(_caller()):
+            self._note_name("variable", "")
+
     def miss_module(self, name: str, folders: Iterable[Any]) -> None:
         importer = next((file for file in _calling_files() if "importlib" not in file), None)
-        if importer and not _is_installed(importer):
-            for folder in filter(_is_path, folders):
-                stem = os.path.join(os.fsdecode(folder), name.rpartition(".")[2])
+        for folder in filter(_is_path, folders):
+            stem = os.path.join(os.fsdecode(folder), name.rpartition(".")[2])
+            if package_of(stem) or (importer and not _is_installed(importer)):
                 self._note("check", stem)
                 self._note("check", f"{stem}.py")
 
@@ -186,12 +221,25 @@ class _Observer:
         given = [command] if isinstance(command, _TEXTS) else command
         texts = [os.fsdecode(text) for text in given if isinstance(text, _TEXTS)]
         line = " ".join(texts)
+        if line.split() and _is_called_by_script():
+            self._note_program(line.split()[0])
         for path in REDIRECTION.findall(line):
             self._note("write", path)
         for word in {*texts, *line.split()}:
             path = word.rpartition("=")[2].strip("'\"")
             if os.path.isfile(path):
                 self._note("argument", path)
+
+    def _note_program(self, program: str) -> None:
+        if os.sep not in program:
+            self._note_name("command", program)
+        if not is_transparent(program):
+            self._note_name("variable", "")
+
+    def _note_name(self, kind: str, name: str) -> None:
+        if (kind, name) not in self._seen:
+            self._seen.add((kind, name))
+            self.add(kind, name=name)
 
     def _note(self, kind: str, given: Any) -> None:
         if not _is_path(given):
@@ -202,6 +250,8 @@ class _Observer:
             if kind != "read":
                 return
             path = importlib.util.source_from_cache(path)
+        if kind in ("read", "check") and package_of(path) and not path.startswith(_OASIS):
+            self._note_name("package", package_of(path))
         if (kind, path) in self._seen or (path + os.sep).startswith(self._ignored):
             return
         self._seen.add((kind, path))
@@ -235,14 +285,15 @@ def _calling_files() -> Iterable[str]:
         frame = frame.f_back
 
 
+def _caller() -> str:
+    """Return the file of the innermost frame outside the standard library, or ""."""
+    return next((name for name in _calling_files() if _is_in_package(name) or not name.startswith(_STANDARD)), "")
+
+
 def _is_called_by_script() -> bool:
     """Return whether the script's own code is running, directly or through the standard library."""
-    for name in _calling_files():
-        if _is_in_package(name):
-            return False
-        if not name.startswith(_STANDARD):
-            return True
-    return False
+    caller = _caller()
+    return bool(caller) and not _is_in_package(caller)
 
 
 def _is_module_search() -> bool:

@@ -23,6 +23,8 @@ READERS = {
     "onnxruntime": ("InferenceSession.__init__",),
     "openvino": ("Core.compile_model", "Core.read_model"),
     "safetensors": ("safe_open",),
+    "safetensors.numpy": ("safe_open",),  # these two may have imported the function already
+    "safetensors.torch": ("safe_open",),
     "torch": ("jit.load", "from_file"),
 }
 WRITERS = {"cv2": ("imwrite", "VideoWriter"), "safetensors": ("serialize_file",), "torch": ("save", "jit.save")}

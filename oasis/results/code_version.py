@@ -1,6 +1,6 @@
-"""The version of the code of OASIS that a stored result records: a hash of its files.
+"""The version of the code of OASIS that a stored result records: a hash of its files and its libraries' versions.
 
-Any edit gives another version. That discards no output by itself, because the benchmark then compares a few clips.
+Any edit or update gives another version. That discards no output by itself: the benchmark then compares a few clips.
 """
 
 import functools
@@ -8,10 +8,13 @@ import hashlib
 import os
 from pathlib import Path
 
+from oasis import runs
+
 ROOT = Path(__file__).parents[1]
 UNKNOWN = "unknown"
 """The version of code of which nothing is known, and which therefore counts as changed."""
 _AROUND_COMMANDS = ("video/", "data/", "benchmark/methods/command.py", "benchmark/methods/script_inputs.py")
+_LIBRARIES_AROUND_COMMANDS = ("av", "imageio-ffmpeg", "numpy", "opencv-python-headless", "pillow")
 
 
 @functools.cache  # a process keeps running the code that it has imported, even if the files are edited
@@ -36,15 +39,21 @@ def hash_of_package(included: tuple[str, ...] = ("",), excluded: tuple[str, ...]
     return digest.hexdigest()
 
 
+def current() -> str:
+    """Return the version of all code, and of the libraries that it runs models with."""
+    return runs.hash_of_values(code=hash_of_package(), libraries=runs.library_versions())
+
+
 def hash_around_commands() -> str:
     """Return a hash of the code that makes the input of a command and converts its output.
 
     The output of a command that OASIS only observes depends on no other code of ours. Such a command may be random or
     take hours, so that a comparison of clips could not save its outputs after every edit.
     """
-    return hash_of_package(_AROUND_COMMANDS)
+    libraries = {name: runs.library_versions()[name] for name in _LIBRARIES_AROUND_COMMANDS}
+    return runs.hash_of_values(code=hash_of_package(_AROUND_COMMANDS), libraries=libraries)
 
 
 def is_outdated(version: str) -> bool:
     """Return whether a recorded version is not that of the running code. "" stands for no code at all."""
-    return version not in ("", hash_of_package(), hash_around_commands())
+    return version not in ("", current(), hash_around_commands())

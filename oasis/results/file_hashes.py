@@ -2,12 +2,11 @@
 
 import os
 import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from oasis.video import folders
+from oasis import files
 
-MAX_HASHED_BYTES = 200e6
-"""Larger files of a method are identified by their size and modification time."""
 remembered: dict[str, list[str]] = {}
 """The state and the hash of each path. The store keeps them between runs."""
 
@@ -15,16 +14,27 @@ remembered: dict[str, list[str]] = {}
 def hash_if_readable(path: Path) -> str:
     """Return the SHA-256 of a file or of a folder of frames, or "" if it is missing or unreadable."""
     try:
-        paths = [entry.path for entry in os.scandir(path) if entry.is_file()] if path.is_dir() else []
-        states = [os.stat(name) for name in (str(path), *sorted(paths))]
-        state = str(hash(tuple((one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for one in states)))
-        known_state, digest = remembered.get(os.path.abspath(path), ("", ""))
-        if known_state != state:
-            is_settled = _is_settled(max(one.st_ctime_ns for one in states))
-            digest = folders.hash_clip_files(path)
-            remembered[os.path.abspath(path)] = [state if is_settled else "", digest]
+        if not path.is_dir():
+            return hash_unless_remembered(os.path.abspath(path), [str(path)], lambda: files.sha256(path))
+        from oasis.video import folders  # the light package lacks PyAV
+
+        frames = sorted(entry.path for entry in os.scandir(path) if entry.is_file())
+        return hash_unless_remembered(
+            os.path.abspath(path), [str(path), *frames], lambda: folders.hash_clip_files(path)
+        )
     except (OSError, ValueError):
         return ""
+
+
+def hash_unless_remembered(key: str, paths: Iterable[str], compute: Callable[[], str]) -> str:
+    """Return the hash that `compute` gives for some files, and call it only if one of them was touched."""
+    states = list(map(os.stat, paths))
+    state = str(hash(tuple((one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for one in states)))
+    known_state, digest = remembered.get(key, ("", ""))
+    if known_state != state:
+        is_settled = _is_settled(max(one.st_ctime_ns for one in states))
+        digest = compute()
+        remembered[key] = [state if is_settled else "", digest]
     return digest
 
 
@@ -34,11 +44,10 @@ def _is_settled(changed_ns: int) -> bool:
 
 
 def identify_file(path: Path) -> str:
-    """Return a text that changes with a file of a method, or with the names in a folder; "" if there is neither."""
+    """Return the hash of a regular file, or the names in a folder; "" if there is neither."""
     try:
         if path.is_dir():
             return "/".join(sorted(os.listdir(path)))
-        status = path.stat()
+        return hash_if_readable(path) if path.is_file() else ""
     except OSError:
         return ""
-    return hash_if_readable(path) if status.st_size < MAX_HASHED_BYTES else f"{status.st_size} {status.st_mtime_ns}"

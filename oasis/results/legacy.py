@@ -1,5 +1,7 @@
 """The keys and records of earlier versions, which stored results under the names of methods."""
 
+import contextlib
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -42,6 +44,14 @@ WITH_TF32 = CODE_HASHES[14:]
 """Those of them that computed other values on a GPU."""
 CODE_PART = "the code of OASIS"
 """The part of a model's identity in which earlier commits had a hash of some folders of OASIS."""
+
+
+def has_size_and_time(path: str, state: str) -> bool:
+    """Return whether a file has the size and modification time by which earlier versions knew a large file."""
+    with contextlib.suppress(OSError):
+        status = os.stat(path)
+        return state == f"{status.st_size} {status.st_mtime_ns}"
+    return False
 
 
 def made_by(identity: str | None, scores: Sequence[Score], align: str) -> str:

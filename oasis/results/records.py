@@ -33,7 +33,9 @@ class OutputRecord(ResultRecord):
         is_short: Whether a command wrote fewer frames than it got.
         code: The version of the code of OASIS that made it, for `oasis.results.code_version`.
         edited: The files of the method that changed while it ran. Only earlier versions stored such an output.
-        files: The state of each file that a command used or was given, by its path from the command's folder.
+        files: The states of its `dependencies`, other than those in a model's identity. A command's files are named
+            from its folder.
+        has_environment: Whether variables and packages were observed, which versions before 0.7.0 did not do.
         is_observed: Whether the command's use of files could be observed.
         module_seconds: The time of a command's model, for the whole clip.
         is_warm: Whether that time, or `frame_seconds`, is free of warm-up.
@@ -67,6 +69,7 @@ class OutputRecord(ResultRecord):
     code: str = ""
     edited: Sequence[str] = ()
     files: Mapping[str, str] = field(default_factory=dict)
+    has_environment: bool = False
     is_observed: bool = True
     module_seconds: float | None = None
     is_warm: bool = False
@@ -96,6 +99,7 @@ class ScoreRecord(ResultRecord):
         misalignment: The finding of the alignment check, if it was scored in spite of one.
         facts: The fields of `oasis.score.clip.ClipFacts`.
         origin: The version of OASIS that scored it.
+        dependencies: For a custom metric, the states of all that it has used.
     """
 
     KIND = "scores"
@@ -109,6 +113,7 @@ class ScoreRecord(ResultRecord):
     misalignment: str = ""
     facts: Mapping[str, Any] = field(default_factory=dict)
     origin: Mapping[str, str] = field(default_factory=dict)
+    dependencies: Mapping[str, str] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

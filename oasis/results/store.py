@@ -66,7 +66,7 @@ class ResultStore:
 
     def load_hashes(self) -> None:
         """Take over the hashes of the files that earlier runs have read."""
-        file_hashes.remembered = runs.Store(self.work / FOLDER).get("hashes") or {}
+        file_hashes.remembered = (runs.Store(self.work / FOLDER).get("hashes") or {}) | file_hashes.remembered
 
     @contextlib.contextmanager
     def opened(self) -> Iterator[None]:

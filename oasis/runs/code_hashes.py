@@ -1,7 +1,9 @@
 """Hash the code that a module may run, ignoring comments, docstrings and formatting, to detect stale results."""
 
 import ast
+import contextlib
 import functools
+import importlib.metadata
 import importlib.util
 import os
 import sys
@@ -12,13 +14,28 @@ import yaml
 
 from oasis import files
 
+LIBRARIES = (
+    *("av", "diffusers", "einops", "imageio-ffmpeg", "lpips", "numpy", "onnx", "opencv-python-headless", "openvino"),
+    *("pillow", "pyiqa", "scikit-image", "scipy", "spandrel", "timm", "torch", "torchvision", "transformers", "triton"),
+)
+"""The packages with which OASIS itself computes pixels and statistics."""
+
+
+@functools.cache  # a process keeps running what it has imported
+def library_versions() -> dict[str, str | None]:
+    """Return the version of each of the `LIBRARIES`, or None if it is not installed."""
+    versions: dict[str, str | None] = dict.fromkeys(LIBRARIES)
+    for name in LIBRARIES:
+        with contextlib.suppress(importlib.metadata.PackageNotFoundError):
+            versions[name] = importlib.metadata.version(name)
+    return versions
+
 
 def hash_sources(*modules: str) -> dict[str, str]:
     """Return a SHA-256 for every file of their own package that `modules` import, directly or not, by path.
 
     Files are parsed, not imported, so imports inside functions count. YAML files that belong to a module count too.
-    Comments, docstrings and formatting do not change a hash. Other packages are left out: put their versions into the
-    settings of a run.
+    Comments, docstrings and formatting do not change a hash. Other packages are left out; see `library_versions`.
     """
     names = [_script_name() if name == "__main__" else name for name in modules]
     package = (*filter(None, names), __name__)[0].partition(".")[0]

@@ -11,8 +11,7 @@ import contextlib
 import itertools
 import json
 import sys
-import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -22,13 +21,13 @@ from tqdm import tqdm
 from oasis import compat, files
 from oasis.errors import UserError
 from oasis.runs import dist
-from oasis.runs.code_hashes import hash_sources
+from oasis.runs.code_hashes import hash_sources, library_versions
 
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
 """The key under which a record stores the hash of its other fields."""
 VERSIONS = ("oasis", "torch")
-"""Settings that change with an update. A run resumes despite such a change, with a warning."""
+"""Settings that change with an update. Such a change counts as one of the code."""
 _SHOWN_CHARACTERS = 40
 
 
@@ -64,28 +63,32 @@ class Store:
         settings: Mapping[str, Any],
         *modules: str,
         earlier_settings: Mapping[str, Any] | None = None,
+        results: Iterable[str] | None = None,
         **notes: Any,
     ) -> None:
         """Record the settings and code of a new run, or check them against those of the run in the folder.
 
-        If only the code or one of `VERSIONS` has changed, cached results are reused with a warning.
+        If the code of `modules` or a library has changed, the cached results are set aside, and so computed again.
 
         Args:
             settings: Everything that the results depend on, as JSON-serialisable values.
-            *modules: The modules that compute the results. Pass `__name__` for your own.
+            *modules: The modules that compute the results. Pass `__name__` for your own, and none for a run that may
+                resume after an update, such as a training.
             earlier_settings: The same settings under the names that they had in version 0.1.0.
+            results: The names of the cached results, if the folder may also hold other files.
             **notes: Further values to record for a new run. They are never compared.
 
         Raises:
             UserError: If the folder holds a run with other settings.
         """
         path = self.folder / SETTINGS_FILE
-        record = {"settings": settings, "sources": hash_sources(*modules), **notes}
-        current = json.loads(json.dumps(record, allow_nan=False))
+        sources = {**hash_sources(*modules), **library_versions()} if modules else {}
+        record = json.dumps({"settings": settings, "sources": sources, **notes}, allow_nan=False, indent=1) + "\n"
+        current = json.loads(record)
         stored_path = compat.find_settings_file(path)
         if not stored_path.exists():
             self.folder.mkdir(parents=True, exist_ok=True)
-            files.write_text(path, json.dumps(current, indent=1) + "\n")
+            files.write_text(path, record)
             return
         try:
             stored = json.loads(stored_path.read_text(encoding="utf-8"))
@@ -104,12 +107,20 @@ class Store:
             raise UserError(
                 f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
             )
-        if changed:
+        if changed and modules:
+            self._set_results_aside(changed, results)
+            if stored_path != path:
+                stored_path.replace(f"{stored_path}.old")
+            files.write_text(path, record)
+
+    def _set_results_aside(self, changed: Sequence[str], names: Iterable[str] | None) -> None:
+        kept = (".", SETTINGS_FILE, files.REPLACED, *compat.SETTINGS_FILES)
+        if names is None:
+            names = [path.name for path in self.folder.iterdir() if not path.name.startswith(kept)]
+        if paths := [self.folder / name for name in names if (self.folder / name).exists()]:
+            backup = files.set_aside(self.folder, paths)
             what = changed[0] if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} more"
-            warnings.warn(
-                f"{self.folder}: reusing cached results although {what} changed; use another folder to recompute them",
-                stacklevel=3,
-            )
+            tqdm.write(f"{what} changed, so the results are computed again; the old ones are in {backup}", sys.stderr)
 
     def get(self, name: str) -> dict[str, Any] | None:
         """Return a record, or None if it is missing or corrupted (after a power failure, for example)."""

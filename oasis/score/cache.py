@@ -1,6 +1,7 @@
 """Cache of scores: one record per clip and metric, keyed by everything that the value depends on."""
 
 import contextlib
+import functools
 import sys
 from collections.abc import Collection, Mapping
 from dataclasses import fields, replace
@@ -11,7 +12,7 @@ from tqdm import tqdm
 
 from oasis import runs
 from oasis.files import records, tables
-from oasis.results import legacy
+from oasis.results import dependencies, legacy
 from oasis.score import provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE as ACCEPTED_CODE
 from oasis.score.request import ClipJob, has_untagged_video
@@ -35,6 +36,7 @@ class ScoreCache:
 
     def __init__(self, folder: Path, machine: Mapping[str, Any], weights: Mapping[str, str | None]) -> None:
         self.store, self.machine, self.weights = runs.Store(folder), machine, weights
+        self._state_of = functools.cache(dependencies.state_of)
         self._new_keys: dict[str, str] = {}
         self._missing: set[tuple[str, str]] = set()
 
@@ -60,6 +62,24 @@ class ScoreCache:
         """Return a hash of everything that a value depends on."""
         return runs.hash_of_values(**self._key_parts(job, metric, hashes))
 
+    def is_stale(
+        self, job: ClipJob, metric: str, reason: str, facts: Mapping[str, Any], used: Mapping[str, str] | None = None
+    ) -> bool:
+        """Return whether a stored score must be computed again, although its key is unchanged.
+
+        Args:
+            job: The clip.
+            metric: The metric's full name.
+            reason: The note that was stored with the score.
+            facts: The stored fields of `ClipFacts`.
+            used: The stored dependencies of a custom metric.
+        """
+        for custom in (custom for custom in job.own if custom.name == metric):
+            if used is None or not custom.has_location_of(used) or dependencies.changed(used, self._state_of):
+                return True
+        has_guessed_matrix = "matrix" not in facts and has_untagged_video(job)
+        return has_guessed_matrix or undefined_frames.is_unchecked(reason) or _mistook_positions(job, metric, facts)
+
     def adopt_legacy_records(self) -> None:
         """Rename the legacy records that `get` returned, and say why values of another version were not returned."""
         if self._missing and (reason := _explain_missing(self.store.folder.parent, self._missing, self.machine)):
@@ -71,7 +91,9 @@ class ScoreCache:
 
     def _key_parts(self, job: ClipJob, metric: str, hashes: Mapping[str, str]) -> dict[str, Any]:
         definition, code = registry.find(metric), provenance.hash_of_all_code()
+        package = provenance.PACKAGE_OF_FAMILY.get(metric.partition("@")[0])
         return {
+            **({package: runs.library_versions()[package]} if package else {}),
             "measure": metric,
             "version": definition.version,
             "weights": {name: self.weights[name] for name in definition.weights},
@@ -86,12 +108,6 @@ class ScoreCache:
 def is_accepted(code: str) -> bool:
     """Return whether a hash of `provenance.hash_of_all_code` is registered as giving the cached scores' values."""
     return code[:12] in ACCEPTED_CODE.split()
-
-
-def is_superseded(job: ClipJob, metric: str, reason: str, facts: Mapping[str, Any]) -> bool:
-    """Return whether a stored score, with this `reason` and these `facts`, may suffer from a fault that was fixed."""
-    has_guessed_matrix = "matrix" not in facts and has_untagged_video(job)
-    return has_guessed_matrix or undefined_frames.is_unchecked(reason) or _mistook_positions(job, metric, facts)
 
 
 def _mistook_positions(job: ClipJob, metric: str, facts: Mapping[str, Any]) -> bool:

@@ -249,6 +249,8 @@ class _AlignedClips:
         values, hashed = self._measure_all()
         deep = [name for name, frames in hashed.items() if frames.high_bit_depth]
         values = {name: self._note_rounding(registry.find(name), result, deep) for name, result in values.items()}
+        for metric in (metric for metric in self.job.own if metric.name in values):
+            values[metric.name] = replace(values[metric.name], dependencies=metric.used)
         size = self.sizes[0]
         info = self.clips["output"].info
         assert info  # it is a file

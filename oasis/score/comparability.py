@@ -242,6 +242,8 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
     if group == "own" and member in compared:
+        if not any(str(version).startswith(registry.IN_MEMORY) for version in (left, right)):
+            return Reason(kind="different", text=f"the custom metric {member} had other code, weights or settings")
         return Reason(kind="caution", text=f"the custom metric {member} may have had different code in the two runs")
     if name == "read_by":
         text = "only one result was decoded with OpenCV (--opencv), which gives different colours"

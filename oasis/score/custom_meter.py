@@ -42,6 +42,7 @@ class _Caller:
         self.name = metric.name
         self.function = metric.load()
         self.scope = metric.scope()
+        self.observing = metric.observing
         self.device = setting.device
         self.seeds = (zlib.crc32(f"{setting.clip!r} {call}".encode()) for call in itertools.count())
         self.value_range, evidence = expected_range(self.function)
@@ -58,7 +59,7 @@ class _Caller:
         if registry.find(self.name).needs_gt:
             arguments.append(self._tensor([known(frame) for frame in references]))
         try:
-            with self.scope.entered(), seeded(next(self.seeds)):
+            with self.scope.entered(), seeded(next(self.seeds)), self.observing():
                 result = self.function(*arguments)
         except SystemExit as error:
             raise UserError(f"{self.name} tried to end the program: {describe_error(error)}") from error

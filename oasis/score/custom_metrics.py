@@ -4,17 +4,22 @@ A metric's name in tables, such as `fidelity@own` or `noise@own-blind-lower`, en
 (`registry.find_custom`), so reading a table never runs user code.
 """
 
+import contextlib
 import inspect
+import os
 import re
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from oasis import files
+from oasis import files, runs
 from oasis.errors import UserError
+from oasis.probe.file_access import WEIGHTS
+from oasis.results import dependencies
+from oasis.results.observation import Observation
 from oasis.runs import user_code
 from oasis.runs.user_code import ImportScope
 from oasis.score import registry
@@ -29,6 +34,7 @@ class _Loaded(NamedTuple):
     function: Function
     scope: ImportScope
     hashes: dict[Path, str]
+    used: Observation
 
 
 _LOADED: dict[str, _Loaded] = {}
@@ -41,7 +47,8 @@ class CustomMetric:
     Attributes:
         name: Its name in tables.
         source: The function, or its location as FILE:NAME or MODULE:NAME so that other processes can load it.
-        sha256: A hash of its source files and its `version` attribute. Cached values are reused while it is unchanged.
+        sha256: A hash of its source files and its `version` attribute. Cached values are reused while it and all
+            that the function has `used` are unchanged.
     """
 
     name: str
@@ -55,6 +62,44 @@ class CustomMetric:
     def scope(self) -> ImportScope:
         """Return the imports that the function needs while it runs."""
         return _load(self.source).scope if isinstance(self.source, str) else ImportScope()
+
+    def observing(self) -> contextlib.AbstractContextManager[object]:
+        """Return a context in which the function's dependencies are noted."""
+        loaded = self._loaded
+        return loaded.used.observing() if loaded else contextlib.nullcontext()
+
+    @property
+    def used(self) -> dict[str, str]:
+        """The states of its code, and of all that it has used in this process since it was last loaded."""
+        loaded = self._loaded
+        code = {str(path): digest for path, digest in loaded.hashes.items()} if loaded else {}
+        return dependencies.with_relative_paths(code | loaded.used.states if loaded else {})
+
+    @property
+    def _loaded(self) -> _Loaded | None:
+        return _LOADED.get(self.source) if isinstance(self.source, str) else None
+
+    def has_location_of(self, used: Mapping[str, str]) -> bool:
+        """Return whether stored dependencies are its own. A copy in another folder may have other weights beside it."""
+        loaded = self._loaded
+        return loaded is None or all(os.path.relpath(path) in used for path in loaded.hashes)
+
+    def version_with(self, used: Mapping[str, str]) -> str:
+        """Return a hash for comparing scores: of its code, and of the weights and settings among its dependencies.
+
+        What only libraries read is left out, because that differs between machines.
+        """
+        paths = self._loaded.hashes if self._loaded else ()
+        code = " ".join(path.read_text(errors="replace") for path in paths if path.is_file())
+        settings = sorted({state for name, state in used.items() if state and _is_setting(name, code)})
+        return runs.hash_of_values(code=self.sha256, settings=settings) if settings else self.sha256
+
+
+def _is_setting(name: str, code: str) -> bool:
+    if name.startswith(dependencies.VARIABLE):
+        return re.search(rf"\b{re.escape(name.removeprefix(dependencies.VARIABLE))}\b", code) is not None
+    is_data = dependencies.is_path(name) and not name.endswith(".py") and not os.path.isdir(name)
+    return is_data and (name.endswith(WEIGHTS) or not name.startswith(os.pardir) or os.path.basename(name) in code)
 
 
 def entry_points() -> dict[str, str]:
@@ -95,7 +140,9 @@ def unique(metrics: Iterable[CustomMetric]) -> tuple[CustomMetric, ...]:
 def of_function(function: Function, name: str | None = None) -> CustomMetric:
     """Wrap an in-memory function as a metric. Its values are never cached, because it may depend on anything."""
     name = name or str(getattr(function, "__name__", type(function).__name__))
-    return CustomMetric(name=_table_name(name, function), source=function, sha256=secrets.token_hex(32))
+    return CustomMetric(
+        name=_table_name(name, function), source=function, sha256=registry.IN_MEMORY + secrets.token_hex(32)
+    )
 
 
 def _split(text: str) -> list[str]:
@@ -114,15 +161,15 @@ def _resolve_word(word: str) -> CustomMetric | None:
     if module.endswith(".py"):
         module = str(files.existing_path(Path(module).expanduser()).absolute())
     source = f"{module}:{attribute}"
-    function, _, hashes = _load(source)
+    function, _, hashes, _ = _load(source)
     sha256 = files.sha256_of_text(f"{' '.join(hashes.values())} {attribute} {getattr(function, 'version', '')}")
     return CustomMetric(name=_table_name(attribute if ":" in word else word, function), source=source, sha256=sha256)
 
 
 def _load(source: str) -> _Loaded:
-    """Return the function at FILE:NAME or MODULE:NAME, importing it again if its files have changed."""
+    """Return the function at FILE:NAME or MODULE:NAME, importing it again if anything that it has used has changed."""
     cached = _LOADED.get(source)  # a metric may load a network, and every clip asks for it
-    if cached is None or cached.hashes != _hashes_of(cached.hashes):
+    if cached is None or cached.hashes != _hashes_of(cached.hashes) or dependencies.changed(cached.used.states):
         cached = _LOADED[source] = _import(source)
     return cached
 
@@ -135,10 +182,11 @@ def _import(source: str) -> _Loaded:
     from oasis.runs.seeding import seeded  # imports torch
 
     location, _, attribute = source.rpartition(":")
+    used = Observation()
     try:
-        with seeded():  # all workers get the same random weights
+        with seeded(), used.observing():  # all workers get the same random weights
             module, scope = user_code.import_source(location)
-        with scope.entered(), seeded():
+        with scope.entered(), seeded(), used.observing():
             function = user_code.evaluate(module, attribute)
             function = function() if inspect.isclass(function) else function
     except (Exception, SystemExit) as error:  # user code can raise anything
@@ -148,7 +196,7 @@ def _import(source: str) -> _Loaded:
             f"{source} is of type {type(function).__name__}; a metric must be a function, a class or a torch module"
         )
     module_file = filter(None, [getattr(module, "__file__", None)])
-    return _Loaded(function, scope, _hashes_of([*map(Path, module_file), *scope.source_files()]))
+    return _Loaded(function, scope, _hashes_of([*map(Path, module_file), *scope.source_files()]), used)
 
 
 def _table_name(name: str, function: Function) -> str:

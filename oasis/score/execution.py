@@ -17,9 +17,10 @@ from oasis.files.tables import Score
 from oasis.runs import dist
 from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
 from oasis.score.align.matrix import describe_matrices
-from oasis.score.cache import ScoreCache, is_superseded
+from oasis.score.cache import ScoreCache
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
+from oasis.score.custom_metrics import CustomMetric
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, Region
 from oasis.video import containers, folders
@@ -191,12 +192,15 @@ class ScoreRun:
         is_deep = functools.cache(lambda: _has_deep_clip(job))
         for name in job.measures:
             record = self.cache.get(job, name, self.hashes[job.clip])
-            if record is None or is_superseded(job, name, record["result"].get("reason", ""), record["facts"]):
+            if record is None:
+                continue
+            result = Result(**record["result"])
+            if self.cache.is_stale(job, name, result.reason, record["facts"], result.dependencies):
                 continue
             # Earlier versions rounded every clip to 8 bits and had no frame numbers. Their records lack these facts.
             lacks_numbers = self.per_frame and job.numbers and "frame_numbers" not in record["facts"]
             if not lacks_numbers and ("high_bit_depth" in record["facts"] or not is_deep()):
-                values[name] = Result(**record["result"])
+                values[name] = result
                 self.results[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
         return tuple(name for name in job.measures if name not in values)
 
@@ -266,8 +270,12 @@ class ScoreRun:
             "compared": {name: fact.compared for name, fact in facts.items() if fact.compared},
             "environment": self.origin | self.machine,
             **self.protocol,
-            **({"own": {metric.name: metric.sha256 for metric in self.plan.own}} if self.plan.own else {}),
+            **({"own": {metric.name: self._version_of(metric) for metric in self.plan.own}} if self.plan.own else {}),
         }
+
+    def _version_of(self, metric: CustomMetric) -> str:
+        results = (scores.values[metric.name] for scores in self.results.values() if metric.name in scores.values)
+        return metric.version_with({name: state for one in results for name, state in (one.dependencies or {}).items()})
 
     def done(self) -> ScoreOutcome:
         """Return the outcome for the user."""

@@ -4,8 +4,6 @@ Code and package versions are read once per process, because the process keeps r
 files change.
 """
 
-import functools
-import importlib.metadata
 import platform
 from collections.abc import Iterable
 from typing import Any
@@ -16,6 +14,8 @@ from oasis.results import code_version
 from oasis.score import registry
 
 PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
+PACKAGE_OF_FAMILY = {"maniqa": "timm", "vmaf": "imageio-ffmpeg"}
+"""Further packages, each of which only one family of metrics uses."""
 _SCORING = ("score/", "video/", "data/", "files/", "runs/")
 _NOT_SCORING = ("score/accepted_code.py", "data/cards/", "data/weights.yaml")
 """A score's key has the settings of its dataset and the hashes of its weights instead."""
@@ -31,18 +31,10 @@ def environment(device: str, threads: int) -> dict[str, Any]:
     return {
         "python": platform.python_version(),
         "machine": platform.machine(),
-        "packages": {name: _installed_version(name) for name in PACKAGES},
+        "packages": {name: runs.library_versions()[name] for name in PACKAGES},
         "device": f"cuda: {runs.device_name(device)}" if device == "cuda" else device,
         "threads": threads,
     }
-
-
-@functools.cache
-def _installed_version(package: str) -> str | None:
-    try:
-        return importlib.metadata.version(package)
-    except importlib.metadata.PackageNotFoundError:  # a small installation has only what its metrics need
-        return None
 
 
 def metric_versions(names: Iterable[str]) -> dict[str, Any]:

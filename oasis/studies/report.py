@@ -18,6 +18,7 @@ from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.errors import UserError
 from oasis.heads.adapters.dit import require_dense
 from oasis.report.sections import SECTION_FILE, read_section, write_report
+from oasis.results import code_version
 from oasis.runs import result_folders
 from oasis.video.folders import hash_clip_files
 
@@ -88,13 +89,22 @@ def write_study(report: Report) -> Path:
         runs.Store(report.out).check_settings(settings)  # compares with study.json
     else:
         _check_section_weights(report, names, settings["weights_sha256"])
-    with runs.Store(report.work).opened(settings, __name__):
+    with runs.Store(report.work).opened(settings):  # each study checks the code of its own cache
         report.out.mkdir(parents=True, exist_ok=True)
+        settings["oasis"] += f"+{code_version.current()[:12]}"
+        if path.exists() and json.loads(path.read_text(encoding="utf-8")).get("oasis") != settings["oasis"]:
+            _set_sections_aside(report, names)
         files.write_text(path, json.dumps(settings, indent=1) + "\n")
         runs.log_cached(report.out, sum(map(report.has_chapter, names)), len(names))
         for name in names:
             report.chapter(name)
         return _write_index(report.out)
+
+
+def _set_sections_aside(report: Report, names: Iterable[str]) -> None:
+    if sections := [report.out / name for name in names if report.has_chapter(name)]:
+        backup = files.set_aside(report.out, sections)
+        report.report_progress(f"the code has changed, so the sections are written again; the old ones are in {backup}")
 
 
 def find_studies() -> list[str]:

@@ -14,7 +14,7 @@ import pytest
 from safetensors.numpy import save_file
 
 from oasis import ScriptSpec
-from oasis.benchmark.methods import dependencies
+from oasis.benchmark.methods import source_search
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_process import Script
 from oasis.probe import launch
@@ -74,6 +74,59 @@ READERS = {
     "a program": ({"main.py": "import subprocess; subprocess.run(['cat', 'w.lut'])", "w.lut": ""}, "w.lut"),
     "an open update": ({"main.py": "open('w.npy', 'r+b')", "w.npy": ""}, "w.npy"),
 }
+
+
+VARIABLE_READERS = {
+    "by name": ({"main.py": "import os; os.getenv('MO' + 'DE')"}, "main.py", False),
+    "in a child": (
+        {"main.py": "import os; os.system('python b.py')", "b.py": "import os; os.getenv('MODE')"},
+        "main.py",
+        False,
+    ),
+    "through a library": ({"main.py": "import os, tqdm; os.path.expandvars('$MODE')"}, "main.py", False),
+    "from a copy": ({"main.py": "import os; dict(os.environ).get('MODE')"}, "main.py", True),
+    "in a program": ({"main.py": "import subprocess; subprocess.run(['printenv', 'MODE'])"}, "main.py", True),
+    "in a shell": ({"main.sh": "true"}, "main.sh", True),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reader", VARIABLE_READERS)
+def test_a_variable_counts_if_it_was_read_or_may_have_been(tmp_path, monkeypatch, reader: str) -> None:
+    contents, command, is_unobserved = VARIABLE_READERS[reader]
+    project = Project(tmp_path, contents, command)
+    project.run()
+    for name in ("SLURM_JOB_ID", "SSH_CONNECTION", "VSCODE_IPC_HOOK_CLI", "TERM_PROGRAM", "CUDA_VISIBLE_DEVICES"):
+        monkeypatch.setenv(name, "7")
+    assert project.is_current()
+    with monkeypatch.context() as patch:
+        patch.setenv("OTHER", "1")
+        assert project.is_current() != is_unobserved
+    monkeypatch.setenv("MODE", "1")
+    assert not project.is_current()
+
+
+@pytest.mark.slow
+def test_an_optional_package_counts_once_it_is_installed(tmp_path, monkeypatch) -> None:
+    (site := tmp_path / "site-packages").mkdir()
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    project = Project(tmp_path, {"main.py": "import outer", site / "outer.py": "try: import fast\nexcept: pass"})
+    project.run()
+    write(site / "other.py", "")
+    assert project.is_current()
+    write(site / "fast/__init__.py", "")
+    assert not project.is_current()
+
+
+@pytest.mark.slow
+def test_another_program_on_the_path_counts(tmp_path, monkeypatch) -> None:
+    project = Project(tmp_path, {"main.py": "import os; os.system('ffprobe || true')"})
+    project.run()
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert project.is_current()
+    write(tmp_path / "ffprobe", "")
+    (tmp_path / "ffprobe").chmod(0o755)
+    assert not project.is_current()
 
 
 @pytest.mark.slow
@@ -209,8 +262,8 @@ def test_without_the_probe_a_file_that_the_command_creates_is_its_own(tmp_path) 
 
 def test_without_the_probe_the_code_is_searched_again_only_if_a_file_is_added(tmp_path) -> None:
     project = Project(tmp_path, {"main.py": "open('calls.log', 'a')", "pkg/one.py": ""}, "python -I main.py")
-    search = dependencies.files_of_unobserved_command
-    with mock.patch.object(dependencies, "files_of_unobserved_command", wraps=search) as searching:
+    search = source_search.files_of_unobserved_command
+    with mock.patch.object(source_search, "files_of_unobserved_command", wraps=search) as searching:
         used = project.run(calls=3)
     assert searching.call_count == 1
     scratch = Path(tempfile.mkdtemp(dir=tmp_path))

@@ -12,7 +12,7 @@ import oasis
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.score import clip, comparability, registry, undefined_frames
-from oasis.score.cache import is_superseded
+from oasis.score.cache import ScoreCache
 from oasis.score.request import ScoreRequest, plan
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*left out")
@@ -90,7 +90,8 @@ def test_a_stored_mean_that_left_frames_out_unchecked_is_not_reused():
     job = plan(ScoreRequest(outputs=Path(data.data_dir, "astronaut.png"))).jobs[0]
     earlier = "niqe@basicsr is undefined for frames 2-3 (flat output): 2 of 4 frames left out"
     current = undefined_frames.describe("niqe@basicsr", dict.fromkeys((2, 3), "flat output"), 4)
-    assert [is_superseded(job, "niqe@basicsr", reason, {}) for reason in (earlier, current)] == [True, False]
+    is_stale = ScoreCache(Path(), {}, {}).is_stale
+    assert [is_stale(job, "niqe@basicsr", reason, {}) for reason in (earlier, current)] == [True, False]
 
 
 def test_a_clip_without_a_defined_frame_fails():

@@ -286,7 +286,7 @@ class PreparedDataset:
 
         def make_and_note_code() -> dict[str, object]:
             make()
-            return {"code": code_version.hash_of_package()}
+            return {"code": code_version.current()}
 
         records = runs.Store(folder / "checked")
         is_outdated = code_version.is_outdated((records.get(stem) or {}).get("code", code_version.UNKNOWN))

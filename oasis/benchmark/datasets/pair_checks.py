@@ -68,8 +68,9 @@ def with_matrix_of_gt(gt_paths: Mapping[str, Path], inputs: Mapping[str, Path], 
 
 
 def _is_disputed(path: Path | None) -> bool:
-    is_video = path is not None and path.is_file()
-    return is_video and matrix.assumed_matrix(video.clip_info(path, frames=1)) == matrix.DISPUTED
+    if path is None or not matrix.is_untagged_video(path):
+        return False
+    return matrix.assumed_matrix(video.clip_info(path, frames=1)) == matrix.DISPUTED
 
 
 def _first_frames(

@@ -1,4 +1,4 @@
-"""After the code of OASIS has changed, find out whether it still gives the outputs that are stored.
+"""After the code of OASIS or a library has changed, find out whether it still gives the outputs that are stored.
 
 Most edits and updates change no pixel, and running every clip again would take hours. So a few clips are upscaled
 again: the longest one of each frame size, among those that the same version has made. Only if all of them come out
@@ -45,7 +45,7 @@ class _Outdated:
     @property
     def topic(self) -> object:
         """The topic of the note which says that the present code alters the method's outputs."""
-        versions = [self.output.record.code, code_version.hash_of_package()]
+        versions = [self.output.record.code, code_version.current()]
         return ["code that changes the outputs", self.row.method.definition, versions]
 
     def is_reproduced(self) -> bool:
@@ -79,7 +79,7 @@ class CodeCheck:
         """Yield what has changed and what will be checked, if anything."""
         if self._checked:
             yield (
-                f"{self.method.title}: the code of OASIS has changed; {len(self._checked)} of its "
+                f"{self.method.title}: the code of OASIS or a library has changed; {len(self._checked)} of its "
                 f"{len(self._outdated)} stored outputs are computed again, and the others are reused if these are equal"
             )
 
@@ -116,11 +116,12 @@ class CodeCheck:
         """Record the outputs that were not checked once more, as those of the present code."""
         store = self.rows[0].store
         first = self._checked[0]
-        code = first.row.outputs[first.clip.name].record.code
+        fresh = first.row.outputs[first.clip.name].record
         for one in (one for one in self._outdated if one not in self._checked):
             record = one.output.record
             remarks = list(dict.fromkeys([*record.remarks, REMARK]))
-            store.add(self.method.output_key(one.clip), replace(record, code=code, remarks=remarks))
+            confirmed = replace(record, code=fresh.code, remarks=remarks, has_environment=True)
+            store.add(self.method.output_key(one.clip), replace(confirmed, files={**record.files, **fresh.files}))
             if output := self.method.cached_output(one.clip):
                 one.row.set_output(one.clip.name, output)
 

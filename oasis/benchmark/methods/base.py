@@ -167,13 +167,14 @@ class Method(ABC):
             elapsed=written.elapsed,
             hardware=written.record.hardware or self.hardware,
             code=self._code_of(written),
+            has_environment=True,
         )
         clip.store.add(self.output_key(clip), record)
         return MethodOutput(path, written.elapsed, record=record)
 
     def _code_of(self, written: Written) -> str:
         """Return the version of the code of OASIS on which a new output depends."""
-        return code_version.hash_of_package() if self.gets_input else ""
+        return code_version.current() if self.gets_input else ""
 
     def supplied_output(self, clip: BenchClip) -> Path | None:
         """Return the finished output that the user gave for a clip; None for a method that the benchmark runs."""

@@ -120,7 +120,7 @@ class CommandMethod(Method):
 
     @cached_property
     def version(self) -> Identity:
-        """The command and its options, and the files that it has used. Its first call adds to them."""
+        """The command and its options, and all that it has used. Its first call adds to them."""
         mixture = {"the files that were edited during a run": self.run} if self._files.edited else {}
         return Identity({"the command": self.definition, **self._files.states, **mixture})
 

@@ -18,7 +18,7 @@ from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
 from oasis.model.loading import select_routing
 from oasis.networks import BICUBIC
 from oasis.networks.loader import LoadedModel
-from oasis.results import code_version, legacy
+from oasis.results import code_version, dependencies, legacy
 from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.results.store import ResultStore
@@ -75,8 +75,12 @@ class ModelMethod(Method):
         return None if self.overrides.routing else self.summary.legacy_identity
 
     def edited_files(self) -> list[str]:
-        """Return the files that have changed since it was first loaded."""
-        return [os.path.basename(path) for path in self.summary.changed_paths() if not os.path.isdir(path)]
+        """Return the files and packages that have changed since it was first loaded."""
+        names = (name for name in self.summary.changed_dependencies() if not dependencies.is_variable(name))
+        return [os.path.basename(name) for name in names if not os.path.isdir(name)]
+
+    def _is_current(self, record: OutputRecord) -> bool:
+        return not dependencies.changed(record.files)
 
     @property
     def protocol(self) -> InferenceProtocol:
@@ -111,26 +115,30 @@ class ModelMethod(Method):
         arguments = (self.protocol, clip, clip.scratch_path(self.name, ".mkv"), self.title, frames, stored)
         written = self.call(f"{self.title} failed on {clip.name}", inference.write_output, *arguments)
         extends = [*earlier.record.extends, earlier.record.sha256] if earlier and (stored or frames) else []
-        return written._replace(record=replace(written.record, extends=extends))
+        new = {name: state for name, state in written.record.files.items() if name not in self.summary.files}
+        used = {**(earlier.record.files if earlier and stored else {}), **dependencies.with_relative_paths(new)}
+        return written._replace(record=replace(written.record, extends=extends, files=used))
 
     def _records_of_any_code(self, clip: BenchClip) -> list[OutputRecord]:
-        """Also return those of the versions whose identity had a hash of some folders of OASIS."""
+        """Also return those of the versions whose identity had other parts."""
         earlier = clip.store.find(OutputRecord, self.output_key(clip, key)) if (key := self._earlier_key) else []
         return [
-            *(replace(record, code=code_version.UNKNOWN) for record in earlier),
+            *(replace(record, code=code_version.UNKNOWN) for record in earlier if not record.has_environment),
             *super()._records_of_any_code(clip),
         ]
 
     @cached_property
     def _earlier_key(self) -> str | None:
-        """The identity that such a version gave to its name, if nothing but the code of OASIS has changed since."""
+        """The identity that such a version gave to its name, if nothing that it could see has changed since."""
         if self.results is None:
             return None
         earlier = self.results.recall(["method", self.name]) or {}
         changes = set(self.version.changes_since(earlier))
         if self.routing and earlier.get("the routing"):  # its hash included code, too
             changes.discard("the routing")
-        is_same = changes == {legacy.CODE_PART}
+        unseen = {name for name in changes if name not in earlier and not dependencies.is_path(name)}
+        unhashed = {name for name in changes if self.summary.has_size_and_time(earlier.get(name, ""))}
+        is_same = bool(changes) and changes <= {legacy.CODE_PART, *unseen, *unhashed}
         return self.results.cached(
             ["earlier identity", self.identity], lambda: Identity(earlier).key if is_same else None
         )
@@ -141,7 +149,7 @@ class ModelMethod(Method):
         if not (self.summary.gives_single_frames or self.protocol.tiling):
             return True
         probe = partial(self.call, f"{self.title} cannot be loaded", inference.can_skip_frames, self.protocol)
-        topic = ["can skip frames", self.identity, code_version.hash_of_package()]
+        topic = ["can skip frames", self.identity, code_version.current()]
         return not (self.results.cached(topic, probe) if self.results and self.uses_cache else probe())
 
     def frames_computed(self, frames: Collection[int], length: int) -> int:

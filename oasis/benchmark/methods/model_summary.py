@@ -1,14 +1,12 @@
 """What the benchmark knows about a model. A large model is not loaded again just to find that out."""
 
 import os
-import sysconfig
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
 from oasis import runs
-from oasis.benchmark.methods import dependencies
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides, protocol_of
 from oasis.data.cards.methods import MethodCard
 from oasis.deploy.dispatch import GraphCall
@@ -16,9 +14,11 @@ from oasis.model.tiling import Tiling
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading.custom import FunctionModule
 from oasis.profiling.flops import is_external
-from oasis.results.code_version import hash_of_package
-from oasis.results.file_hashes import MAX_HASHED_BYTES, identify_file
+from oasis.results import code_version, dependencies, file_hashes, legacy
 from oasis.results.store import ResultStore
+
+LARGE_BYTES = 200e6
+"""A model with more bytes in its files is not loaded just to be identified."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,8 +27,8 @@ class ModelSummary:
 
     Attributes:
         parts: What its identity has besides weights, routing and protocol.
-        files: `identify_file` of all that loading it has read.
-        variables: The environment variables that loading it has read.
+        files: The states of all dependencies of loading it.
+        hashes: What `file_hashes` remembers of them, so that no other process reads large weights again.
         listed: The folders that the user's code has listed while it was loaded.
     """
 
@@ -48,7 +48,7 @@ class ModelSummary:
     card: MethodCard | None = None
     parts: Mapping[str, str] = field(default_factory=dict)
     files: Mapping[str, str] = field(default_factory=dict)
-    variables: Sequence[str] = ()
+    hashes: Mapping[str, list[str]] = field(default_factory=dict)
     listed: Sequence[str] = ()
     legacy_identity: str | None = None
 
@@ -75,37 +75,39 @@ class ModelSummary:
             has_int8_layers=any(session.has_int8_layers for session in sessions),
         )
 
-    def with_files(self, paths: Collection[Path], root: Path) -> Self:
-        """Add files to its identity, under their names in the folder `root`. Folders are only watched."""
-        files = dependencies.identify_files(paths)
-        parts = {os.path.relpath(path, root): state for path, state in files.items() if os.path.isfile(path)}
-        return replace(self, files=files, parts={**self.parts, **parts})
+    def with_dependencies(self, names: Iterable[str | Path], root: Path) -> Self:
+        """Add dependencies to its identity, with files named from the folder `root`. Folders are only watched."""
+        states = dependencies.states_of(os.path.abspath(name) if isinstance(name, Path) else name for name in names)
+        present = {name: state for name, state in states.items() if state and not os.path.isdir(name)}
+        parts = {dependencies.portable_name(name, root): state for name, state in present.items()}
+        hashes = {name: file_hashes.remembered[name] for name in states if name in file_hashes.remembered}
+        return replace(self, files=states, hashes=hashes, parts={**self.parts, **parts})
 
-    def changed_paths(self) -> list[str]:
+    def changed_dependencies(self) -> list[str]:
         """Return those of its `files` that are no longer the same."""
-        return [path for path, state in self.files.items() if identify_file(Path(path)) != state]
+        for name, known in self.hashes.items():
+            file_hashes.remembered.setdefault(name, known)
+        return dependencies.changed(self.files)
+
+    def has_size_and_time(self, state: str) -> bool:
+        """Return whether a state is that which earlier versions gave to one of its large files."""
+        return any(legacy.has_size_and_time(name, state) for name in self.files)
 
 
 def cached_summary(results: ResultStore | None, topic: object, inspect: Callable[[], ModelSummary]) -> ModelSummary:
-    """Return `inspect()`, or for a model with large files its last result, while all that it read is unchanged."""
-    if results and (stored := results.recall(topic)):
+    """Return `inspect()`, or for a model with large files its last result, while all that it used is unchanged."""
+    context = runs.hash_of_values(code=code_version.current(), folder=os.getcwd())
+    if results and (stored := results.recall(topic)) and stored["environment"] == context:
         summary = _from_json(stored["summary"])
-        if stored["environment"] == _environment(summary.variables) and not summary.changed_paths():
+        if not summary.changed_dependencies():
             return summary
     summary = inspect()
-    if results and sum(map(os.path.getsize, filter(os.path.isfile, summary.files))) > MAX_HASHED_BYTES:
-        results.note(topic, {"summary": asdict(summary), "environment": _environment(summary.variables)})
+    if results and sum(map(os.path.getsize, filter(os.path.isfile, summary.files))) > LARGE_BYTES:
+        results.note(topic, {"summary": asdict(summary), "environment": context})
     return summary
 
 
-def _environment(variables: Sequence[str]) -> str:
-    packages = sorted(path.name for path in Path(sysconfig.get_path("purelib")).glob("*-info"))
-    values = list(map(os.environ.get, variables))
-    return runs.hash_of_values(packages=packages, code=hash_of_package(), variables=values, folder=os.getcwd())
-
-
 def _from_json(stored: dict[str, Any]) -> ModelSummary:
-    stored = {name: value for name, value in stored.items() if name != "called"}  # of version 0.3.0
     tiling = stored["protocol"]["tiling"]
     objects = {
         "protocol": InferenceProtocol(**stored["protocol"] | {"tiling": tiling and Tiling(**tiling)}),

@@ -10,7 +10,7 @@ import torch
 
 from oasis import files, runs
 from oasis.benchmark.datasets.discovery import Dataset
-from oasis.benchmark.methods import dependencies, isolation
+from oasis.benchmark.methods import isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
@@ -81,7 +81,7 @@ class NetworkMethod(ModelMethod):
             card=self.choice.card(loaded),
             parts={**summary.parts, "the configuration": str(getattr(loaded.model, "config", summary.name))},
             legacy_identity=None if is_folder and not recipe else legacy,
-        ).with_files(self._files(path), path if is_folder else path.parent)
+        ).with_dependencies(self._files(path), path if is_folder else path.parent)
 
     def _files(self, path: Path) -> list[Path]:
         """Return the files that loading reads, and a folder to which more could be added."""
@@ -92,7 +92,7 @@ class NetworkMethod(ModelMethod):
         if not path.is_dir():  # ONNX and ncnn keep weights beside the graph
             return [path, *filter(Path.exists, (path.with_suffix(".bin"), Path(f"{path}.data"), Path(f"{path}_data")))]
         prompt = [path.absolute().parent / dove.PROMPT] if kind_of(self.choice.model) == "diffusers" else []
-        return [path, *prompt, *dependencies.files_below(path, dependencies.SOURCES)]
+        return [path, *prompt, *source_search.files_below(path, source_search.SOURCES)]
 
     def release(self) -> None:
         """Free the network."""

@@ -14,7 +14,7 @@ import torch
 
 from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
-from oasis.benchmark.methods import dependencies, inference, isolation
+from oasis.benchmark.methods import inference, isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
@@ -26,6 +26,7 @@ from oasis.networks.inference import convention_of
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.loading import detection
 from oasis.networks.state import copy_module
+from oasis.results.observation import Observation
 from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
 from oasis.runs.user_code import split_reference
@@ -33,6 +34,8 @@ from oasis.runs.user_code import split_reference
 T = TypeVar("T")
 _loaded: list[LoadedModel] = []
 """The model of an isolated process."""
+_used = Observation()
+"""What it has used while it upscaled clips."""
 
 
 class _PythonMethod(ModelMethod):
@@ -120,7 +123,7 @@ class IsolatedMethod(_PythonMethod):
         added = []
         for folder in filter(os.path.isdir, self.summary.files.keys() & self.summary.listed):
             names = set(os.listdir(folder)).difference(self.summary.files[folder].split("/"))
-            added += [name for name in sorted(names) if dependencies.holds_sources(Path(folder, name))]
+            added += [name for name in sorted(names) if source_search.holds_sources(Path(folder, name))]
         return [*super().edited_files(), *added]
 
     def input_files(self) -> list[Path]:
@@ -157,30 +160,31 @@ def _load_leniently(model: loader.Model, options: dict[str, Any], *, isolated: b
 def _inspect(
     spec: ModelSpec, title: str, device: str, overrides: Overrides, routing: RoutingTable | None
 ) -> ModelSummary:
-    """Load a model, and identify it by its code, its weights, the files that it reads, and its output."""
+    """Load a model, and identify it by its code, its weights, all that it uses, and its output."""
     started = time.time_ns()
-    with dependencies.files_read(listed := set[str]()) as read, dependencies.variables_read() as variables:
+    with Observation().observing() as used, source_search.files_read() as read:
         loaded = _load(spec, title, device, overrides.dtype, routing, isolated=True)
-        sample = _sample_output(loaded) if device == "cpu" else ""  # CUDA kernels are not deterministic
+        sample = _sample_output(loaded)
+    sample = sample if device == "cpu" else ""  # CUDA kernels are not deterministic
     scope = getattr(loaded.model, "scope", None) or loaded.scope
     sources = scope.source_files() if scope else []
-    named = dependencies.named_files(map(str, sources))
-    named -= dependencies.files_written_since(started, named)  # those that it also reads still count
-    hashes = dependencies.hashes_of_files([*sources, *read]) + dependencies.hashes_of_named_files(map(str, sources))
+    named = source_search.named_files(map(str, sources))
+    named -= source_search.files_written_since(started, named)  # those that it also reads still count
+    hashes = source_search.hashes_of_files([*sources, *read]) + source_search.hashes_of_named_files(map(str, sources))
     legacy = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=hashes, sample=sample)
     location, expression = split_reference(spec.source) or (spec.source, "")
-    given = [path for name in (location, spec.weights) if name for path in dependencies.files_below(Path(name), None)]
+    given = [path for name in (location, spec.weights) if name for path in source_search.files_below(Path(name), None)]
     imported = [path for path, _ in scope.sources.values()] if scope else []
     searched = {Path(entry).absolute() for entry in (*sys.path, *(scope.folders if scope else ()))}
     summary = ModelSummary.of(loaded, overrides)
-    summary = summary.with_files({*sources, *imported, *named, *given, *read - searched}, Path(location).parent)
+    names = {*sources, *imported, *named, *given, *read - searched, *used.states}
+    summary = summary.with_dependencies(names, Path(location).parent)
     parts = {"how it is called": f"{expression} {convention_of(loaded.model)}", "its output on a trial clip": sample}
-    summary = replace(summary, variables=sorted(variables), listed=sorted(listed))
-    return replace(summary, parts={**summary.parts, **parts}, legacy_identity=legacy)
+    return replace(summary, listed=sorted(used.listed), parts={**summary.parts, **parts}, legacy_identity=legacy)
 
 
 def _sample_output(loaded: LoadedModel) -> str:
-    """Hash the output for a tiny clip, which also reflects environment variables and installed packages."""
+    """Hash the output for a tiny clip, which also reflects what could not be observed."""
     frames = (255 * detection.trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit):
         output = torch.stack([frame for frame, _ in inference.upscale(loaded, protocol_of(loaded), frames)])
@@ -188,7 +192,11 @@ def _sample_output(loaded: LoadedModel) -> str:
     return ""
 
 
-def _load_and_call(settings: Sequence[Any], function: Callable[..., T], arguments: Sequence[Any]) -> T:
+def _load_and_call(settings: Sequence[Any], function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
     if not _loaded:
         _loaded.append(_load(*settings, isolated=True))
-    return function(_loaded[0], *arguments)
+    if function is not inference.write_output:
+        return function(_loaded[0], *arguments)
+    with _used.observing():  # a real clip may reach code that the trial did not
+        written = function(_loaded[0], *arguments)
+    return written._replace(record=replace(written.record, files=_used.states))

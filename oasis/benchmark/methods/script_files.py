@@ -1,7 +1,7 @@
-"""The files on which the outputs of a command depend: those that it was seen to use, and those that it is given.
+"""What the outputs of a command depend on: what it was seen to use, and the files that it is given.
 
-Each output is stored with the state of its files, and is reused while they are the same. What the command itself wrote
-keeps the state that it had before, so that its logs and caches never make it run again.
+Each output is stored with the states of its dependencies, and is reused while they are the same. What the command
+itself wrote keeps the state that it had before, so that its logs and caches never make it run again.
 """
 
 import contextlib
@@ -13,9 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from oasis.benchmark.methods import dependencies
+from oasis.benchmark.methods import script_environment, source_search
 from oasis.benchmark.methods.script_process import Script
 from oasis.probe import file_access
+from oasis.results import dependencies, legacy
 from oasis.results.file_hashes import identify_file
 from oasis.results.store import ResultStore
 
@@ -48,10 +49,10 @@ class _Use:
 
 
 class ScriptFiles:
-    """The files of a command during one run of the benchmark. Their names are relative to the command's folder.
+    """The dependencies of a command during one run of the benchmark. Files are named from the command's folder.
 
     Attributes:
-        of_last_call: The state of every file on which the latest call depended.
+        of_last_call: The state of everything on which the latest call depended.
         is_observed: Whether the probe ran in every Python script of that call.
         has_run: Whether the command has been called, in this run or an earlier one.
     """
@@ -60,6 +61,7 @@ class ScriptFiles:
         """`key` identifies the command line."""
         self._script, self._store, self._topic = script, store, ["files that a command used", key]
         self._written: dict[str, list[str]] = dict(store.recall(_WRITTEN) or {})
+        self._environment = dict(os.environ)  # libraries change it during a run
         self._given: set[str] | None = None
         self._surrounding: set[str] | None = None
         self._listings: dict[str, tuple[int, set[str]]] = {}
@@ -87,7 +89,9 @@ class ScriptFiles:
         """Return whether the files of a stored output are the same, and the command is given no further ones."""
         given = self._states_of(self._presumed(is_observed))
         is_new = (name not in stored and state not in ("", CREATED) for name, state in given.items())
-        return not any(is_new) and self._states_of(map(self._path, stored)) == stored
+        current = self._states_of(map(self._path, stored))
+        changes = (name for name, state in stored.items() if current.get(name) != state)
+        return not any(is_new) and all(legacy.has_size_and_time(self._path(name), stored[name]) for name in changes)
 
     @contextlib.contextmanager
     def observing(self, scratch: Path) -> Iterator[None]:
@@ -113,15 +117,17 @@ class ScriptFiles:
             uses[path] = _Use(["argument"], has_changed=_changed_at(path) > started)
             if uses[path].has_changed and self._is_unseen_output(path):
                 uses[path].kinds.append("write")
-        shells = list(filter(dependencies.is_shell_script, named))
+        shells = list(filter(source_search.is_shell_script, named))
         runs_programs = "program" in kinds or not self.is_observed or bool(shells)
-        _add_unseen_writes(uses, started, dependencies.files_written_by_shell(shells), runs_programs=runs_programs)
+        _add_unseen_writes(uses, started, source_search.files_written_by_shell(shells), runs_programs=runs_programs)
         self._note_own_writes(uses)
         inputs = {path: use for path, use in uses.items() if set(use.kinds) != {"write"} or path in presumed}
         edited = {path for path, use in inputs.items() if self._was_edited(path, use)}
         edited |= {path for path, state in self._states.items() if self._state(path) != state}
         self._edited |= edited if runs_programs else edited - _unread_reports(uses)
-        self.of_last_call = self._states_of(inputs)
+        arguments = self._script, entries, shells, self._environment
+        environment = script_environment.used_environment(*arguments, is_observed=self.is_observed)
+        self.of_last_call = self._states_of([*inputs, *sorted(environment)])
         self._store.note(self._topic, {"is_observed": self.is_observed, "names": sorted(map(self._name, self._states))})
 
     def _is_unseen_output(self, path: str) -> bool:
@@ -130,7 +136,7 @@ class ScriptFiles:
         It must be new, and neither code nor weights. In a folder that the command is given, it could be another
         program's checkpoint, so there it must also look like a report.
         """
-        if (path in self._states and not self._is_created(path)) or path.endswith(dependencies.SOURCES):
+        if (path in self._states and not self._is_created(path)) or path.endswith(source_search.SOURCES):
             return False
         words = [*self._script.assignments, *self._script.arguments]
         named = (self._script.workdir / word.rpartition("=")[2] for word in words)
@@ -170,7 +176,7 @@ class ScriptFiles:
 
     def _is_own_write(self, path: str, use: _Use) -> bool:
         """Return whether the command changed a file, unless it is the user's code or weights, which it had read."""
-        is_source = path.endswith((*dependencies.CODE, *file_access.WEIGHTS))
+        is_source = path.endswith((*source_search.CODE, *file_access.WEIGHTS))
         is_users = is_source and use.was_input and not self._is_created(path)
         return "write" in use.kinds and not is_users
 
@@ -194,7 +200,9 @@ class ScriptFiles:
         return states
 
     def _state(self, path: str) -> str:
-        """Return the present state of a path, as it would be without the writes of commands."""
+        """Return the present state of a dependency, as it would be without the writes of commands."""
+        if not dependencies.is_path(path):
+            return dependencies.state_of(path, self._environment)
         content = self._content(path)
         written, before = self._written.get(self._key(path), (None, ""))
         return before if content == written or (before == CREATED and not content) else content
@@ -207,7 +215,7 @@ class ScriptFiles:
     def _visible(self, folder: str, names: list[str]) -> list[str]:
         """Return the names in a folder without logs, frames, caches, results and what commands have created."""
         paths = (Path(folder, name) for name in names if not name.endswith((*LOGS, *MEDIA, "__pycache__")))
-        return [path.name for path in paths if not self._is_created(str(path)) and not dependencies.is_foreign(path)]
+        return [path.name for path in paths if not self._is_created(str(path)) and not source_search.is_foreign(path)]
 
     def _presumed(self, is_observed: bool) -> set[str]:
         """Return the files that count although no Python process need open them."""
@@ -218,9 +226,9 @@ class ScriptFiles:
         arguments = [*assigned, *script.arguments, *copies, str(script.weights or "")]
         with contextlib.chdir(script.workdir):
             if self._given is None:
-                self._given = set(map(str, dependencies.given_files(arguments)))
+                self._given = set(map(str, source_search.given_files(arguments)))
             if not is_observed and self._surrounding is None:
-                found, folders = dependencies.files_of_unobserved_command(arguments, is_clone=script.clone is not None)
+                found, folders = source_search.files_of_unobserved_command(arguments, is_clone=script.clone is not None)
                 self._surrounding = set(map(str, found))
                 self._listings = {folder: (_modified_at(folder), _entries_of(folder)) for folder in map(str, folders)}
         return self._given if is_observed else self._given | (self._surrounding or set())
@@ -237,16 +245,18 @@ class ScriptFiles:
 
     def _named(self) -> set[Path]:
         with contextlib.chdir(self._script.workdir):
-            return dependencies.files_named_by_shell(self._script.arguments)
+            return source_search.files_named_by_shell(self._script.arguments)
 
     def _key(self, path: str) -> str:
         """Return the name of a path among the writes of all commands."""
         return _relative(path, os.getcwd())
 
     def _name(self, path: str) -> str:
-        return _relative(path, str(self._script.folder))
+        return _relative(path, str(self._script.folder)) if dependencies.is_path(path) else path
 
     def _path(self, name: str) -> str:
+        if not dependencies.is_path(name):
+            return name
         path = os.path.normpath(self._script.folder / name)
         return os.path.join(path, "") if name.endswith(LISTING) else path
 

@@ -19,7 +19,6 @@ from oasis.results.aggregate import FrameDraw, KnownScores
 from oasis.results.records import ScoreRecord
 from oasis.results.store import ResultStore
 from oasis.score import registry, sampled_metrics, sampling
-from oasis.score.cache import is_superseded
 from oasis.score.clip import ClipFacts
 from oasis.score.execution import ScoreRun
 from oasis.score.request import ClipJob, Region
@@ -155,7 +154,8 @@ class BenchRow:
         records = (record for key in keys for record in self.store.find(ScoreRecord, key))
         records = (record for record in records if not scores.is_conversion_mistake(record.misalignment))
         job = replace(self.jobs[clip], output=self.outputs[clip].path)
-        return [record for record in records if not is_superseded(job, metric, record.reason, record.facts)]
+        is_stale = self.scoring.cache.is_stale
+        return [one for one in records if not is_stale(job, metric, one.reason, one.facts, one.dependencies)]
 
     def _take(self, clip: str, metric: str, record: ScoreRecord) -> None:
         known = self.known(clip, metric)

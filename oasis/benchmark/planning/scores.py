@@ -104,6 +104,7 @@ def records_of(
             reason=result.reason,
             misalignment=outcome.mismatch,
             facts=vars(outcome.scores.facts),
+            dependencies=result.dependencies,
         )
         yield name, record
 

@@ -30,6 +30,7 @@ from oasis.score import bit_depth, registry, undefined_frames
 from oasis.score.align.inspection import PLACED
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.clip import ClipFacts, ClipScores
+from oasis.score.metrics.meter import Result
 from oasis.score.sampled_metrics import sampled_name, unit_of
 
 SCALED_FLOPS = "The FLOPs of {} were counted on one clip of each size, and scaled by the number of pixels"
@@ -152,7 +153,9 @@ class _RowExport:
     def scored(self) -> Scored:
         """Return the rows of the score file, with its fingerprint."""
         rows = [self._score(clip, metric, draw) for (clip, metric), draw in self.draws.items()]
-        self.row.scoring.results = {clip: ClipScores(facts=facts) for clip, facts in self.facts.items()}
+        self.row.scoring.results = {
+            clip: ClipScores(facts=facts, values=self._custom_results(clip)) for clip, facts in self.facts.items()
+        }
         fingerprint = self.row.scoring.fingerprint()
         for clip in self.outputs:
             fingerprint["environment"] |= self.records[clip][-1].origin
@@ -160,6 +163,11 @@ class _RowExport:
             versions = {score.measure: score.version for score in rows}
             fingerprint |= {"lq_sha256": {}, "compared": {}, "seed": self.row.request.seed, "measures": versions}
         return Scored(rows, fingerprint)
+
+    def _custom_results(self, clip: str) -> dict[str, Result]:
+        """Return what each custom metric has used on a clip, which is part of its version."""
+        known = {metric.name: self.row.known(clip, metric.name).records for metric in self.row.scoring.plan.own}
+        return {name: Result(dependencies=records[-1].dependencies) for name, records in known.items() if records}
 
     def _score(self, clip: str, metric: str, draw: FrameDraw | str | None) -> Score:
         value = (

@@ -144,6 +144,7 @@ class Result:
         numbers: The positions of those frames among the compared ones (for a pair, of the later frame).
         reason: Why there is no value or, if there is one, a note on how it was found.
         lasting: Whether the failure will persist until the clip or the metric changes.
+        dependencies: For a custom metric, the states of the files, variables and packages that it has used.
     """
 
     value: float = math.nan
@@ -152,6 +153,7 @@ class Result:
     status: Status = "ok"
     reason: str = ""
     lasting: bool = False
+    dependencies: Mapping[str, str] | None = field(default=None, compare=False)
 
 
 @runtime_checkable  # jaxtyping's checker asks at run time
@@ -397,7 +399,7 @@ def measure_clip(
     meter = make(names, Setting(**{"clip": "clip"} | facts, frames=len(frames), height=height, width=width))
     references = itertools.repeat(None, len(frames)) if reference is None else map(Frame, reference)
     for frame, other in zip(frames, references, strict=True):
-        meter.add(Frame(frame, other and other.itself), other)
+        meter.add(Frame(frame, other.itself if other else None), other)
     return meter.result()
 
 

@@ -14,6 +14,8 @@ from oasis.files import records
 
 Better = Literal["higher", "lower", "zero", "one"]
 Needs = Literal["reference", "nothing", "true flow", "input"]
+IN_MEMORY = "unknown-"
+"""Starts the version of a custom metric in memory, which may have changed in any way."""
 
 
 @dataclass(frozen=True, kw_only=True)

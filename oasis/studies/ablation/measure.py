@@ -104,7 +104,8 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
         "stages": record["stages"],
         "weights_sha256": record["weights_sha256"],
     }
-    runs.Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings)
+    results = (*_WORK_ENTRIES, *(request.recipes or ()))
+    runs.Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings, results=results)
 
 
 def _ablation_rows(

@@ -39,7 +39,7 @@ def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
     crops = ClipCrops(read_videos(request.videos), "moderate")
     crops.check([flow.PIECE])
     settings = asdict(request) | {"videos": hashes_of_videos(request.videos)}
-    with runs.Store(out).opened(settings, autoencoder.__name__, flow.__name__) as store:
+    with runs.Store(out).opened(settings) as store:
         torch.manual_seed(request.seed)
         vae = autoencoder.new_autoencoder(WAN_SMALL.vae)
         autoencoder.train_resampling(vae, crops, CORE_STEPS * request.vae_steps, request.seed)

@@ -5,15 +5,11 @@ import itertools
 import os
 import re
 import sys
-import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from types import FrameType
 from typing import Any
-from unittest import mock
 
 from oasis.probe.file_access import REDIRECTION, SYSTEM
-from oasis.results import code_version
 from oasis.results.file_hashes import identify_file
 from oasis.runs.user_code import is_library_file
 
@@ -168,11 +164,8 @@ def hashes_of_files(paths: Iterable[Path]) -> list[str]:
 
 
 @contextlib.contextmanager
-def files_read(listed: set[str] | None = None) -> Iterator[set[Path]]:
-    """Collect the user's files that Python reads in a block, and the folders that it lists. The hook stays for ever.
-
-    The folders that the user's own code lists, and not OASIS or an import, are also added to `listed`.
-    """
+def files_read() -> Iterator[set[Path]]:
+    """Collect the user's files and folders that any code reads in a block, also OASIS. The hook stays for ever."""
     read: set[Path] = set()
     is_recording = True
 
@@ -184,36 +177,9 @@ def files_read(listed: set[str] | None = None) -> Iterator[set[Path]]:
             is_written = event == "open" and arguments[2] & (os.O_WRONLY | os.O_RDWR)
             if not (is_written or is_library_file(path) or path.startswith(SYSTEM) or path.endswith(".pyc")):
                 read.add(Path(path))
-                if listed is not None and event != "open" and _is_called_by_user(sys._getframe(1)):
-                    listed.add(path)
 
     sys.addaudithook(record)
     try:
         yield read
     finally:
         is_recording = False
-
-
-def _is_called_by_user(frame: FrameType) -> bool:
-    """Return whether the user's code has led to a frame, directly or through a library such as `glob`."""
-    for name in (caller.f_code.co_filename for caller, _ in traceback.walk_stack(frame)):
-        if "importlib" in name or name.startswith(str(code_version.ROOT)):
-            return False
-        if not (name.startswith("<frozen") or is_library_file(name)):
-            return True
-    return False
-
-
-@contextlib.contextmanager
-def variables_read() -> Iterator[set[str]]:
-    """Collect the environment variables that Python code looks up by name in a block."""
-    names: set[str] = set()
-    get = type(os.environ).__getitem__
-
-    def recording(environment: Any, name: str) -> Any:
-        if sys._getframe(1).f_code.co_name not in ("copy", "__iter__"):
-            names.add(os.fsdecode(name))
-        return get(environment, name)
-
-    with mock.patch.object(type(os.environ), "__getitem__", recording):
-        yield names
