@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-import warnings
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 from messages import raises_about
 
 from oasis import runs
+from oasis.runs.code_hashes import library_versions
 
 PACKAGE = {
     "__init__.py": "",
@@ -86,23 +86,38 @@ def test_only_data_changes_the_hash_of_a_yaml_file(package: Path) -> None:
 
 
 @pytest.mark.parametrize("name", PACKAGE)
-def test_a_stopped_run_resumes_after_an_update_and_says_when_a_source_that_it_used_has_changed(
-    package: Path, tmp_path: Path, name: str
+def test_results_are_set_aside_if_a_source_that_made_them_has_changed(
+    package: Path, tmp_path: Path, name: str, capsys
 ) -> None:
-    runs.Store(tmp_path / "run").check_settings({"seed": 0}, "scratch.work")
+    store = runs.Store(tmp_path / "run")
+    store.check_settings({"seed": 0}, "scratch.work")
+    store.put("clip", {"value": 1})
     (package / name).write_text(PACKAGE[name] + "CHANGED = 1\n")
-    with warnings.catch_warnings(record=True) as output:
-        warnings.simplefilter("always")
-        runs.Store(tmp_path / "run").check_settings({"seed": 0}, "scratch.work")
-    assert [f"scratch/{name} changed" in str(item.message) for item in output] == [True] * (name in USED)
+    store.check_settings({"seed": 0}, "scratch.work")
+    assert (f"scratch/{name} changed" in capsys.readouterr().err) == (name in USED)
+    assert (store.get("clip") is None) == (name in USED)
+    assert runs.Store(store.folder / "replaced-1" if name in USED else store.folder).get("clip") == {"value": 1}
+    store.put("clip", {"value": 2})
+    store.check_settings({"seed": 0}, "scratch.work")
+    assert store.get("clip") == {"value": 2}
+
+
+def test_an_update_of_a_library_sets_aside_only_the_named_results(package: Path, tmp_path: Path, monkeypatch) -> None:
+    store = runs.Store(tmp_path / "run")
+    store.check_settings({"seed": 0}, "scratch.work")
+    for name in ("clip", "notes"):
+        store.put(name, {"value": 1})
+    monkeypatch.setitem(library_versions(), "numpy", "0.1")
+    store.check_settings({"seed": 0}, "scratch.work", results=["clip.json"])
+    assert (store.get("clip"), store.get("notes")) == (None, {"value": 1})
 
 
 @pytest.mark.parametrize("updated", ["oasis", "torch"])
-def test_a_run_resumes_after_an_update_of_a_package_and_says_so(updated: str, tmp_path: Path) -> None:
+def test_a_run_without_modules_resumes_after_an_update(updated: str, tmp_path: Path) -> None:
     store = runs.Store(tmp_path)
     store.check_settings({"seed": 0, updated: "1.0"})
     store.put("clip", {"value": 1})
-    with pytest.warns(UserWarning, match=f"{updated} changed"), store.opened({"seed": 0, updated: "2.0"}):
+    with store.opened({"seed": 0, updated: "2.0"}):
         assert store.get("clip") == {"value": 1}
     with raises_about("settings seed 0 1"):
         store.check_settings({"seed": 1, updated: "2.0"})
@@ -156,7 +171,7 @@ def test_a_script_is_a_source_of_its_own(tmp_path: Path) -> None:
     for value in (1, 2):
         script.write_text(SCRIPT % value)
         done = subprocess.run([sys.executable, script], cwd=tmp_path, capture_output=True, text=True, check=True)
-        assert done.stdout == "{'value': 1}\n"
+        assert done.stdout == f"{ {'value': value} }\n"
         assert ("keep.py changed" in done.stderr) == (value == 2)
 
 
