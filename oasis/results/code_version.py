@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 from oasis import runs
+from oasis.runs.code_hashes import library_versions
 
 ROOT = Path(__file__).parents[1]
 UNKNOWN = "unknown"
@@ -41,7 +42,7 @@ def hash_of_package(included: tuple[str, ...] = ("",), excluded: tuple[str, ...]
 
 def current() -> str:
     """Return the version of all code, and of the libraries that it runs models with."""
-    return runs.hash_of_values(code=hash_of_package(), libraries=runs.library_versions())
+    return runs.hash_of_values(code=hash_of_package(), libraries=library_versions())
 
 
 def hash_around_commands() -> str:
@@ -50,7 +51,7 @@ def hash_around_commands() -> str:
     The output of a command that OASIS only observes depends on no other code of ours. Such a command may be random or
     take hours, so that a comparison of clips could not save its outputs after every edit.
     """
-    libraries = {name: runs.library_versions()[name] for name in _LIBRARIES_AROUND_COMMANDS}
+    libraries = {name: library_versions()[name] for name in _LIBRARIES_AROUND_COMMANDS}
     return runs.hash_of_values(code=hash_of_package(_AROUND_COMMANDS), libraries=libraries)
 
 

@@ -13,6 +13,7 @@ from tqdm import tqdm
 from oasis import runs
 from oasis.files import records, tables
 from oasis.results import dependencies, legacy
+from oasis.runs.code_hashes import library_versions
 from oasis.score import provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE as ACCEPTED_CODE
 from oasis.score.request import ClipJob, has_untagged_video
@@ -93,7 +94,7 @@ class ScoreCache:
         definition, code = registry.find(metric), provenance.hash_of_all_code()
         package = provenance.PACKAGE_OF_FAMILY.get(metric.partition("@")[0])
         return {
-            **({package: runs.library_versions()[package]} if package else {}),
+            **({package: library_versions()[package]} if package else {}),
             "measure": metric,
             "version": definition.version,
             "weights": {name: self.weights[name] for name in definition.weights},

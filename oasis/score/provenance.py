@@ -11,6 +11,7 @@ from typing import Any
 from oasis import runs
 from oasis.data import weights
 from oasis.results import code_version
+from oasis.runs.code_hashes import library_versions
 from oasis.score import registry
 
 PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
@@ -31,7 +32,7 @@ def environment(device: str, threads: int) -> dict[str, Any]:
     return {
         "python": platform.python_version(),
         "machine": platform.machine(),
-        "packages": {name: runs.library_versions()[name] for name in PACKAGES},
+        "packages": {name: library_versions()[name] for name in PACKAGES},
         "device": f"cuda: {runs.device_name(device)}" if device == "cuda" else device,
         "threads": threads,
     }

@@ -117,7 +117,7 @@ DOWNLOADS = [
     for card in PUBLISHED
     for layout in card.layouts
     for has_lq in (True, False)
-    if (layout.lq if has_lq else layout.gt)
+    if (layout.lq and layout.input not in card.input_shifts if has_lq else layout.gt)
 ]
 SIDE_BY_SIDE = [
     [item for item in group if item]

@@ -79,6 +79,8 @@ class CommandMethod(Method):
                 f"{self.title} sets {TF32_OVERRIDE}, but all methods of a benchmark are timed with TF32 off; leave it "
                 "out, or time the script alone with `oasis flops --time`"
             )
+        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
+            raise UserError(f"SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2")
         self.padding = self.script.padding
         self.takes_many_clips = self.script.takes_many_clips
         self._expected: list[BenchClip] = []
@@ -155,8 +157,6 @@ class CommandMethod(Method):
             yield from self.skip_other_scales(recipe.scale, sets, may_downscale=False)
         sizes = [self._padded(size) for dataset in sets for size in dataset.sizes.values()]
         yield from (f"warning: {self.title}: {warning}" for warning in self.script.warnings(sizes))
-        if self.script.input == INPUT and any("inference_seedvr" in argument for argument in self.script.arguments):
-            yield f"warning: SeedVR restores the frames in {INPUT} as single images; use {{input_videos}} or seedvr2"
 
     def caveats(self, dataset: Dataset) -> list[str]:
         """Return the routing, the recipe's caveats, and one if clips are padded."""
