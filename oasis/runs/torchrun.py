@@ -28,7 +28,7 @@ def process_group(backend: str, timeout: datetime.timedelta | None = None) -> It
         yield 0
         return
     torch.distributed.init_process_group(backend, timeout=timeout)
-    try:
-        yield torch.distributed.get_rank()
-    finally:
-        torch.distributed.destroy_process_group()
+    yield torch.distributed.get_rank()
+    # Not after an error: NCCL would wait for the other ranks, which wait for this one, and the error would never be
+    # printed. Once this process has ended, torchrun ends the others.
+    torch.distributed.destroy_process_group()
