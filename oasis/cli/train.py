@@ -18,6 +18,7 @@ from oasis.cli.options import (
 )
 from oasis.errors import UserError
 from oasis.files import existing_path
+from oasis.files.backups import keeping_replaced
 from oasis.model.configs import SMALL_WAN
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ def _shards(args: argparse.Namespace) -> None:
     from oasis.train import shards, stages
     from oasis.train.dataset import training_clips
     from oasis.train.encoder import encoder_config, read_encoder
-    from oasis.train.videos import hashes_of_videos
+    from oasis.train.videos import fingerprints_of_videos, hashes_of_videos
 
     preset, device = stages.PRESETS[args.preset], choose_device(args.device)
     out = check_result_folder(_output_folder(args), shards.INDEX)
@@ -166,6 +167,7 @@ def _shards(args: argparse.Namespace) -> None:
         workers=args.workers,
         encoder=encoder,
         videos=hashes_of_videos(args.videos) if args.videos else {},
+        first_frames=fingerprints_of_videos(args.videos) if args.videos else (),
         without_pixels=stages.sizes_without_pixels(plan),
         with_builtin=not args.no_builtin,
     )
@@ -183,7 +185,7 @@ def _train(args: argparse.Namespace) -> int | None:
         existing_path(args.features)
     vae = _wan_path(args.encoder, "vae")
 
-    from oasis.train.run import TrainingSettings, forecast_run, warn_of_trained_videos
+    from oasis.train.run import TrainingSettings, find_held_out, forecast_run
 
     plan = _output_folder(args) / "stages.json"  # a run writes its plan there, so the user's own must be that plan
     is_given = args.stages is not None and plan.resolve() == Path(args.stages).resolve()
@@ -199,16 +201,14 @@ def _train(args: argparse.Namespace) -> int | None:
         lines, shortages = forecast_run(settings, out)
         print(*lines, *(f"insufficient resources: {sentence}" for sentence in shortages), sep="\n")
         return 1 if shortages else 0
-    if args.check and is_first:  # check now, not after hours of training
-        from oasis.train.publish import check_held_out
-
-        check_held_out(args.check)
-        warn_of_trained_videos(args.check, settings)
-    _train_and_publish(args, settings, out)
+    held_out = find_held_out(args.check, settings) if args.check and is_first else {}  # now, not hours later
+    _train_and_publish(args, settings, out, held_out)
     return None
 
 
-def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", out: Path) -> None:
+def _train_and_publish(
+    args: argparse.Namespace, settings: "TrainingSettings", out: Path, held_out: dict[str, Path]
+) -> None:
     import torch
 
     from oasis.runs.torchrun import process_count
@@ -222,12 +222,14 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
     device = torch.device(settings.device)
     if not model.config.dit.layers:
         assert settings.encoder is not None  # this preset requires an encoder
-        print(publish.publish_decoder(model, out, args.check, read_encoder(settings.encoder).to(device)))
+        with keeping_replaced(out, [out / "decoder.safetensors", out / "scores.csv"]):
+            print(publish.publish_decoder(model, out, held_out, read_encoder(settings.encoder).to(device)))
         return
     rule = stages.PRESETS[args.preset].rule
-    folder = publish.publish(
-        model, out, args.check, rule=rule, routing=args.routing, device=device.type, shards=args.shards
-    )
+    with keeping_replaced(out, [out / "model"]):
+        folder = publish.publish(
+            model, out, held_out, rule=rule, routing=args.routing, device=device.type, shards=args.shards
+        )
     print(folder)
     if args.preset == "tiny" and args.start is None and args.stages is None:
         routing, routed = folder / "routing.json", out / "routed"
@@ -236,7 +238,8 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
             print(f"To continue training with routed attention, run: oasis train --out {routed} {start} ...")
             return
         model = run_training(replace(settings, start=str(folder), routing=routing, schedule="constant"), routed)
-        print(publish.publish(model, routed, args.check, rule=rule, routing=routing, device=device.type))
+        with keeping_replaced(routed, [routed / "model"]):
+            print(publish.publish(model, routed, held_out, rule=rule, routing=routing, device=device.type))
 
 
 def _convert(args: argparse.Namespace) -> None:

@@ -23,13 +23,12 @@ class TextEncoder:
     unexpected: frozenset[str]
 
     @torch.no_grad()
-    def embed(
-        self, ids: Int[Tensor, "1 l"], mask: Int[Tensor, "1 l"] | None = None, device: str = "cpu"
-    ) -> Float[Tensor, "1 l e"]:
-        """Return the last hidden states, in float32 on the CPU; tokens where `mask` is 0 are hidden from all."""
-        mask = None if mask is None else mask.to(device)
-        output = self.network.to(device)(input_ids=ids.to(device), attention_mask=mask)
-        return output.last_hidden_state.float().cpu()
+    def embed(self, ids: Int[Tensor, "1 l"], mask: Int[Tensor, "1 l"] | None = None) -> Float[Tensor, "1 l e"]:
+        """Return the last hidden states in float32; tokens where `mask` is 0 are hidden from all.
+
+        It runs on the CPU: one prompt takes seconds there, and UMT5's 23 GB in float32 would not fit on many GPUs.
+        """
+        return self.network(input_ids=ids, attention_mask=mask).last_hidden_state.float()
 
 
 def folders_of_text_encoder(folder: Path) -> tuple[Path, Path]:

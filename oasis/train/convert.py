@@ -94,7 +94,7 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
         crops["built-in"] = request.with_builtin
     prompt = prompt_record = None
     if request.text_encoder is not None:
-        prompt = embed_prompt(request.text_encoder, request.prompt or "", config.dit, request.device)
+        prompt = embed_prompt(request.text_encoder, request.prompt or "", config.dit)
         config = replace(config, prompt_tokens=prompt.embedding.shape[1])
         prompt_record = {"text": prompt.text, "tokens": config.prompt_tokens, "files": prompt.files}
     model = _model_of_nan(config)
@@ -229,7 +229,7 @@ def _check_config(path: Path, config: OasisConfig) -> None:
         parse_file(path, check_fields)
 
 
-def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu") -> Prompt:
+def embed_prompt(folder: Path, text: str, config: DiTConfig) -> Prompt:
     """Return the last hidden states of UMT5's encoder at the prompt's tokens, its end token included, in float32.
 
     `folder` has text_encoder/ and tokenizer/, as diffusers' pipelines do, or holds both itself. Wan2.1 pads tokens to
@@ -252,7 +252,7 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
             f"{sizes.d_model}, but the tokenizer produced token {int(ids.max())} and the transformer expects width "
             f"{config.text_dim}; use Wan2.1's UMT5 encoder and tokenizer"
         )
-    embedding = encoder.embed(ids, device=device)
+    embedding = encoder.embed(ids)
     if not bool(torch.isfinite(embedding).all()):
         raise UserError(
             f"{encoder_folder}: the prompt embedding contains NaN or infinity; check the weights of the text encoder"

@@ -42,7 +42,7 @@ from oasis.train.encoder import WanEncoder
 from oasis.train.run import read_run_record
 from oasis.train.shards import Shards
 from oasis.train.stages import CropSize
-from oasis.train.videos import holds_crops, map_videos, reduce_by_2
+from oasis.train.videos import holds_crops, reduce_by_2
 from oasis.video import frames_to_tensor
 
 SEGMENT = 17
@@ -68,7 +68,7 @@ _CURVES = {
 def publish(
     model: Oasis,
     run: Path,
-    check: Path | None,
+    check: Mapping[str, Path] | None,
     *,
     rule: str,
     routing: Path | None = None,
@@ -78,7 +78,7 @@ def publish(
     """Write RUN/model, which `load_model` takes by its folder, and return it.
 
     The weights are stored as float16, and all measurements use the stored weights. A model trained with `routing` keeps
-    its patterns; a dense model is routed by `rule`. `check` holds held-out videos. RUN/notes.md, if it exists, is added
+    its patterns; a dense model is routed by `rule`. `check` has held-out videos. RUN/notes.md, if it exists, is added
     to the card. Heads are profiled on the built-in clips or, if the model specifies a tile, on crops of that size from
     `shards`, because a head's pattern depends on the input size.
     """
@@ -163,7 +163,7 @@ def _measure_heads(folder: Path, patterns: Sequence[str], crops: Sequence[tuple[
 
 
 @torch.no_grad()
-def publish_decoder(model: Oasis, run: Path, check: Path | None, encoder: WanEncoder) -> Path:
+def publish_decoder(model: Oasis, run: Path, check: Mapping[str, Path] | None, encoder: WanEncoder) -> Path:
     """Write RUN/decoder.safetensors, in float16, and RUN/scores.csv, its scores on latents from `encoder`."""
     assert isinstance(model.vae, FastDecoder)
     decoder, patch = model.vae, (1, 1, 1)
@@ -189,18 +189,12 @@ class HeldOutPair:
     hr: UInt8[Tensor, "t 3 y x"]
 
 
-def check_held_out(folder: Path) -> None:
-    """Raise UserError naming all videos that `held_out_pairs` could not read, hours later."""
-    paths = clips.find_clips(folder).values()
-    list(map_videos(lambda path: sum(1 for _ in video.frame_arrays(path)), paths, "checking held-out videos"))
-
-
-def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:
-    """Yield the held-out built-in clips, and segments of the videos in `real`, each degraded at random."""
+def held_out_pairs(real: Mapping[str, Path] | None) -> Iterator[HeldOutPair]:
+    """Yield the held-out built-in clips, and segments of the `real` videos, each degraded at random."""
     for name in builtin.builtin_clip_names("test"):
         clip = builtin.render_clip(name)
         yield HeldOutPair(group="built-in", name=name, lq=frames_to_tensor(clip.lq), hr=frames_to_tensor(clip.hr))
-    for number, (clip_name, path) in enumerate(clips.find_clips(real).items() if real else ()):
+    for number, (clip_name, path) in enumerate((real or {}).items()):
         length, frames, passed = video.count_frames(path), video.frame_arrays(path), 0
         count = min(SEGMENTS, max(1, length // SEGMENT))
         for segment, start in enumerate(np.linspace(0, max(0, length - SEGMENT), count).astype(int)):

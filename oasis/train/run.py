@@ -15,6 +15,7 @@ import torch
 
 from oasis import files, runs
 from oasis.errors import UserError
+from oasis.files.backups import keeping_replaced
 from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, read_config
 from oasis.model.configs import MODELS, OasisConfig
@@ -30,6 +31,7 @@ from oasis.train.initialisation import load_backbone, load_trained_model, load_v
 from oasis.train.loop import TrainingRun, train
 from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes
 from oasis.train.perceptual import load_features
+from oasis.train.selection import held_out_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import (
     LEGACY_PRESETS,
@@ -43,7 +45,8 @@ from oasis.train.stages import (
     sizes_of,
     write_stages,
 )
-from oasis.train.videos import hashes_of_videos, holds_crops
+from oasis.train.videos import fingerprints_of_videos, hashes_of_videos, holds_crops, map_videos
+from oasis.video import frame_arrays
 
 SEED = 2026
 MAX_REPEATS = 50
@@ -180,7 +183,8 @@ def run_training(
                 made_on=_machine_record(settings.device, group.world),
                 plan=None if settings.uses_legacy_preset(folder) else _PLAN,
             )
-            write_stages(folder / "stages.json", plan)
+            with keeping_replaced(folder, [folder / "stages.json"]):
+                write_stages(folder / "stages.json", plan)
             state.remove_unfinished(folder)
         group.wait_for_all()
         encoder = None
@@ -345,19 +349,22 @@ def _settings_record(
     return record | {"crops": {"family": preset.family, "built-in": builtin_clips, "videos": videos}}
 
 
-def warn_of_trained_videos(held_out: Path, settings: TrainingSettings) -> None:
-    """Warn if held-out videos are also in the training data; raise ValueError if `held_out` has no videos."""
-    if settings.shards is not None:
-        trained = Shards(settings.shards).index["videos"]
-    else:
-        trained = hashes_of_videos(settings.videos) if settings.videos else {}
-    held_out_hashes = hashes_of_videos(held_out, with_test_clips=True)
-    both = [name for name, digest in held_out_hashes.items() if digest in trained.values()]
-    if both:
-        warnings.warn(
-            f"{held_out}: the model is trained on {', '.join(both)}, so its scores on these clips are optimistic",
-            stacklevel=2,
-        )
+def find_held_out(folder: Path, settings: TrainingSettings) -> dict[str, Path]:
+    """Return the clips in `folder` that neither this run nor that of its starting model trains on, by name.
+
+    Raises:
+        UserError: If there are none, or if one could not be read when training is over.
+    """
+    sources = [] if settings.shards is None else [Shards(settings.shards).index]
+    if videos := settings.videos:
+        sources.append({"videos": hashes_of_videos(videos), "first_frames": fingerprints_of_videos(videos)})
+    if settings.start and (Path(settings.start).parent / state.FILE).is_file():
+        sources.append(read_run_record(Path(settings.start).parent)["settings"]["crops"])
+    hashes = {digest for source in sources for digest in source["videos"].values()}
+    first_frames = [fingerprint for source in sources for fingerprint in source.get("first_frames", ())]
+    held_out = held_out_videos(folder, hashes, first_frames)
+    list(map_videos(lambda path: sum(1 for _ in frame_arrays(path)), held_out.values(), "checking held-out videos"))
+    return held_out
 
 
 def _machine_record(device: str, processes: int) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from tqdm import tqdm
 
 from oasis import files
 from oasis.errors import UserError
+from oasis.files.backups import keeping_replaced
 from oasis.files.records import Field, parse_file
 from oasis.runs import dist
 from oasis.train.dataset import ClipCrops, CropPair, Motion, degrade_randomly, mirror_motion
@@ -68,17 +69,20 @@ def write_shards(
     videos: Mapping[str, str] = MappingProxyType({}),
     without_pixels: Collection[str] = (),
     with_builtin: bool = True,
+    first_frames: Sequence[str] = (),
 ) -> None:
     """Write crops of all sizes, as many as `count_crops` says.
 
     Crop i of a size depends only on the seed and i, not on the workers. The contents of `folder` are replaced after all
     crops are written. Latents are computed in this process. `videos` maps file names to the SHA-256 to record.
-    `without_pixels` names the sizes that store latents but no HR crops. `with_builtin` is only recorded.
+    `without_pixels` names the sizes that store latents but no HR crops. `with_builtin` and the videos'
+    fingerprints, `first_frames`, are only recorded.
     """
     clips.check(sizes)
     crops_of_size = count_crops(sizes, count)
     without_pixels = sorted(without_pixels) if encoder is not None else []
-    with files.replacing_folder(folder) as temporary:
+    previous = [folder / INDEX, *folder.glob("*.npy")]
+    with keeping_replaced(folder, previous), files.replacing_folder(folder) as temporary:
         for number, size in enumerate({size.name: size for size in sizes}.values()):
             jobs = _Jobs(clips, size, crops_of_size[size.name], seed + number)
             _write_arrays(temporary, jobs, workers, encoder, pixels=size.name not in without_pixels)
@@ -86,6 +90,8 @@ def write_shards(
         index |= {"latents": encoder is not None, "motion": clips.motions is not None, "videos": dict(videos)}
         if without_pixels:
             index["without_pixels"] = without_pixels
+        if first_frames:
+            index["first_frames"] = list(first_frames)
         if not with_builtin:
             index["built-in"] = False
         files.write_text(temporary / INDEX, json.dumps(index, indent=2) + "\n")
@@ -222,7 +228,8 @@ class Shards:
 
 def _parse_index(file: Field) -> dict[str, Any]:
     fields = file.record(
-        ("format", "seed", "counts", "family", "latents", "motion", "videos"), ("without_pixels", "built-in")
+        ("format", "seed", "counts", "family", "latents", "motion", "videos"),
+        ("without_pixels", "built-in", "first_frames"),
     )
     fields["format"].require(FORMAT)
     fields["seed"].integer(0)
@@ -232,6 +239,9 @@ def _parse_index(file: Field) -> dict[str, Any]:
         fields[flag].boolean()
     for count in fields["counts"].mapping().values():
         count.integer()
+    if "first_frames" in fields:
+        for fingerprint in fields["first_frames"].items():
+            fingerprint.text(r"(\d+x\d+ [0-9a-f]{64})?", "the fingerprint of a frame")
     if "without_pixels" in fields:
         fields["latents"].require(True)
         fields["without_pixels"].as_type(tuple[str, ...])

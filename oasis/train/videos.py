@@ -1,10 +1,7 @@
-"""Find the user's training videos, leave out test clips, check the others, and read their first frames."""
+"""Check the user's training videos, and read their first frames."""
 
 import functools
 import itertools
-import re
-import string
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -14,9 +11,9 @@ from jaxtyping import UInt8
 from tqdm import tqdm
 
 from oasis import video
-from oasis.data import cards, clips
+from oasis.data import clips
 from oasis.errors import UserError
-from oasis.files import records
+from oasis.train.selection import fingerprint_of, training_videos
 from oasis.train.stages import CropSize
 from oasis.video import folders
 
@@ -28,9 +25,6 @@ MEMORY_BYTES = 4 * 2**30
 FPS = (8, 240)
 """Accepted frame rates of training videos; others suggest a slide show, slow motion or wrong timestamps."""
 _LARGE_SIDE = 1000  # pixels on the short side, above which a clip is reduced by 2: such clips are rarely sharp
-_DERIVED_SUFFIX = re.compile(r"(?<=\d)[_-].*")
-"""What tools append to the number of a clip that they cut up, as in BasicSR's sub-image 000_s001."""
-_NEARBY_FOLDERS = 4
 
 
 class LazyVideo:
@@ -134,83 +128,6 @@ def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str
     return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in paths}
 
 
-def training_videos(folder: Path) -> list[Path]:
-    """Return the clips in `folder`, excluding (with a warning) those in a dataset's test split."""
-    paths = list(clips.find_clips(folder).values())
-    held_out = dict.fromkeys(_listed_test_clips(paths), "of their dataset")
-    for card in map(cards.load, cards.card_names()):
-        held_out |= {path: card.title for path in paths if _is_among_training_clips(path, card)}
-        if suspects := [path for path in paths if path not in held_out and _is_in_test_set(path, card.name)]:
-            warnings.warn(
-                f"{folder}: these training clips seem to belong to the test set {card.title}, on which the model's "
-                f"scores would be optimistic: {_summarise(suspects)}",
-                stacklevel=3,
-            )
-    for test_set in sorted(set(held_out.values())):
-        warnings.warn(
-            f"{folder}: these clips are excluded from training because they belong to the test set {test_set}: "
-            f"{_summarise([path for path in held_out if held_out[path] == test_set])}",
-            stacklevel=3,
-        )
-    remaining = [path for path in paths if path not in held_out]
-    if not remaining:
-        raise UserError(f"{folder}: all of its clips belong to their dataset's test set; train on other clips")
-    return remaining
-
-
-def _summarise(paths: Sequence[Path]) -> str:
-    return clips.summarise_names([Path(path.parent.name, path.name) for path in paths])
-
-
-def _nearby_folders(path: Path) -> list[str]:
-    """Return the lower-case names of the nearest folders above a clip, from the innermost on."""
-    return [name.lower() for name in reversed(path.absolute().parts[-_NEARBY_FOLDERS - 1 : -1])]
-
-
-def _is_in_test_set(path: Path, test_set: str) -> bool:
-    names = _nearby_folders(path)
-    return test_set in names and not any("train" in name for name in names[: names.index(test_set)])
-
-
-def _is_among_training_clips(path: Path, card: cards.DatasetCard) -> bool:
-    """Return whether a clip is, or was cut from, a test clip that is stored in a training split, as those of REDS4."""
-    return any(
-        _DERIVED_SUFFIX.sub("", name.stem) in (layout.names or card.clips.names or ())
-        and _is_in_split(name, pattern.partition("/")[0], card.name)
-        for layout in card.layouts
-        if layout.with_others
-        for pattern in layout.gt
-        for name in (path.absolute(), path.resolve())
-    )
-
-
-def _is_in_split(path: Path, split: str, test_set: str) -> bool:
-    """Return whether a nearby folder is named after the split (train_sharp_sub) or its dataset (REDS, for REDS4)."""
-    for folder in _nearby_folders(path):
-        words = set(re.findall(r"[a-z0-9]+", folder))
-        if split in folder or test_set in words:
-            return True
-        if words & {"val", "valid", "validation", "test"}:  # other splits use the same numbers for other clips
-            return False
-        if test_set.rstrip(string.digits) in words:
-            return True
-    return False
-
-
-def _listed_test_clips(paths: Sequence[Path]) -> Iterator[Path]:
-    """Yield the clips that a nearby test list names, such as Vimeo-90K's sep_testlist.txt, and those cut from them."""
-    ends = {Path(clip).with_suffix("").parts for clip in _clips_in_test_lists(paths) if "/" in clip}
-    lengths = {len(end) for end in ends}
-    for path in paths:
-        *parents, name = path.absolute().with_suffix("").parts
-        candidates = [(*parents, name), (*parents, re.sub(r"_s\d+$", "", name))]
-        if any(parts[-length:] in ends for parts in candidates for length in lengths):
-            yield path
-
-
-def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
-    """Yield the first word of each line of the test lists next to the clips, or up to three folders above."""
-    parents = {path.absolute().parent for path in paths}
-    for folder in {folder for parent in parents for folder in (parent, *parent.parents[:3])}:
-        for file in (*folder.glob("*testlist*.txt"), *folder.glob("meta_info*test*.txt")):
-            yield from (line.split()[0] for line in records.read_text(file).splitlines() if line.strip())
+def fingerprints_of_videos(folder: Path) -> list[str]:
+    """Return the fingerprints of the training clips in `folder`."""
+    return [fingerprint_of(path) for path in training_videos(folder)]

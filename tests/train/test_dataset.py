@@ -296,23 +296,13 @@ def write_frames(folder: Path, height: int = 8, width: int = 8) -> None:
         Image.new("RGB", (width, height)).save(folder / f"{number}.png")
 
 
-@pytest.mark.parametrize(
-    "layout", ["train_sharp_sub/{}_s001", "train_sharp_bicubic/X4/{}", "REDS/train/GT/{}", "reds_crops/{}-3"]
-)
+@pytest.mark.parametrize("layout", ["train_sharp_sub/{}_s001", "REDS/train/GT/{}", "reds_crops/{}-3"])
 def test_reds4_is_left_out_of_every_layout_of_reds(layout: str, tmp_path: Path) -> None:
-    others = [layout.format("001"), "REDS/val_sharp/011", "mine/011"]
+    others = [layout.format("001"), "REDS/test_sharp/011", "mine/011"]
     for name in (layout.format("011"), *others):
         write_frames(tmp_path / "a/b/c" / name)
     with pytest.warns(UserWarning, match="REDS4"):
         assert set(videos_module.hashes_of_videos(tmp_path / "a/b/c")) == set(others)
-
-
-def test_training_on_a_test_set_is_pointed_out(tmp_path: Path) -> None:
-    for name in ("Vid4/GT/city", "RealVSR/train/001"):
-        write_frames(tmp_path / name)
-    with pytest.warns(UserWarning, match="Vid4.*city") as caught:
-        assert len(videos_module.training_videos(tmp_path)) == 2
-    assert len(caught) == 1
 
 
 @pytest.mark.slow

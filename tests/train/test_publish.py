@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from oasis import files, video
 from oasis.data import builtin
+from oasis.data.clips import find_clips
 from oasis.model.configs import SMALL_WAN, TINY
 from oasis.model.loading import load_model
 from oasis.routing import GLOBAL, RoutingTable
@@ -50,7 +51,7 @@ def test_long_videos_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: p
     video.write_clip(tmp_path / "film.mkv", video.frames_to_tensor(video_file), 25)
     monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ())
     monkeypatch.setattr(video, "read_clip", lambda path: pytest.fail("a film is larger than memory"))
-    pairs = list(publish.held_out_pairs(tmp_path))
+    pairs = list(publish.held_out_pairs(find_clips(tmp_path)))
     assert [pair.name for pair in pairs] == ["film-0", "film-21", "film-43"]
     for pair, start in zip(pairs, (0, 21, 43), strict=True):
         assert np.array_equal(pair.hr.permute(0, 2, 3, 1).numpy(), video_file[start : start + 17, :16, :20])

@@ -24,7 +24,7 @@ from oasis.data import builtin
 from oasis.model.loading import load_model
 from oasis.train import dataset, state
 from oasis.train.dataset import ClipCrops, CropSize
-from oasis.train.run import TrainingSettings, read_run_record, run_training, warn_of_trained_videos
+from oasis.train.run import TrainingSettings, read_run_record, run_training
 
 pytestmark = pytest.mark.slow
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
@@ -172,16 +172,6 @@ def test_bad_input_is_one_sentence(
         captured = capsys.readouterr().err
         assert captured.startswith("error: ") and captured.count("\n") == 1 and output in captured
         assert not (tmp_path / "out" / "model").exists()
-
-
-def test_scores_on_training_videos_are_warned_of(tmp_path: Path) -> None:
-    video_file(tmp_path / "videos" / "noise.mkv")
-    video_file(tmp_path / "other" / "shorter.mkv", frames=5)
-    request = TrainingSettings(preset="tiny", videos=tmp_path / "videos")
-    warn_of_trained_videos(tmp_path / "other", request)
-    shutil.copy(tmp_path / "videos" / "noise.mkv", tmp_path / "other" / "same.mkv")
-    with pytest.warns(match=r"other: .*trained on same\.mkv"):
-        warn_of_trained_videos(tmp_path / "other", request)
 
 
 def test_one_process_of_several_does_not_wait_for_the_others(

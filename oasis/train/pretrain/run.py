@@ -8,6 +8,7 @@ from statistics import fmean
 import torch
 
 from oasis import files, runs
+from oasis.files.backups import keeping_replaced
 from oasis.model import tensors
 from oasis.model.configs import WAN_SMALL
 from oasis.runs.arguments import check_arguments
@@ -55,9 +56,10 @@ def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
         transformer = flow.new_transformer(WAN_SMALL.dit)
         losses = flow.train_transformer(transformer, normalised, request.steps, request.seed, out / "transformer.pt")
         last = {"vae": round(fmean(vae_losses[-100:]), 4), "transformer": round(fmean(losses[-100:]), 4)}
-        with files.replacing_folder(out / "diffusers") as folder:
-            layouts.write_diffusers(folder, transformer, vae)
-            files.write_text(folder / RECORD, json.dumps(settings | {"last_losses": last}, indent=2) + "\n")
-        with files.replacing_folder(out / "official") as folder:
-            layouts.write_official(folder, out / "diffusers", WAN_SMALL)
+        with keeping_replaced(out, [out / "diffusers", out / "official"]):
+            with files.replacing_folder(out / "diffusers") as folder:
+                layouts.write_diffusers(folder, transformer, vae)
+                files.write_text(folder / RECORD, json.dumps(settings | {"last_losses": last}, indent=2) + "\n")
+            with files.replacing_folder(out / "official") as folder:
+                layouts.write_official(folder, out / "diffusers", WAN_SMALL)
     return [out / "diffusers", out / "official"]
