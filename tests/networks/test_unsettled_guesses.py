@@ -1,10 +1,11 @@
-"""What the loader's trial cannot settle is reported as assumed."""
+"""What the loader's trial cannot settle is asked for, or reported as assumed."""
 
 from collections.abc import Callable
 
 import pytest
 import torch
 import torch.nn.functional as F
+from messages import raises_about
 from torch import Tensor, nn
 
 import oasis
@@ -80,8 +81,15 @@ def test_a_window_of_several_possible_lengths() -> None:
         return F.interpolate(layer(x).squeeze(2), scale_factor=2)
 
     network = Net(lambda: nn.Conv3d(3, 3, (5, 1, 1), (2, 1, 1)), run)
-    assert doubts(network, "--window")
-    assert not doubts(network, "--window", window=6)
+    with raises_about("5 6 --window"):
+        oasis.load_model(network)
+    assert oasis.load_model(network, window=6).model.convention.window == 6
+
+
+def test_a_layout_is_asked_for_if_both_give_an_image() -> None:
+    network = stacked(3, lambda x: (x[:, 1] + x[:, :, 1]) / 2)
+    with raises_about("--layout btchw bcthw"):
+        oasis.load_model(network)
 
 
 def test_the_advised_layout_gives_the_output_of_the_network() -> None:

@@ -1,13 +1,13 @@
 """Find a model's calling convention by running it on a few tiny synthetic clips.
 
 Shapes establish the layout, scale, window and size limits. Content establishes value ranges, because a restored frame,
-scaled back down, resembles its input. Channel order cannot be established, so RGB is assumed.
+scaled back down, resembles its input. What remains assumed is tried on photographs by `photo_trial`.
 """
 
 import bisect
 import math
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 import torch
@@ -15,7 +15,7 @@ from torch import Tensor
 
 from oasis.attention.capture.hooks import eager_mode
 from oasis.errors import UserError
-from oasis.networks.loading import align_corners
+from oasis.networks.loading import align_corners, photo_trial
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.loading.trial import BROKEN_DB, Fit, Trial
 from oasis.networks.loading.trial import NoConventionError as NoConventionError
@@ -69,26 +69,49 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         model.convention = replace(trial.declared, layout=rival.convention.layout)
         return detect(model, trained=trained)
     if rival and not _is_clearly_better(fit, rival):
-        problems.append(
-            f"the layout of {model.name} is assumed: it also takes {format_layout(str(rival.convention.layout))}, with "
-            f"another result; pass --layout {fit.convention.layout} or --layout {rival.convention.layout}"
-        )
+        problems.append(_unclear_layout(model, fit, rival))
     detected = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
     model.convention = replace(
         detected, value_range=detected.value_range or "0..1", channels=detected.channels or "rgb"
     )
     model.scale = detected.scale or 1
+    if trained:
+        with warnings.catch_warnings(), torch.no_grad(), exact_float32(), eager_mode():
+            warnings.simplefilter("ignore")
+            photo_trial.check_convention(model, trial.rivals(model.convention))
     leaves_corners_open = any(str(warning.message).startswith(align_corners.DEFAULT_WARNING) for warning in caught)
     if trained and leaves_corners_open and detected.align_corners is None:
         problems.append(
             f"{model.name} calls grid_sample without align_corners; if it was trained with PyTorch before 1.3, pass "
             "--align-corners"
         )
-    return [*trial.problems, *problems]
+    return problems
+
+
+def _unclear_layout(model: CustomNetwork, fit: Fit, rival: Fit) -> str:
+    """Raise UserError, or return a warning if the model has no weights, or gives no image anyway."""
+    problem = (
+        f"the layout of {model.name} is assumed: it also takes {format_layout(str(rival.convention.layout))}, with "
+        f"another result; pass --layout {fit.convention.layout} or --layout {rival.convention.layout}"
+    )
+    if fit.best_fidelity() > BROKEN_DB and list(model.parameters()):
+        raise UserError(problem)
+    return problem
 
 
 class _Detection(Trial):
     """Refines a call that works, one property of the convention at a time."""
+
+    suspected_ranges: dict[str, str] | None = None
+
+    def rivals(self, convention: Convention) -> list[Mapping[str, str]]:
+        """Return the changes of a convention that neither the user nor the trial has ruled out."""
+        rivals: list[Mapping[str, str]] = []
+        if not self.declared.value_range and convention.value_range == "0..1":
+            rivals += filter(None, [self.suspected_ranges, {"value_range": "-1..1"}])
+        if not self.declared.channels and convention.channels == "rgb":
+            rivals.append({"channels": "bgr"})
+        return rivals
 
     def with_state(self, fit: Fit) -> Fit:
         """Find out whether one call changes the result of the next."""
@@ -149,7 +172,10 @@ class _Detection(Trial):
                 "--window N"
             )
         if self.declared.window is None and self.rerun(fit, longer[1:], window=length + 1):
-            self.problems.append(f"the window of {self.model.name} is assumed: it takes several lengths; pass --window")
+            raise UserError(
+                f"{self.model.name} takes windows of {length} and of {length + 1} frames; set the length that it was "
+                "trained with as --window N"
+            )
         if self.declared.window_target is not None:
             return fit
         scores = [max(fit.fidelity(window_target=i, output_range=name) for name in RANGES) for i in range(length)]
@@ -234,7 +260,9 @@ class _Detection(Trial):
             return best, []
         if gain > 8:
             better = best.convention
-            advice = f"--value-range {better.value_range} --output-range {better.output_range or better.value_range}"
+            ranges = str(better.value_range), str(better.output_range or better.value_range)
+            self.suspected_ranges = {"value_range": ranges[0], "output_range": ranges[1]}
+            advice = f"--value-range {ranges[0]} --output-range {ranges[1]}"
             return fit, [f"{name} reproduces its input to {score:.0f} dB, and {gain:.0f} dB better with {advice}"]
         if score < BROKEN_DB:
             return fit, [

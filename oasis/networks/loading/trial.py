@@ -88,7 +88,6 @@ class Trial:
         self.messages: dict[str, str] = {}  # the first from each place in the model
         self.largest_result: tuple[int, ...] = ()  # its shape in the last call
         self.wrong_results: dict[str, str] = {}
-        self.problems: list[str] = []
         self.needs_cuda = False
         self._tried_borders: set[tuple[Convention, int]] = set()
 
@@ -198,8 +197,12 @@ class Trial:
             if fit and (frames > 1 or "t" not in str(fit.convention.layout)):
                 return fit
             single_frame = single_frame or fit
-        if single_frame and (failure := self.failures.get(str(single_frame.convention.layout))):
-            self.problems.append(f"{self.model.name} gets one frame at a time, because it raises {failure[1]}")
+        layout = single_frame.convention.layout if single_frame else None
+        if layout and layout != "tchw" and (failure := self.failures.get(layout)):  # tchw may be a batch of one image
+            raise UserError(
+                f"{self.model.name} works only on a clip of one frame: it raises {failure[1]}. Declare the sizes that "
+                "it needs with --min-size, --size-multiple or --min-frames, or pass --max-frames 1"
+            )
         return single_frame
 
     def _sizes(self) -> Iterator[tuple[int, int]]:
