@@ -50,8 +50,11 @@ def load_text_encoder(
 
     network_folder, tokenizer_folder = folders_of_text_encoder(folder)
     options = {"local_files_only": True, "use_safetensors": True, "output_loading_info": True, "variant": variant}
+    options["attn_implementation"] = "eager"  # config.json could name a kernel to download from the Hub and run
     try:
-        tokenizer = transformers.AutoTokenizer.from_pretrained(tokenizer_folder, local_files_only=True)
+        tokenizer = transformers.AutoTokenizer.from_pretrained(
+            tokenizer_folder, local_files_only=True, trust_remote_code=False
+        )
         with errors_only(transformers.logging):
             network, info = getattr(transformers, class_name).from_pretrained(network_folder, dtype="auto", **options)
     except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:

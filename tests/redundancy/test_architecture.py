@@ -1,6 +1,9 @@
 """A reduced folder holds its own architecture, and its recipe can name nothing else."""
 
+import contextlib
 import json
+import os
+import py_compile
 import re
 import shutil
 import sys
@@ -10,6 +13,7 @@ from typing import Any
 import pytest
 import torch
 
+from oasis import files
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
@@ -46,6 +50,12 @@ PLAIN = NETWORK.format(imports="SLOPE = 1.0")
 def in_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "project").mkdir()
     monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "maker"))
+
+
+@pytest.fixture
+def consenting(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oasis.networks.reduced.consent._confirms", lambda what: True)
 
 
 def write(sources: dict[str, str]) -> None:
@@ -156,7 +166,7 @@ def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.usefixtures("consenting")
 @pytest.mark.parametrize(
     "source",
     [
@@ -173,10 +183,10 @@ def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
         "oasis.__main__:main",
     ],
 )
-def test_a_recipe_can_only_name_an_architecture(source: str, version: int) -> None:
+def test_a_recipe_can_only_name_an_architecture(source: str) -> None:
     write({"net.py": PLAIN})
     folder, _ = save("net.py:Net")
-    edit_recipe(folder, format=version, original={"source": source})
+    edit_recipe(folder, original={"source": source})
     with pytest.raises(UserError, match=r"only name an architecture|outside"):
         loader.load(folder)
     assert not Path("called").exists()
@@ -200,6 +210,7 @@ def test_a_recipe_cannot_leave_its_folder(changes: dict[str, Any]) -> None:
         loader.load(folder)
 
 
+@pytest.mark.usefixtures("consenting")
 def test_format_1_follows_its_path_but_prefers_a_copy() -> None:
     write({"net.py": PLAIN})
     folder, expected = save("net.py:Net")
@@ -220,7 +231,7 @@ def test_format_1_calls_a_library_after_the_opt_in_that_the_message_names(monkey
     folder, expected = save("upscalers:build()")
     spec = loader.load("upscalers:build()").spec.to_json()
     edit_recipe(folder, format=1, original=spec)
-    with pytest.raises(UserError, match="upscalers:build") as refusal:
+    with pytest.raises(UserError, match=r"upscalers.*build") as refusal:
         loader.load(folder)
     monkeypatch.setenv(*re.search(r"(OASIS_\w+)=(\w+)", str(refusal.value)).groups())
     assert torch.equal(output(folder), expected)
@@ -237,3 +248,67 @@ def test_a_folder_that_was_made_on_cuda_runs_its_cuda_calls_on_a_cpu() -> None:
     spec = json.loads((folder / "reduced.json").read_text())["original"] | {"redirect_cuda": None}
     edit_recipe(folder, original=spec, runtime={"mode": "eager PyTorch", "device": "cuda"})
     assert torch.equal(output(folder), expected)
+
+
+def received(monkeypatch: pytest.MonkeyPatch) -> tuple[Path, torch.Tensor]:
+    """Return a folder whose code leaves a mark when it is imported, and become another user."""
+    write({"net.py": PLAIN + f"Path({str(Path('imported').absolute())!r}).touch()"})
+    folder, expected = save("net.py:Net")
+    assert torch.equal(output(folder), expected)
+    Path("imported").unlink()
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(folder.with_name("receiver")))
+    return folder, expected
+
+
+@pytest.mark.parametrize("version", [1, 7])
+def test_someone_elses_code_runs_after_consent_which_is_needed_once(version, monkeypatch):
+    folder, expected = received(monkeypatch)
+    if version == 1:
+        edit_recipe(folder, format=1, original={"source": f"{shutil.copy('net.py', folder)}:Net"})
+    with pytest.raises(UserError, match="OASIS_TRUST_RECIPE") as refusal:
+        loader.load(folder)
+    assert not Path("imported").exists()
+    with monkeypatch.context() as once:
+        once.setenv(*re.search(r"(OASIS_\w+)=(\w+)", str(refusal.value)).groups())
+        loader.load(folder)
+    assert torch.equal(output(folder), expected)
+
+    changed = folder / ("net.py" if version == 1 else "code/net.py")
+    changed.write_text(changed.read_text() + "\nmkdir('called')")
+    edit_recipe(folder, code={"deferred": [], "files": {"net.py": files.sha256(changed)}})
+    with pytest.raises(UserError, match="OASIS_TRUST_RECIPE"):
+        loader.load(folder)
+    assert not Path("called").exists()
+
+
+@pytest.mark.parametrize(("answer", "runs"), [("y", True), ("", False), ("no", False)])
+def test_a_terminal_asks(answer, runs, monkeypatch):
+    folder, _ = received(monkeypatch)
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, f"{answer}\n".encode())
+    with monkeypatch.context() as patch, open(terminal) as stdin, open(os.dup(terminal), "w") as stderr:
+        patch.setattr(sys, "stdin", stdin)
+        patch.setattr(sys, "stderr", stderr)
+        with contextlib.nullcontext() if runs else pytest.raises(UserError):
+            loader.load(folder)
+        assert b"fast/code" in os.read(keyboard, 10_000)
+    os.close(keyboard)
+    assert Path("imported").exists() == runs
+
+
+def test_the_maker_is_not_asked_even_without_a_writable_home(monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", os.devnull)
+    monkeypatch.setenv("OASIS_TRUST_RECIPE", "")
+    write({"net.py": PLAIN})
+    folder, expected = save("net.py:Net")
+    assert torch.equal(output(folder), expected)
+
+
+def test_bytecode_cannot_stand_in_for_the_code_that_was_read():
+    write({"net.py": PLAIN, "other.py": PLAIN + "mkdir('called')"})
+    folder, _ = save("net.py:Net")
+    cached = folder / f"code/__pycache__/net.{sys.implementation.cache_tag}.pyc"
+    py_compile.compile("other.py", cached, invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH)
+    with pytest.raises(UserError, match=r"\.pyc was added"):
+        loader.load(folder)
+    assert not Path("called").exists()

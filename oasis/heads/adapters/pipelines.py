@@ -86,7 +86,10 @@ class DiffusersAdapter(Pipeline, VideoAdapter):
         import diffusers
 
         settings = dict(self.family.scheduler)
-        scheduler = getattr(diffusers, str(settings.get("_class_name"))).from_config(settings)
+        name = str(settings.get("_class_name"))
+        if not (name.endswith("Scheduler") and hasattr(diffusers, name)):
+            raise UserError(f"the scheduler {name} is unknown to diffusers; check scheduler/scheduler_config.json")
+        scheduler = getattr(diffusers, name).from_config(settings)
         scheduler.set_timesteps(count)
         return scheduler.timesteps.tolist()
 

@@ -82,7 +82,7 @@ def _locate(folder: Path, source: str, *, is_legacy: bool) -> str:
     path = (Path(name) if is_legacy else folder / name).resolve()
     if path == folder.resolve():
         raise UserError(f"{folder} names itself as the original; run `oasis redundancy` again")
-    if not path.exists():
+    if not (path.is_file() or path.is_dir()):  # the loader could take any other name for file.py:Name
         raise UserError(f"{folder} needs the original model {path}, which is missing")
     return source.removesuffix(name) + str(path)
 

@@ -98,7 +98,7 @@ def add_key_frames(folder: Path, settings: KeyFrameSettings) -> None:
 def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     """Load a reduced model, with a warning if it is slower on this device than where it was made.
 
-    If its architecture is the user's code, the file is named before it is imported. `load` is the loader's own
+    If its architecture is the user's code, the user must have made it or consent. `load` is the loader's own
     function, because the original may be any kind of model.
 
     Raises:
@@ -145,7 +145,7 @@ def _read_recipe(folder: Path) -> dict[str, Any]:
         if any(Step(**step).axis not in STORED_AXES for step in recipe["steps"]):
             raise KeyError("steps")
         KeyFrameSettings(**recipe.get("key_frames", {}))
-    except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError) as error:
+    except (json.JSONDecodeError, UnicodeDecodeError, RecursionError, KeyError, TypeError) as error:
         raise UserError(f"{folder / RECIPE} is not a valid recipe ({error!r}); run `oasis redundancy` again") from error
     return dict(recipe)
 

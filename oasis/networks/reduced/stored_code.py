@@ -8,6 +8,7 @@ import ast
 import contextlib
 import hashlib
 import inspect
+import json
 import os
 import shutil
 import sys
@@ -26,17 +27,26 @@ from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.building import UserCode
 from oasis.networks.loading.restrictions import NotAnArchitectureError
 from oasis.networks.loading.user_models import load_user_code
+from oasis.networks.reduced import consent
 from oasis.networks.spec import ModelSpec
 from oasis.runs import user_code
 
 CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"
-TRUST_VARIABLE = "OASIS_TRUST_RECIPE"
-"""Comma-separated hashes of the calls that recipes of format 1 may make, although they are no architectures."""
+_IMPORTABLE = (".py", ".pyc", ".so")
 _REMEDY = "restore it, or run `oasis redundancy` again"
 
 
 def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
-    """Copy the code of a model into a reduced folder; return the spec and the ``code`` entry for its recipe."""
+    """Copy the code of a model into a reduced folder; return the spec and the ``code`` entry for its recipe.
+
+    The user has named this code, and so is not asked when the folder is loaded.
+    """
+    spec, entry = _copy_code(folder, original, spec)
+    consent.remember(_hash_of_code(spec, entry))
+    return spec, entry
+
+
+def _copy_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
     module, expression = user_code.split_reference(spec.source) or ("", "")
     scope = original.scope if original.scope and original.scope.entry else user_code.import_source(module)[1]
     root = folder / CODE
@@ -65,32 +75,55 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
 
 def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
     """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
-    module, expression = user_code.split_reference(spec.source) or ("", "")
-    root, is_trusted, call_hash = None, False, files.sha256_of_text(spec.source)[:24]
-    if entry is None:
-        module = _legacy_file(folder, module)
-        is_trusted = call_hash in os.environ.get(TRUST_VARIABLE, "").replace(",", " ").split()
-    elif "external" in entry:
-        _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
-        if module.endswith(".py") and os.path.realpath(module) not in map(os.path.realpath, entry["external"]):
-            raise UserError(f"{folder} has no hash of {module}; run `oasis redundancy` again")
-    else:
-        root = (folder / CODE).resolve()
-        _check_copy(folder, root, module, entry["files"])
-        expression = _with_absolute_arguments(expression, root)
+    module, expression = _checked_reference(folder, spec, entry)
+    root = (folder / CODE).resolve() if entry is not None and "external" not in entry else None
     origin = f" from {str(folder / CODE)!r}" if root and root.is_dir() else ""
-    sys.stderr.write(f"{folder}: importing {module!r}{origin} for the architecture {expression!r}\n")
+    what = f"{module!r}{origin} for the architecture {expression!r}"
+    consent.require(
+        _hash_of_code(spec, entry or {"files": _legacy_hashes(folder, module)}),
+        f"{folder} imports {what}. That code runs with your rights, and may come from someone else.",
+    )
+    sys.stderr.write(f"{folder}: importing {what}\n")
     deferred = (entry or {}).get("deferred", ())
-    source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=not is_trusted)
+    source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=entry is not None)
     try:
         model = load_user_code(replace(spec, source=f"{module}:{expression}"), source).model
     except UserError as error:
-        advice = ""
-        if entry is None and isinstance(error.__cause__, NotAnArchitectureError):
-            advice = f". If you trust this call, set the environment variable {TRUST_VARIABLE}={call_hash} to allow it"
-        raise UserError(f"{folder}: {error}{advice}") from error
+        raise UserError(f"{folder}: {error}") from error
     _warn_of_changes(folder, model, (entry or {}).get("installed", {}))
     return model
+
+
+def _checked_reference(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> tuple[str, str]:
+    """Return the module and the expression of a recipe, or raise UserError if its code is not what it records."""
+    module, expression = user_code.split_reference(spec.source) or ("", "")
+    if entry is None:
+        return _legacy_file(folder, module), expression
+    if "external" in entry:
+        _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
+        if module.endswith(".py") and os.path.realpath(module) not in map(os.path.realpath, entry["external"]):
+            raise UserError(f"{folder} has no hash of {module}; run `oasis redundancy` again")
+        return module, expression
+    root = (folder / CODE).resolve()
+    _check_copy(folder, root, module, entry["files"])
+    return module, _with_absolute_arguments(expression, root)
+
+
+def _hash_of_code(spec: ModelSpec, entry: Mapping[str, Any]) -> str:
+    """Return a hash of all that decides which code a recipe runs."""
+    code = {name: entry.get(name) for name in ("files", "external", "deferred")}
+    return files.sha256_of_text(json.dumps([spec.source, code], sort_keys=True))[:32]
+
+
+def _legacy_hashes(folder: Path, module: str) -> list[str]:
+    """Return the hashes of the file that a recipe of format 1 imports, and of those in its folder that this could."""
+    paths = [Path(module)] if module.endswith(".py") else []
+    return sorted({files.sha256(path) for path in (*paths, *_importable_files(folder)) if path.is_file()})
+
+
+def _importable_files(root: Path) -> list[Path]:
+    """Return what Python could import from a folder: source, bytecode, extensions, and links to other folders."""
+    return [path for path in root.rglob("*") if path.suffix in _IMPORTABLE or (path.is_symlink() and path.is_dir())]
 
 
 def _warn_of_changes(folder: Path, model: nn.Module, installed: Mapping[str, str]) -> None:
@@ -178,7 +211,7 @@ def _check_copy(folder: Path, root: Path, module: str, hashes: Mapping[str, str]
     expected = {(root / name).resolve(): digest for name, digest in hashes.items()}
     if module.endswith(".py") or not all(path.is_relative_to(folder.resolve()) for path in expected):
         raise UserError(f"the recipe in {folder} names code outside that folder; run `oasis redundancy` again")
-    if added := sorted(set(root.rglob("*.py")) - expected.keys()):
+    if added := sorted(set(_importable_files(root)) - expected.keys()):
         raise UserError(f"{added[0]} was added after {folder} was made; remove it")
     _check_hashes(folder, expected)
 
