@@ -28,6 +28,7 @@ from oasis.cli import (
 from oasis.cli.failures import exit_status, show_tracebacks
 from oasis.cli.options import Parser, add_command, suggest_word
 from oasis.errors import UserError
+from oasis.files.redaction import clean_command
 
 MAIN_COMMANDS = ("flops", "profile", "route", "bench", "memory", "redundancy")
 """Commands that `oasis --help` describes, in the order of the README."""
@@ -74,7 +75,7 @@ def _run(argv: list[str]) -> int | None:
         suggestion = suggest_word(argv[0], parser.commands)
         raise UserError(f"{argv[0]!r} is not a command{suggestion}; `oasis --help` lists them")
     args = parser.parse_args(argv)
-    args.command = shlex.join(["oasis", *argv])
+    args.command = clean_command(["oasis", *argv])
     return args.run(args)
 
 

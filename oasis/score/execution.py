@@ -13,6 +13,7 @@ from tqdm import tqdm
 import oasis
 from oasis import files, runs
 from oasis.files import cells, tables
+from oasis.files.redaction import clean_text
 from oasis.files.tables import Score
 from oasis.runs import dist
 from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
@@ -178,7 +179,7 @@ class ScoreRun:
         """Let a finished table keep naming the code that computed it."""
         with contextlib.suppress(OSError, ValueError, KeyError):
             rows, fingerprint = tables.read_rows(self.out / "scores.csv", Score)
-            if rows == list(self.scores()):
+            if rows == [replace(score, reason=clean_text(score.reason)) for score in self.scores()]:
                 self.origin = {name: fingerprint["environment"][name] for name in self.origin}
 
     def load_clip(self, job: ClipJob, hash_of: Callable[[Path], str] = folders.hash_clip_files) -> tuple[str, ...]:
@@ -224,7 +225,8 @@ class ScoreRun:
         """Write all tables, each atomically."""
         self.out.mkdir(parents=True, exist_ok=True)
         scores = list(self.scores())
-        tables.write_rows(self.out / "scores.csv", Score, scores, self.fingerprint())
+        shareable = [replace(score, reason=clean_text(score.reason)) for score in scores]
+        tables.write_rows(self.out / "scores.csv", Score, shareable, self.fingerprint())
         means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._metric_means(scores)]
         columns = ("measure", "mean", "n_ok", "n_expected", "unit", "better")
         self._write_csv("summary.csv", columns, ([mean[name] for name in columns] for mean in means))

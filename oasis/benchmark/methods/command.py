@@ -336,7 +336,8 @@ class CommandMethod(Method):
         """Return the complete outputs of a call, whatever its exit status. A call on one clip must have one."""
         is_alone = len(named) == 1 and not warm_up
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
-            raise UserError(f"{self.title} went on after an error, so its output is wrong: {error} (full log: {log})")
+            problem = "went on after an error, so its output is wrong"
+            raise UserError(f"{self.title} {problem}. It printed: {error} (full log: {log})")
         outputs = {}
         if not status or not is_alone or self.script.is_harmless(log):
             outputs = self._match(folder, named, is_alone)

@@ -17,6 +17,7 @@ from oasis import files
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptRecipe, ScriptSpec, recipe_for, split_assignments
 from oasis.errors import UserError
+from oasis.files.redaction import clean_command
 from oasis.networks.spec import Convention
 from oasis.probe import file_access, launch
 from oasis.scripts.jobs import Job, Reports
@@ -175,7 +176,7 @@ class Script:
         if (gpus := self._usable_gpus(self._wanted_gpus(sizes))) > 1:
             remarks.append(f"its time is that of up to {gpus} GPUs")
         if self.has_recipe and self._user_arguments:
-            remarks.append(f"its recipe was changed by {shlex.join(self.arguments[-self._user_arguments :])}")
+            remarks.append(f"its recipe was changed by {clean_command(self.arguments[-self._user_arguments :])}")
         return list(dict.fromkeys(filter(None, remarks)))
 
     def warnings(self, sizes: Collection[InputSize]) -> Iterator[str]:

@@ -5,9 +5,10 @@ gets another, all that was exported under it moves to replaced-N, and the user i
 """
 
 import itertools
+import re
 import shutil
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,6 +22,7 @@ from oasis.benchmark.request import Log
 from oasis.benchmark.result import BenchResult
 from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.files import tables
+from oasis.files.redaction import clean_text
 from oasis.report.board import rows
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.datasets import ESTIMATES, PROVISIONAL
@@ -148,6 +150,9 @@ class ResultsFolder:
 
     def put_scores(self, scored: Scored, conditions: Conditions, kind: type[tables.Score] = tables.Score) -> bool:
         """Write the scores or estimates of a method on a dataset, and return whether the file changed."""
+        scored = replace(scored, rows=[replace(row, reason=_shareable(row.reason)) for row in scored.rows])
+        warnings, caveats = (tuple(map(_shareable, texts)) for texts in (conditions.warnings, conditions.caveats))
+        conditions = replace(conditions, warnings=warnings, caveats=caveats)
         method, dataset = scored.fingerprint["method"], scored.fingerprint["dataset"]
         path = self.scores_path(method, dataset, kind)
         self._set_aside_outdated(method, dataset, conditions, kind)
@@ -298,6 +303,11 @@ class ResultsFolder:
         for name in TABLES:
             result.save(self.out / name)
         return result
+
+
+def _shareable(message: str) -> str:
+    """Return a message without secrets and paths. What a script has printed could hold any, and stays in its log."""
+    return clean_text(re.sub(r"\. It printed: .*?(?= \(full log: |$)", "", message))
 
 
 def _values(scores: Sequence[tables.Score]) -> set[tuple[str, str, float]]:
