@@ -46,6 +46,7 @@ from oasis.benchmark.tables.paper_outputs import Paper
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
+from oasis.files.manifest import keeping_edits
 from oasis.files.tables import Timing
 from oasis.results import code_version
 from oasis.results.output_files import replace_symbolic_links
@@ -403,7 +404,9 @@ class Bench:
             for clip, path in row.scored_outputs().items():
                 self.paper.outputs[row.prepared.dataset, clip][row.method] = path
                 self.paper.matrices[path] = row.output_matrix(clip)
-        result = self.paper.with_figures(self._publish(plan), self.work)
+        result = self._publish(plan)
+        with keeping_edits(self.out):
+            result = self.paper.with_figures(result, self.work)
         for row, (dataset, clip) in itertools.product(finished, self.paper.shown_clips()):
             if self.request.delete_outputs and row.prepared.dataset == dataset:
                 jobs.delete_if_scored(row, clip)
@@ -429,9 +432,10 @@ class Bench:
             self._leaderboard_time = time.monotonic()
         problems = list(itertools.chain(*plan.tabulation.problems.values()))
         timed = {row.subject for rows, _, kind in self.profiler.exports for row in rows if kind is Timing}
-        return self.results.publish(
-            problems, all_metrics=self.request.metrics is not None, timed=timed, leaderboard=leaderboard
-        )
+        with keeping_edits(self.out):
+            return self.results.publish(
+                problems, all_metrics=self.request.metrics is not None, timed=timed, leaderboard=leaderboard
+            )
 
 
 def _heads_folder(model: str, work: Path) -> Path:

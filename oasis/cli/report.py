@@ -1,6 +1,7 @@
 """`oasis report`: build, check and query the leaderboard."""
 
 import argparse
+import contextlib
 import filecmp
 import tempfile
 from collections.abc import Iterable
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.options import Commands, add_command
 from oasis.files import records
+from oasis.files.manifest import keeping_edits
 
 if TYPE_CHECKING:
     from oasis.report.board.rows import Rows
@@ -64,9 +66,11 @@ def _report(args: argparse.Namespace) -> int:
     _check_overwrite(out, frames, estimates)
     for problem in report_rows.problems:
         print("note:", problem)
-    written = write_leaderboard(report_rows, out, frames) + _write_efficiency(estimates, out)
-    if out == folder:
-        written += rewrite_last_run(report_rows, folder, reported)
+    is_of_benchmark = (out / "table.csv").exists()  # other reports are under version control
+    with keeping_edits(out) if is_of_benchmark else contextlib.nullcontext():
+        written = write_leaderboard(report_rows, out, frames) + _write_efficiency(estimates, out)
+        if out == folder:
+            written += rewrite_last_run(report_rows, folder, reported)
     for path, text in readme.items():
         files.write_text(path, text)
     print(*(path for path in written if path.parent == out), *readme, sep="\n")

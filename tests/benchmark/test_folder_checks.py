@@ -4,8 +4,10 @@ from pathlib import Path
 
 import pytest
 
+import oasis
 from oasis import runs
 from oasis.benchmark import folder_checks
+from oasis.cli import main
 from oasis.errors import UserError
 from oasis.files.ownership import holds_results
 
@@ -68,3 +70,21 @@ def test_a_work_folder_without_hidden_files_is_recognised_by_its_records(tmp_pat
 )
 def test_a_common_name_alone_does_not_mark_a_result_folder(tmp_path: Path, names: list[str], expected: bool) -> None:
     assert holds_results(create(tmp_path, *names), ["work", "profiles.csv", "similarity"]) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "again", ["bench --methods bicubic --clips 1 --limit 2 --metrics psnr --no-timing --out", "report --folder"]
+)
+def test_an_edited_table_is_kept_when_it_is_written_again(tmp_path, again, undrawn):
+    out = tmp_path / "out"
+    oasis.bench(["bicubic"], clips=1, limit=2, metrics="psnr", timing=False, out=out)
+    generated = (out / "table.tex").read_text()
+    (out / "table.tex").write_text(f"% my caption\n{generated}")
+    (out / "notes.md").write_text("mine")
+    with pytest.warns(UserWarning, match="table.tex .*replaced-1"):
+        assert main([*again.split(), str(out)]) == 0
+    assert main([*again.split(), str(out)]) == 0
+    assert (out / "table.tex").read_text() == generated
+    assert [path.relative_to(out).as_posix() for path in out.glob("replaced-*/*")] == ["replaced-1/table.tex"]
+    assert (out / "replaced-1/table.tex").read_text().startswith("% my caption")

@@ -1,0 +1,41 @@
+"""Tell the files that a command has generated from those that the user has edited since."""
+
+import contextlib
+import json
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from oasis import files
+from oasis.files.backups import keeping_replaced
+
+MANIFEST = ".oasis-files.json"
+_EDITABLE = ("*.tex", "*.md", "*.csv", "*.yaml", "tables/*", "figures/*")
+
+
+@contextlib.contextmanager
+def keeping_edits(folder: Path) -> Iterator[None]:
+    """Let a block write the tables and figures of a folder again. Those that were edited go to `folder`/replaced-N.
+
+    A file counts as edited unless the manifest has its hash, so those of earlier versions are kept once too.
+    """
+    manifest = _read_manifest(folder)
+    before = _identify_files(folder)
+    edited = [folder / name for name in before if manifest.get(name) != files.sha256(folder / name)]
+    try:
+        with keeping_replaced(folder, edited):
+            yield
+    finally:
+        written = (name for name, state in _identify_files(folder).items() if before.get(name) != state)
+        if (hashes := manifest | {name: files.sha256(folder / name) for name in written}) != manifest:
+            files.write_text(folder / MANIFEST, json.dumps(hashes, indent=1, sort_keys=True) + "\n")
+
+
+def _read_manifest(folder: Path) -> dict[str, str]:
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        return dict(json.loads((folder / MANIFEST).read_text(encoding="utf-8")))
+    return {}
+
+
+def _identify_files(folder: Path) -> Mapping[str, tuple[int, int]]:
+    states = {path: path.stat() for pattern in _EDITABLE for path in folder.glob(pattern) if path.is_file()}
+    return {path.relative_to(folder).as_posix(): (state.st_ino, state.st_mtime_ns) for path, state in states.items()}
