@@ -76,15 +76,15 @@ def test_a_common_name_alone_does_not_mark_a_result_folder(tmp_path: Path, names
 @pytest.mark.parametrize(
     "again", ["bench --methods bicubic --clips 1 --limit 2 --metrics psnr --no-timing --out", "report --folder"]
 )
-def test_an_edited_table_is_kept_when_it_is_written_again(tmp_path, again, undrawn):
+def test_an_edited_table_is_kept_when_it_is_written_again(tmp_path, again, undrawn, capsys):
     out = tmp_path / "out"
     oasis.bench(["bicubic"], clips=1, limit=2, metrics="psnr", timing=False, out=out)
     generated = (out / "table.tex").read_text()
     (out / "table.tex").write_text(f"% my caption\n{generated}")
     (out / "notes.md").write_text("mine")
-    with pytest.warns(UserWarning, match="table.tex .*replaced-1"):
+    for _ in range(2):
         assert main([*again.split(), str(out)]) == 0
-    assert main([*again.split(), str(out)]) == 0
+    assert capsys.readouterr().err.count("replaced-1") == 1
     assert (out / "table.tex").read_text() == generated
     assert [path.relative_to(out).as_posix() for path in out.glob("replaced-*/*")] == ["replaced-1/table.tex"]
     assert (out / "replaced-1/table.tex").read_text().startswith("% my caption")
