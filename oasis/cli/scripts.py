@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import functools
+import re
 import shlex
 import sys
 import tempfile
@@ -39,7 +40,7 @@ OPTIONS = """
 COUNTING_OPTIONS = """
     --exclude PART...   leave this part or module out of all figures, by its name or class; repeat it for several
     --include PART...   count this part although it was taken for a metric, for loading or for a warm-up
-    --writable PLACE...  with --gpu, let the script write its meaningless results into this folder
+    --writable PLACE...  let the script write into this folder, where OASIS would protect your files from it
 """
 _OF_MODEL = ("--model", "--clone", "--python", "--weights", "--frame-multiple", "--size-multiple", "--data")
 _FLOPS = (
@@ -101,9 +102,11 @@ def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["J
             "with --gpu, a command after -- would write meaningless frames over its outputs; pass it with "
             "placeholders, as in --model 'python infer.py {input} {output}'"
         )
-    _check_options(args, options if args.script is None else (*options, "--frames"), ["--size", "--gpu", "--writable"])
-    if args.writable and not args.gpu:
-        raise UserError(f"--writable {args.writable[0]} needs --gpu; without it, a script may write anywhere")
+    always = (*options, "--writable") if args.script is None else (*options, "--writable", "--frames")
+    _check_options(args, always, ["--size", "--gpu"])
+    protects_files = _needs_protection(args)
+    if args.writable and not (args.gpu or protects_files):
+        raise UserError(f"--writable {args.writable[0]} has no effect, because this script may write anywhere")
     if missing := next((folder for folder in args.writable if not folder.is_dir()), None):
         raise UserError(f"--writable {missing} is no folder; create it, or pass an existing one")
     from oasis.scripts.jobs import Job
@@ -117,9 +120,28 @@ def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["J
         parts=PartChoice(args.exclude, args.include),
         formulas=getattr(args, "formulas", None),
         gpu=gpus[0] if gpus else None,
+        protects_files=protects_files,
         writable=[folder.absolute() for folder in args.writable],
     )
     return job, gpus
+
+
+def _needs_protection(args: argparse.Namespace) -> bool:
+    """Return whether a script could write other results than its own over the user's: routed ones, or those of noise.
+
+    Raises:
+        UserError: If a command after `--` is to be routed, and names a clip.
+    """
+    if args.script is None:
+        return "{output}" not in args.model and re.search(r"\{input\w*\}", args.model) is not None
+    if not isinstance(getattr(args, "routing", None), Path):
+        return False
+    if _typed_command(args).input:
+        raise UserError(
+            "with --routing, a command after -- would write routed frames over its outputs; pass it with "
+            "placeholders, as in --model 'python infer.py {input} {output}' --data CLIP"
+        )
+    return True
 
 
 @contextlib.contextmanager

@@ -6,6 +6,7 @@ from dataclasses import replace
 from oasis.errors import UserError
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import GpuCount, Scope, estimate_run
+from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
 from oasis.profiling.table import CostTable
 from oasis.profiling.trace import counts, scaling
@@ -65,6 +66,7 @@ def forecast_trace(trace: Trace, gpus: Sequence[Gpu]) -> list[Forecast]:
         return []
     if all(run.device != GPU for run in trace.runs):
         raise UserError(f"the trace of {trace.metadata.title} was recorded without a GPU; record it again with --gpu")
+    check_has_seen(trace, gpus)
     scopes = [scope_of(trace.metadata, run) for run in trace.runs]
     of_runs = [_count_scope(scope) for scope in scopes]
 

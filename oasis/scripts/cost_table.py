@@ -12,6 +12,7 @@ from oasis.errors import UserError
 from oasis.profiling import module_costs
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import LOADING, REST
+from oasis.profiling.gpu.other_gpus import check_same_work
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
 from oasis.profiling.idle.text import ExactRedundancy
 from oasis.profiling.kinds import KINDS, NO_KERNELS
@@ -23,6 +24,7 @@ from oasis.scripts.model_rule import ScriptModel
 from oasis.scripts.part_names import PartChoice
 from oasis.scripts.programs import Program
 from oasis.scripts.times import ScriptKinds, ScriptTimes
+from oasis.scripts.value_trials import check_invented_values
 
 if TYPE_CHECKING:
     from oasis.scripts.rounds import Rounds
@@ -31,10 +33,19 @@ WARM_UP = "warm-up"
 
 
 def trace_script(program: Program, job: Job, gpus: Sequence[Gpu] = ()) -> tuple[Trace, Reports]:
-    """Run a script once, and return its trace with all reports. `gpus` are all that the user asks about."""
+    """Record a script, and return its trace with all reports. `gpus` are all that the user asks about.
+
+    Raises:
+        UserError: If the script fails, or if it runs on shapes and values decide its work.
+    """
     purpose = "on shapes, to estimate it" if job.gpu else "to count it"
     tqdm.write(f"running {program.title} {purpose}", file=sys.stderr)
-    reports = program.run(replace(job, name="count"))
+    job = replace(job, name="count")
+    reports = program.run(job)
+    check_invented_values(program, job, reports)
+    check_same_work(
+        program.title, reports.trace, gpus, lambda gpu: program.run(replace(job, gpu=gpu), f"on the {gpu.title}").trace
+    )
     trace = reports.trace.with_metadata(
         title=program.title,
         size=(program.length,) if program.length else (),
@@ -43,6 +54,7 @@ def trace_script(program: Program, job: Job, gpus: Sequence[Gpu] = ()) -> tuple[
         notes=tuple(_notes_of_run(reports)),
         exclude=tuple(job.parts.exclude or ()),
         include=tuple(job.parts.include or ()),
+        is_checked=True,
     )
     return trace, reports
 

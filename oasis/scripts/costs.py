@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from oasis.errors import UserError
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import beside_each_other, estimate_run
+from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast
 from oasis.profiling.trace import counts
 from oasis.profiling.trace.counts import FlopCount
@@ -68,7 +69,6 @@ class ScriptCount:
         uncounted: The calls of each operator without a FLOP formula.
         notes: What a reader of the numbers should know.
         attention: The FLOPs of attention, by `oasis.profiling.kinds.AttentionKind`.
-        fixed_flops: The FLOPs that do not depend on the frames, such as those of a text encoder.
         left_out: The parts that are not the model, each with its reason.
         plan: Tells a timed run what the model is.
         why_no_flops: Why only calls and parameters are known, or "".
@@ -80,7 +80,6 @@ class ScriptCount:
     uncounted: Mapping[str, int]
     notes: tuple[str, ...]
     attention: Mapping[str, int] = field(default_factory=dict)
-    fixed_flops: int = 0
     left_out: tuple[str, ...] = ()
     plan: TimingPlan = field(default_factory=TimingPlan)
     why_no_flops: str = ""
@@ -104,14 +103,13 @@ class ScriptCount:
         for part in parts.values():
             uncounted.update(part.count.uncounted)
             attention.update(part.count.attention_by_kind)
-        fixed_flops, text = _fixed_work(model)
+        text = _attention_without_frames(model)
         attention = attention - text + Counter(text=text.total())
         return cls(
             parts=parts,
             uncounted=dict(uncounted.most_common()),
             notes=tuple(_notes(model)),
             attention=dict(+attention),
-            fixed_flops=fixed_flops,
             left_out=left_out,
             left_out_flops=_flops_left_out(model),
             plan=TimingPlan.of(model),
@@ -164,18 +162,13 @@ def _count_parts(model: ScriptModel) -> dict[str, PartCount]:
     }
 
 
-def _fixed_work(model: ScriptModel) -> tuple[int, Counter[str]]:
-    """Return the FLOPs that do not depend on the frames, and the attention among them by kind.
-
-    A convolution of a constant, such as the first state of a recurrent network, still grows with their size.
-    """
-    flops = 0
+def _attention_without_frames(model: ScriptModel) -> Counter[str]:
+    """Return the FLOPs of the attention that does not depend on the frames, such as a text encoder's, by kind."""
     attention = Counter[str]()
     for call in (call for run in model.trace.runs if run.has_input for call in model.calls_in(run)):
-        for step in (step for step in call.steps if not (step.depends_on_input or "conv" in step.operator.name)):
-            flops += call.repeats * step.flops
+        for step in (step for step in call.steps if not step.depends_on_input):
             attention[step.attention_kind] += call.repeats * step.attention_flops
-    return flops, attention
+    return attention
 
 
 def _flops_left_out(model: ScriptModel) -> dict[str, int]:
@@ -224,6 +217,7 @@ def forecast_script(model: ScriptModel, count: ScriptCount, gpus: Sequence[Gpu])
                 f"the trace of {trace.metadata.title} was recorded without a GPU; record it again with --gpu"
             )
         raise UserError("the script runs its model on the CPU; add its own option for CUDA to the command")
+    check_has_seen(trace, gpus)
     whole = FlopCount(count.flops, {"": count.flops}, parameters=count.parameters)
     scopes = [model.scope_of(run) for run in trace.runs]
     forecasts = []

@@ -50,7 +50,8 @@ class Job:
         is_control: Whether the routing is applied in every way, except that no head is restricted.
         warm_up: Whether the script gets its first clip twice, so that the first pass need not be timed.
         gpu: With it, a "count" runs on shapes alone, and the script sees this GPU.
-        writable: The folders into which the script may then write, besides its temporary one.
+        protects_files: Whether the script must not write over the user's files, although it runs on real values.
+        writable: The folders into which a script that `is_confined` may write, besides its temporary one.
     """
 
     name: Literal["time", "count", "kinds", "statistics", "summaries"] = "time"
@@ -64,7 +65,13 @@ class Job:
     is_control: bool = False
     warm_up: bool = False
     gpu: Gpu | None = None
+    protects_files: bool = False
     writable: Sequence[Path] = ()
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether the script may write only into a temporary folder, because its results are not the user's own."""
+        return self.protects_files or self.gpu is not None
 
     def environment(self, base: Mapping[str, str], out: Path, *observers: str, **more: Any) -> dict[str, str]:
         """Return the environment of the script, whose reports go to `out`; see `oasis.probe.launch.environment`."""
@@ -95,7 +102,7 @@ class Job:
             variables["TORCHDYNAMO_DISABLE"] = "1"  # compiled code hides its modules and its attention
         if self.on_cpu or self.gpu:
             variables["CUDA_VISIBLE_DEVICES"] = ""
-        if self.gpu:
+        if self.is_confined:
             settings["writable"] = [os.path.realpath(folder) for folder in (out.parent, *self.writable)]
             observers += ("file_attributes",)
         return launch.environment(variables, out, [*observers, "models"], **settings, **more)

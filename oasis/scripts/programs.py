@@ -19,6 +19,7 @@ from tqdm import tqdm
 from oasis.errors import UserError
 from oasis.profiling.trace.records import ZERO_NUMBER
 from oasis.scripts.jobs import Job, Reports
+from oasis.scripts.linked_folders import linked_folder
 from oasis.scripts.logs import describe_log, lines_in_log
 from oasis.scripts.processes import run_to_end
 
@@ -36,6 +37,15 @@ _WITHOUT_EXTENSION = (
     "Compiled CUDA extensions are not supported without a GPU. Replace its calls by plain torch, or by a "
     "torch.library.custom_op with a fake implementation; or measure the script on a GPU, without --gpu and --device cpu"
 )
+
+
+class ScriptError(UserError):
+    """A script has exited with an error. What it reported until then, and the file with what it printed, remain."""
+
+    def __init__(self, message: str, reports: Reports, log: Path) -> None:
+        super().__init__(message)
+        self.reports = reports
+        self.log = log
 
 
 class Program(ABC):
@@ -93,7 +103,8 @@ class Program(ABC):
         reports.raise_errors(self.title)
         if status and not reports.is_unsupported:
             advice = _explain_failure(job, reports, log, status)
-            raise UserError(f"{self.title} exited with status {status}. It printed: {describe_log(log)}{advice}")
+            message = f"{self.title} exited with status {status}. It printed: {describe_log(log)}{advice}"
+            raise ScriptError(message, reports, log)
         self._check(job, reports, not_shared)
         return reports
 
@@ -113,16 +124,20 @@ def _explain_failure(job: Job, reports: Reports, log: Path, status: int) -> str:
         return f". It builds {reports.extensions}. {_WITHOUT_EXTENSION}"
     if (job.gpu or job.on_cpu) and re.search(_LACKS_EXTENSION, error):
         return f". It seems to import a compiled extension. {_WITHOUT_EXTENSION}"
+    if job.is_confined and re.search(_CANNOT_WRITE, error):
+        return (
+            ". Its results in this run are not your own, so it cannot change existing files or folders. Pass it as "
+            "--model with {output} for its results, or allow a folder whose content you do not need with --writable"
+        )
+    if job.is_confined and re.search(_CANNOT_DOWNLOAD, error):
+        return ". In this run, it cannot download; fetch its weights first, or with --gpu give it hollow ones"
     if not job.gpu:
         needs_cuda = not job.on_cpu and any(lines_in_log(log, _NEEDS_CUDA))
         return ". To run it without a GPU, pass --device cpu" if needs_cuda else ""
-    if re.search(_CANNOT_WRITE, error):
-        return (
-            ". With --gpu, its results are meaningless, so it cannot change existing folders; allow one whose "
-            "content you do not need with --writable FOLDER"
-        )
-    if re.search(_CANNOT_DOWNLOAD, error):
-        return ". With --gpu, it cannot download; fetch its weights first, or give it hollow ones"
+    return _explain_failure_on_shapes(reports, log, status, error)
+
+
+def _explain_failure_on_shapes(reports: Reports, log: Path, status: int, error: str) -> str:
     if any(re.search(_IN_OUR_CODE, frame) for frame in list(lines_in_log(log, r'^\s*File "'))[-1:]):
         return ". That happened in the simulated GPU, so it may be a bug in OASIS"
     if lines := ", ".join(map(str, reports.trace.assumed_at(ZERO_NUMBER)[-3:])):
@@ -163,6 +178,7 @@ class CommandLine(Program):
             )
         self.arguments = list(arguments)
         self.title = title_of(arguments)
+        self._created: set[str] = set()
 
     def __str__(self) -> str:
         assignments = (f"{name}={shlex.quote(value)}" for name, value in self.variables.items())
@@ -171,14 +187,24 @@ class CommandLine(Program):
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the command. A terminal shows what it prints."""
         environment = job.environment(os.environ | self.variables | UNCHANGED_CLONE, scratch / "probe")
-        return run_to_end(
-            self.arguments,
-            Path.cwd(),
-            environment,
-            log,
-            echo=sys.stderr.isatty(),
-            writable=[scratch, *job.writable] if job.gpu else (),
-        )
+        with self._folder_for(job, scratch) as folder:
+            writable = [scratch, *job.writable] if job.is_confined else ()
+            return run_to_end(self.arguments, folder, environment, log, echo=sys.stderr.isatty(), writable=writable)
+
+    @contextlib.contextmanager
+    def _folder_for(self, job: Job, scratch: Path) -> Iterator[Path]:
+        """Yield the working folder. If files are protected, it is one of links, whose new entries the user then gets."""
+        if not job.protects_files:
+            yield Path.cwd()
+            return
+        folder = linked_folder(Path.cwd(), scratch / "root", self.arguments)
+        for name in self._created:
+            (folder / name).unlink(missing_ok=True)
+        yield folder
+        for entry in folder.iterdir():
+            if not os.path.lexists(entry.name):
+                shutil.move(entry, entry.name)
+                self._created.add(entry.name)
 
 
 def title_of(arguments: Sequence[str]) -> str:

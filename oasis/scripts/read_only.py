@@ -52,8 +52,9 @@ def call(start: Callable[[], Result], writable: Sequence[Path]) -> Result:
     """
     if not landlock_version():
         raise UserError(
-            "--gpu needs Landlock to keep a script's meaningless results out of your files, and this system lacks "
-            "it; use any machine with Linux 5.13 or newer that has it enabled"
+            "this run needs Landlock to keep the script's results out of your files, and this system lacks it; use "
+            "Linux 5.13 or newer with Landlock enabled. Without --gpu, you can instead pass the command as --model "
+            "'python infer.py {input} {output}'"
         )
 
     def restricted() -> Result:

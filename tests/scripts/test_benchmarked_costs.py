@@ -114,20 +114,43 @@ def test_stored_costs_are_measured_again_without_making_the_outputs_again(capsys
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("undrawn", "warm_processes")
-@pytest.mark.parametrize("counts", [[10**9, None], [None, 10**9]])
-def test_rows_of_one_script_are_all_scaled_if_one_has_no_count_on_shapes(monkeypatch, counts):
-    results = iter(counts)
-    monkeypatch.setattr("oasis.benchmark.methods.script_profiler.flops_at_table_size", lambda *_: next(results))
+def test_the_peak_of_a_script_is_that_of_its_module():
     methods = {name: ScriptSpec("infer.py {input} {output}", exclude=name) for name in ("model", "cleaner")}
-    module = {"module": NetOfScript()} if counts[0] else {}
-    result = oasis.bench(methods | module, data="data/a", metrics="psnr", workers=1)
-    assert [stated.flops for stated in result.rows.conditions.values() if stated.is_script] == [2 * 9 * 180 * 320] * 2
-    assert not list(results)
+    result = oasis.bench(methods | {"module": NetOfScript()}, data="data/a", metrics="psnr", workers=1)
     # A layer holds its input, 20 copies of it, a product and a sum. The second one also has the clip beside it.
     clip, weights = 4 * 3 * 3 * 12 * 16, 4 * 24
-    peaks = {"model": 23 * clip + weights, **dict.fromkeys(["cleaner", *module], 24 * clip + weights)}
+    peaks = {"model": 23 * clip + weights, **dict.fromkeys(["cleaner", "module"], 24 * clip + weights)}
     values = result.values.set_index("method")
     assert values["peak_memory_bytes"].to_dict() == peaks and set(values["peak_memory_clip"]) == {"3x12x16"}
+
+
+PIXELS = 180 * 320
+GROWING_WORK = {
+    "tiles": ("for tile in F.pad(x, (0, -x.shape[3] % 100)).split(100, 3): extra(tile)", 18 * 180 * 400),
+    "squares": ("y = F.avg_pool2d(x, 4).flatten(2); y.mT @ y", 6 * (45 * 80) ** 2),
+    "shape of values": ("x[x > 0]; y = F.avg_pool2d(x, 4).flatten(2); y.mT @ y", 6 * (45 * 80) ** 2),
+    "branch on values": ("if model(x).max() > 1: extra(x)", 36 * PIXELS),
+    "one size": ("assert x.shape[2] < 100", None),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn", "warm_processes")
+@pytest.mark.parametrize("kind", GROWING_WORK)
+def test_flops_are_counted_at_the_size_of_the_table_or_left_out(kind, monkeypatch):
+    monkeypatch.setattr("oasis.benchmark.methods.script_shapes.CHEAP_FLOPS", 0)
+    code, flops = GROWING_WORK[kind]
+    last = "    for path, frame in zip"
+    added = f"    x, F, extra = lq, torch.nn.functional, Layer(3, 3, 1)\n    {code}\n"
+    Path("infer.py").write_text(
+        SCRIPT.replace("model(cleaner(lq))", "lq").replace(last, f"{added}    model(x)\n{last}")
+    )
+    assert main([*BENCH, "--clips", "1", "--method", "mine=infer.py {input} {output}"]) == 0
+    shown = pd.read_csv("out/table.csv")["flops_g"][0]
+    if flops is None:
+        assert pd.isna(shown) and "fails on frames of 320x180" in Path("out/table.md").read_text()
+    else:
+        assert 1e9 * shown == pytest.approx(18 * PIXELS + flops, rel=5e-3)
 
 
 RECIPE = {"command": "infer.py {input} {output}", "weights": "a.pth", "copies": {"copy": "infer.py"}}

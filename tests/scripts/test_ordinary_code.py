@@ -68,11 +68,9 @@ CHECKS = """
         raise ValueError(f"{y.shape} has no numbers")
     if y.isnan().any():
         raise ValueError
-    if y.max() > 1:
-        net(y)
-    assert_later = bool(y.max() > 1)
-    if assert_later:
-        net(y)
+    is_too_large = bool(y.max() > 1)
+    if is_too_large:
+        raise ValueError
     """
 
 
@@ -80,7 +78,6 @@ CHECKS = """
 def test_checks_on_unknown_values_pass_however_they_are_written(python):
     cost = measure_cost(script(CHECKS, python), ON_SHAPES, time=False)
     assert cost.count.flops == FLOPS
-    assert_mentions(cost.table(is_brief=True), line_with("y.min() >= 0"))
 
 
 @BOTH
@@ -190,6 +187,7 @@ def test_a_checkpoint_is_not_taken_for_frames():
     torch.save(torch.rand(1, 77, 64), "prompt.pt")
     code = """
     text = nn.Linear(64, 64).cuda()
-    net(y + text(torch.load("prompt.pt").cuda()).mean()).cpu().numpy()
+    prompt = text(torch.load("prompt.pt").cuda())[None]
+    net(y + torch.nn.functional.scaled_dot_product_attention(prompt, prompt, prompt).mean()).cpu().numpy()
     """
-    assert measure_cost(script(code), ON_SHAPES, time=False).count.fixed_flops == 2 * 77 * 64 * 64
+    assert measure_cost(script(code), ON_SHAPES, time=False).count.attention == {"text": 4 * 77 * 77 * 64}

@@ -91,10 +91,8 @@ def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest
     assert 0 < table["model_seconds_per_frame"]["routed"] < table["file_to_file_seconds_per_frame"]["routed"]
     (scores,) = Path("out/results/measured").glob("routed-*.csv")
     stated = json.loads(pd.read_csv(scores)["fingerprint"].dropna().sum())["bench"]
-    if landlock_version():  # at 320x180, a frame has 14,400 tokens, which see each other and the text
-        pairs = 3 * 14_400 * 14_403 + 3 * 43_203
-        assert 3 * stated["flops"] == pytest.approx(4 * 16 * pairs + 150 * (sum(FLOPS.values()) - ATTENTION), rel=1e-3)
-    assert any("attention is global" in caveat for caveat in stated["caveats"]) == (not landlock_version())
+    pairs = 3 * 14_400 * 14_403 + 3 * 43_203  # at 320x180, a frame has 14,400 tokens, which see each other and the text
+    assert 3 * stated["flops"] == pytest.approx(4 * 16 * pairs + 150 * (sum(FLOPS.values()) - ATTENTION), rel=1e-3)
     assert_mentions(printed.out, "control speed-up warm-up")
     assert f"parameters: {PARAMETERS}" in Path("out/methods/routed.yaml").read_text()
 
@@ -182,3 +180,34 @@ def test_attention_that_is_written_out_is_told_from_other_products() -> None:
         (x @ x.mT) @ x
         (x @ x.mT).softmax(-1) @ x
     assert (counter.result().attention_by_kind["explicit"], counter.result().total) == (4 * 2 * 25 * 4, 8 * 2 * 25 * 4)
+
+
+ATTENDING = """
+import sys, torch
+torch.manual_seed(0)
+class Net(torch.nn.Conv3d):
+    def forward(self, x):
+        x = super().forward(x).flatten(2).mT[:, None].contiguous()
+        return torch.nn.functional.scaled_dot_product_attention(x, x, x)
+with open("result.txt", "w") as file:
+    print(Net(3, 8, 1)(torch.rand(1, 3, 2, 4, 4)).std().item(), file=file)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not landlock_version(), reason="needs Landlock")
+def test_routed_results_and_those_of_noise_never_replace_the_users(capsys) -> None:
+    Path("attention.py").write_text(ATTENDING)
+    typed, result = ["--", sys.executable, "attention.py"], Path("result.txt")
+    assert main(["profile", "--rule", "uniform:pattern=frame", "--explorer-detail", "0", "--out", "heads", *typed]) == 0
+    own, routed = result.read_text(), ["flops", "--routing", "heads/routing.json"]
+    for arguments in (
+        [*routed, *typed, "data/lq/a", "output"],
+        [*routed, *typed],
+        ["flops", "--size", "1x16x16", "--model", "attention.py {input}"],
+    ):
+        assert main(arguments) == 2 and "{output}" in capsys.readouterr().err
+        assert result.read_text() == own
+    result.unlink()
+    assert main([*routed, "--time", *typed]) == 0
+    assert result.read_text() != own

@@ -182,7 +182,7 @@ def test_replicas_in_threads_belong_to_their_original():
     assert times.seconds == {"model": 2}
 
 
-def test_a_text_encoder_has_fixed_flops_and_no_routable_attention():
+def test_a_text_encoder_has_no_routable_attention():
     code = """
     class Pipeline(nn.Module):
         def __init__(self):
@@ -196,7 +196,6 @@ def test_a_text_encoder_has_fixed_flops_and_no_routable_attention():
     """
     count = counted(code)
     assert count.attention == {"text": 4 * 25 * 16, "other keys": 4 * 6 * 16 * 5 * 16}
-    assert count.fixed_flops == 2 * 5 * 16 * 16 + 4 * 25 * 16
 
 
 @pytest.mark.parametrize(("calls", "seconds", "is_warm"), [(1, 51, False), (3, 3, True)])

@@ -10,11 +10,6 @@ import pytest
 import torch
 
 import oasis
-from oasis.benchmark.datasets.discovery import InputSize
-from oasis.benchmark.methods.script_costs import SizeCount
-from oasis.benchmark.methods.script_process import Script
-from oasis.benchmark.methods.script_shapes import flops_at_table_size
-from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
@@ -157,7 +152,7 @@ def test_a_schedule_keeps_its_values_and_other_reads_are_stated():
     last = len(Path("infer.py").read_text().splitlines())
     assert cost.count.parts["net"].calls == 2
     assert cost.forecast.count.mixed_devices == (f"infer.py:{last - 2}",)
-    assert all(f"infer.py:{line}" in cost.table(is_brief=True) for line in (last - 2, last - 1))
+    assert f"infer.py:{last - 2}" in cost.table(is_brief=True)
     assert f"infer.py:{last}" not in cost.table(is_brief=True) and f"infer.py:{last}" in cost.table()
 
 
@@ -200,19 +195,6 @@ def test_a_block_mask_keeps_the_share_of_its_top_k():
     assert "25%" in "".join(cost.count.notes)
 
 
-@pytest.mark.usefixtures("warm_processes")
-@pytest.mark.parametrize(
-    ("ending", "real_calls", "is_exact"),
-    [("bool(y.isnan().any())", 1, True), ("if y.any(): net(x)", 2, False), ("y.nonzero()", 1, False)],
-)
-def test_the_benchmark_takes_flops_from_shapes_unless_values_matter(ending, real_calls, is_exact):
-    write_script(f"x = torch.rand(1, 3, 16, 16).cuda()\ny = net.cuda()(x)\n{ending}")
-    flops = 2 * 512 * (768 + 2 * 512 + 2)
-    counted = SizeCount(flops=real_calls * flops, attention_flops=1, parameters=512 * (768 + 512 + 5), parts=["net"])
-    script = Script(ScriptSpec("infer.py {input} {output}"))
-    assert flops_at_table_size(script, Job(), InputSize(1, 16, 16, 4), counted) == (flops if is_exact else None)
-
-
 def test_the_command_writes_a_table_and_the_script_only_its_output(capsys):
     Path("cache.pt").write_text("mine")
     Path("logs").mkdir()
@@ -253,3 +235,49 @@ def test_nothing_runs_where_files_could_be_overwritten(monkeypatch, capsys):
     assert main(["flops", "--gpu", "a100", "--", sys.executable, "infer.py"]) != 0
     assert "{output}" in capsys.readouterr().err
     assert not Path("ran").exists()
+
+
+OUTPUT = "x = torch.rand(1, 3, 64, 64).cuda()\ny = net.cuda()(x)\n"
+DECIDING = {
+    "item": "if x.mean().item() > 0.01: net(x)",
+    "tensor": "if y.std() < 0.1: net(x)",
+    "zero runs more": "if float(x.mean()) < 0.01: net(x)",
+    "interval": "if 0.2 < x.mean().item() < 0.8: net(x)",
+    "number of steps": "for _ in range(int(x.std().item() * 100)): net(x)",
+    "loop": "while (y - net(x)).abs().max() > 1e-3: pass",
+    "list": "if max(x.mean((2, 3)).tolist()[0]) > 30: net(x)",
+    "numpy": "if x.cpu().numpy().var() > 20: net(x)",
+    "one undoes the other": "if not x.mean() > 0.9 and x.std() > 0.1: net(x)",
+    "memory alone": "if x.mean() > 0.01: x.repeat(10**5, 1, 1, 1)",
+    "needs values then": "if x.mean() > 0.01: x.nonzero()",
+}
+HARMLESS = {
+    "printed": "print(f'{y.mean().item():.2f}', y.std(), y.max().tolist()); y.cpu().numpy().sum()",
+    "small step": "if x.max() > 1: x = x / 255",
+    "check": "if (y > 9).any(): print('too large'); sys.exit(1)\nif y.min().item() > 5: raise ValueError",
+    "mirrored clip": "if not torch.norm(x - x.flip(3)) == 0: y = y + 1\nelse: net(x)",
+    "NaN": "if y.isnan().any() or y.isinf().any() or not y.isfinite().all() or torch.equal(x, x + 1): net(x)",
+}
+
+
+@pytest.mark.usefixtures("warm_processes")
+@pytest.mark.parametrize("kind", DECIDING)
+def test_there_is_no_estimate_if_an_invented_value_decides_the_work(kind):
+    with pytest.raises(UserError, match=r"infer.py:24 decide its work"):
+        estimate(OUTPUT + DECIDING[kind])
+
+
+@pytest.mark.usefixtures("warm_processes")
+@pytest.mark.parametrize("kind", HARMLESS)
+def test_values_that_decide_nothing_leave_the_estimate_without_a_warning(kind):
+    cost = estimate(OUTPUT + HARMLESS[kind])
+    assert cost.count.parts["net"].calls == 1 and "infer.py:2" not in cost.table(is_brief=True)
+
+
+@pytest.mark.usefixtures("warm_processes")
+def test_a_script_that_asks_about_its_gpu_gets_verdicts_only_where_its_work_is_known(capsys):
+    write_script(f"{OUTPUT}if torch.cuda.get_device_properties(0).total_memory < 2**34: net(x)")
+    command = ["flops", "--model", "infer.py {input} {output}", "--size", "1x16x16", "--save-trace", "a.trace"]
+    assert main([*command, "--gpu", "a100,rtx3060"]) == 2 and "one GPU at a time" in capsys.readouterr().err
+    assert main([*command, "--gpu", "a100,l40s"]) == 0 and "Warning" not in capsys.readouterr().out
+    assert [main(["flops", "--model", "a.trace", "--gpu", gpu]) for gpu in ("l40s", "rtx3060")] == [0, 2]

@@ -36,7 +36,7 @@ def test_costs_do_not_depend_on_the_style(style, draw, tmp_path, monkeypatch):
 
     dense = ScriptCount.of(command.run(Job(name="count")))
     assert (dense.parameters, dense.flops) == (expected.parameters, CLIPS * expected.flops)
-    assert not dense.left_out and not dense.fixed_flops
+    assert not dense.left_out
     np.testing.assert_array_equal(np.load("output.npy"), unobserved)
 
     with monkeypatch.context() as patch:

@@ -90,7 +90,7 @@ def test_modules_and_scripts_agree_on_shapes_and_on_real_tensors(seed):
         assert len({(count.total, count.parameters, count.peak_by_module[""]) for count in counts}) == 1
 
 
-def test_a_saved_trace_gives_the_table_of_the_run_and_warns_of_another_gpu(capsys):
+def test_a_saved_trace_gives_the_table_of_the_run_and_none_for_a_gpu_that_the_script_did_not_see(capsys):
     code = """
     net = nn.Conv2d(3, 3, 1).to(torch.bfloat16 if torch.cuda.get_device_capability()[0] >= 8 else torch.half).cuda()
     net(torch.rand(1, 3, 16, 16).to(net.weight))
@@ -100,8 +100,8 @@ def test_a_saved_trace_gives_the_table_of_the_run_and_warns_of_another_gpu(capsy
     Path("infer.py").unlink()
     assert main(["flops", "--model", "mine.trace", "--plot", "again.png"]) == 0
     assert capsys.readouterr().out == table and "Warning" not in table
-    assert main(["flops", "--model", "mine.trace", "--gpu", "h100", "--plot", "other.png"]) == 0
-    assert_mentions(capsys.readouterr().out, "Warning infer.py:9 A100")
+    assert main(["flops", "--model", "mine.trace", "--gpu", "h100", "--plot", "other.png"]) == 2
+    assert_mentions(capsys.readouterr().err, "infer.py:9 H100")
 
 
 def test_the_peak_covers_loading_and_transfers_have_their_own_rows():

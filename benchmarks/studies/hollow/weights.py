@@ -193,6 +193,22 @@ def real_esrgan(folder: Path) -> None:
     save_pickle(small, folder / "realesr-animevideov3.pth", key="params")
 
 
+def wan(folder: Path) -> None:
+    """Wan2.1-T2V-1.3B, for the `--ckpt_dir` of generate.py."""
+    with mock.patch("torch.cuda.current_device"):  # a default argument calls it
+        modules = import_module("wan.modules")
+    with torch.device("meta"):
+        transformer = modules.WanModel(**WAN_1_3B)
+        vae = modules.vae.WanVAE_(dim=96, z_dim=16, temperal_downsample=[False, True, True])
+    encoder = modules.t5.umt5_xxl(encoder_only=True, dtype=torch.bfloat16, device="meta")
+    transformer.save_config(folder)
+    save_safetensors(transformer, folder / "diffusion_pytorch_model.safetensors", "float32")
+    save_pickle(encoder, folder / "models_t5_umt5-xxl-enc-bf16.pth")
+    # The script assigns these tensors to its model, so each needs its own memory.
+    torch.save({name: torch.zeros(x.shape) for name, x in vae.state_dict().items()}, folder / "Wan2.1_VAE.pth")
+    import_module("transformers").ByT5Tokenizer().save_pretrained(folder / "google" / "umt5-xxl")
+
+
 WRITERS = {
     "dove": dove,
     "seedvr2": seedvr2,
@@ -202,6 +218,7 @@ WRITERS = {
     "star": star,
     "stream-diffvsr": stream_diffvsr,
     "real-esrgan": real_esrgan,
+    "wan": wan,
 }
 
 if __name__ == "__main__":

@@ -25,8 +25,6 @@ class SizeCount:
 
     Attributes:
         flops: Those of the whole clip, or None if it could not be counted.
-        attention_flops: The part of them that is self-attention over the frames.
-        fixed_flops: The part that does not depend on the frames.
         table_flops: Those of a clip of this length with frames of 320x180, if they were counted.
         parameters: Those that it used.
         peak_bytes: The most bytes of tensors that were alive while its model ran, if they could be counted.
@@ -37,8 +35,6 @@ class SizeCount:
     """
 
     flops: int | None = None
-    attention_flops: int = 0
-    fixed_flops: int = 0
     table_flops: int | None = None
     parameters: int | None = None
     peak_bytes: int | None = None
@@ -66,8 +62,6 @@ class SizeCount:
             remarks.append(f"saves nothing by its routing, because {reports.saves_nothing}")
         return cls(
             flops=None if count.why_no_flops else count.flops,
-            attention_flops=sum(flops for kind, flops in count.attention.items() if kind != "text"),
-            fixed_flops=count.fixed_flops,
             parameters=count.parameters,
             peak_bytes=_peak_bytes(model, count),
             parts=count.working_parts,
@@ -121,8 +115,6 @@ def with_count(record: OutputRecord, count: SizeCount) -> OutputRecord:
     return replace(
         record,
         flops=count.flops,
-        attention_flops=count.attention_flops,
-        fixed_flops=count.fixed_flops,
         table_flops=count.table_flops,
         parameters=count.parameters,
         peak_bytes=count.peak_bytes,

@@ -21,6 +21,7 @@ from oasis.files.redaction import clean_command
 from oasis.networks.spec import Convention
 from oasis.probe import file_access, launch
 from oasis.scripts.jobs import Job, Reports
+from oasis.scripts.linked_folders import expand_link, linked_folder, vacate
 from oasis.scripts.logs import describe_log
 from oasis.scripts.part_names import PartChoice
 from oasis.scripts.processes import run_to_end
@@ -43,7 +44,7 @@ _ADDED = "added arguments"
 class Script:
     """A command that is ready to run. Raises UserError or FileNotFoundError if something that it needs is missing.
 
-    Without `needs_output`, the command need not say where its result goes: its costs can be counted all the same.
+    Without `needs_output`, the command need not name its input or its output: its costs can be counted all the same.
     """
 
     def __init__(self, spec: ScriptSpec, needs_output: bool = True) -> None:
@@ -82,12 +83,12 @@ class Script:
 
     def _input_placeholder(self, needs_output: bool) -> str:
         inputs = self.placeholders.intersection(INPUTS)
-        if len(inputs) != 1 or (needs_output and "{output}" not in self.placeholders):
+        if len(inputs) > 1 or (needs_output and not (inputs and "{output}" in self.placeholders)):
             raise UserError(
                 f"the command {self.recipe.command!r} must contain both {{output}} and one of {', '.join(INPUTS)}; "
                 f"or name a recipe: {', '.join(RECIPES)}"
             )
-        return inputs.pop()
+        return next(iter(inputs), "{input}")
 
     def _program(self, name: str) -> list[str]:
         """Return the arguments that start a program."""
@@ -205,12 +206,12 @@ class Script:
 
         The default `job` times it. With `echo`, stderr also gets what it prints. `variables` join its environment.
         """
-        is_on_shapes = bool(job and job.gpu)
+        is_confined = bool(job and job.is_confined)
         folder = self.folder
         if self.has_recipe:
             folder = self._linked_clone(scratch / "clone")
-        elif is_on_shapes:
-            folder = self._linked_folder(scratch / "root")
+        elif is_confined:
+            folder = linked_folder(self.folder, scratch / "root", self.arguments)
         workdir = folder / self.recipe.workdir
         # Relative, because published scripts give paths to a shell without quotes.
         root = Path(os.path.relpath(scratch, workdir)) if self.has_recipe else scratch
@@ -230,7 +231,7 @@ class Script:
             environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(folder), environment.get("PYTHONPATH"))))
         frames = [os.path.realpath(scratch / name) for name in ("input", "output")]
         environment = (job or Job()).environment(environment, scratch / "probe", "file_access", ignored=frames)
-        writable = [scratch, *job.writable] if job and is_on_shapes else []
+        writable = [scratch, *job.writable] if job and is_confined else []
         return run_to_end(arguments, workdir, environment, log, echo=echo, writable=writable)
 
     def is_harmless(self, log: Path) -> bool:
@@ -260,38 +261,22 @@ class Script:
             return os.path.normpath(self.weights / name.relative_to(self.recipe.weights))
         return os.path.normpath(self.folder / self.recipe.copies.get(str(name), name))
 
-    def _linked_folder(self, root: Path) -> Path:
-        """Make a folder of links to the entries of ours, in which a script that may change nothing can add files.
-
-        Its ancestors are such folders too, so that relative paths work. The script is copied, because Python would
-        follow a link to it.
-        """
-        root.symlink_to(self.folder.anchor)
-        name = self.folder.relative_to(self.folder.anchor)
-        for folder in reversed((name, *name.parents)):
-            _expand_link(root / folder)
-        for script in (Path(argument) for argument in self.arguments if argument.endswith(".py")):
-            original = self.folder / script
-            if original.is_file() and original.resolve() == self.folder.resolve() / script and not script.is_absolute():
-                shutil.copy(original, _vacate(root / name, str(script)))
-        return root / name
-
     def _linked_clone(self, root: Path) -> Path:
         """Make a folder of links to the clone's entries, with the weights and what the recipe adds."""
         root.symlink_to(self.folder)
         for folder in reversed((Path(self.recipe.workdir), *Path(self.recipe.workdir).parents)):
-            _expand_link(root / folder)
+            expand_link(root / folder)
         for name in self.recipe.emptied:
-            _vacate(root, name).mkdir()
+            vacate(root, name).mkdir()
         for name, placeholder in self.recipe.links.items():
-            _vacate(root, name).symlink_to(root.parent / Path(INPUTS.get(placeholder, "output")).parts[0])
+            vacate(root, name).symlink_to(root.parent / Path(INPUTS.get(placeholder, "output")).parts[0])
         if self.weights and self.recipe.weights:
-            _vacate(root, self.recipe.weights).symlink_to(self.weights)
+            vacate(root, self.recipe.weights).symlink_to(self.weights)
         for name, source in self.recipe.copies.items():
             text = (self.folder / source).read_text(encoding="utf-8")
             for pattern, replacement in self.recipe.replacements.items():
                 text = re.sub(pattern, replacement, text)
-            files.write_text(_vacate(root, name), text)
+            files.write_text(vacate(root, name), text)
         return root
 
 
@@ -302,25 +287,6 @@ def _as_tuple(names: Sequence[str]) -> tuple[str, ...]:
 def _filled(text: str, values: Mapping[str, object]) -> str:
     """Replace the placeholders in a text by their values."""
     return _PLACEHOLDER.sub(lambda key: str(values.get(key[0], key[0])), text)
-
-
-def _expand_link(folder: Path) -> None:
-    """Replace a link to a folder by a folder of links to its entries. A missing folder is created."""
-    entries = []
-    if folder.is_symlink():
-        entries = list(folder.resolve().glob("*"))
-        folder.unlink()
-    folder.mkdir(exist_ok=True)
-    for entry in entries:
-        (folder / entry.name).symlink_to(entry)
-
-
-def _vacate(root: Path, name: str) -> Path:
-    """Return a path in a folder of links, after making sure that writing to it follows no link."""
-    for parent in reversed(Path(name).parents):
-        _expand_link(root / parent)
-    (root / name).unlink(missing_ok=True)
-    return root / name
 
 
 def _existing(path: str | Path) -> Path:

@@ -1,7 +1,8 @@
 """Count and time the model of a command in the benchmark, by the same rule and code as `oasis flops`.
 
-It is counted in one more run for each input size. Its time comes from the run that makes the outputs, unless that run
-traces tokens for a routing, or does not show the counted work. One clip of each size is then timed in a run of its own.
+It is counted on one clip of each input size, and again at the frame size of the tables. Its time comes from the run
+that makes the outputs, unless that run traces tokens for a routing, or does not show the counted work. One clip of each
+size is then timed in a run of its own.
 """
 
 import math
@@ -18,6 +19,7 @@ from oasis.benchmark.methods.script_costs import ClipTime, SizeCount, hash_of_co
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_shapes import flops_at_table_size
+from oasis.errors import UserError, one_line
 from oasis.results.records import OutputRecord
 from oasis.results.store import ResultStore
 from oasis.scripts.jobs import Job, Reports
@@ -83,17 +85,29 @@ class ScriptProfiler:
             return count
         size = "x".join(map(str, clip.size[:3]))
         tqdm.write(f"counting {self.title} on {clip.name}, for all clips of {size}", file=sys.stderr)
-        try:
-            count = SizeCount.of(self.run(clip, replace(self.job, name="count")), self.job.parts)
-        except ScriptFailed as failure:
-            warnings.warn(f"{self.title} failed while it was counted. It printed: {failure}", stacklevel=2)
-            count = SizeCount.failed("it failed while it was counted")
-        count = replace(count, table_flops=flops_at_table_size(self.script, self.job, clip.size, count))
+        count = self._with_table_flops(clip, self._count_once(clip))
         self._counts[self._key(clip)] = count
         if count.parameters is not None and not self.used_files.edited:
             used = {"files": self.used_files.of_last_call, "is_observed": self.used_files.is_observed}
             self.results.note(self._key(clip), {"count": vars(count), **used})
         return count
+
+    def _count_once(self, clip: BenchClip) -> SizeCount:
+        try:
+            return SizeCount.of(self.run(clip, replace(self.job, name="count")), self.job.parts)
+        except ScriptFailed as failure:
+            warnings.warn(f"{self.title} failed while it was counted. It printed: {failure}", stacklevel=2)
+            return SizeCount.failed("it failed while it was counted")
+
+    def _with_table_flops(self, clip: BenchClip, count: SizeCount) -> SizeCount:
+        flops, reason = None, "it fails on frames of 320x180; pad its input with --size-multiple"
+        try:
+            flops = flops_at_table_size(self.script, self.job, clip, count, self._count_once)
+        except UserError as error:  # its routing may not apply at that size
+            reason = f"at 320x180, {one_line(error, 300)}"
+        if flops is None and count.flops is not None:
+            return replace(count, remarks=[*count.remarks, f"has no FLOPs, because {reason}"])
+        return replace(count, table_flops=flops)
 
     def times_in(self, reports: Reports, batch: Sequence[BenchClip], *, warmed_up: bool) -> dict[str, ClipTime]:
         """Return the time of each clip in the run that made their outputs, if that run tells it.

@@ -27,14 +27,15 @@ CLIP = "clip0000"
 class ScriptOnClip(Program):
     """A script that gets a clip as in `oasis bench`, padding included. Its output is discarded."""
 
-    def __init__(self, script: Script, clip: str, frames: Path, scale: int = SCALE) -> None:
+    def __init__(self, script: Script, clip: str, frames: Path, scale: int = SCALE, length: int = 0) -> None:
+        """With a `length`, the script gets only that many of the frames."""
         self.script = script
         self.title = script.title if script.has_recipe else title_of(script.arguments)
         self.clip = clip
         self._source = frames
         info = video.clip_info(frames)
         self.takes_many_clips = script.takes_many_clips
-        self.length = length = sum(1 for _ in video.frame_arrays(frames))
+        self.length = length = length or sum(1 for _ in video.frame_arrays(frames))
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
         self.padded = script.padded(self.size, script.padding)
         self.frames = frames if self.padded == self.size else None

@@ -7,7 +7,7 @@ from functools import partial
 from statistics import fmean
 from typing import Any
 
-from oasis.benchmark.costs import peak_memory, scaled_flops, timing
+from oasis.benchmark.costs import peak_memory, timing
 from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.methods.base import MethodOutput
@@ -33,7 +33,6 @@ from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.metrics.meter import Result
 from oasis.score.sampled_metrics import sampled_name, unit_of
 
-SCALED_FLOPS = "The FLOPs of {} were counted on one clip of each size, and scaled by the number of pixels"
 SHIFTED_INPUT = (
     "the LQ input is sampled {} pixels off centre, which shifts this output; pass only the ground truth as --data for "
     "a centred input, or --align as-is to score the shift"
@@ -56,7 +55,6 @@ class Tabulation:
     skipped_metrics: Mapping[str, str]
     problems: dict[str, list[str]] = field(default_factory=dict)
     _logged: set[str] = field(default_factory=set)
-    _script_rows: dict[tuple[object, ...], dict[str, tuple["_RowExport", Scored]]] = field(default_factory=dict)
 
     def add(self, row: BenchRow, draws: Draws | None = None) -> bool:
         """Write the estimates of a row from `draws`, or else its exact scores. Return whether its file changed."""
@@ -73,7 +71,6 @@ class Tabulation:
         self.results.put_card(card if parameters is None else replace(card, parameters=parameters))
         codes = {output.record.code for output in export.outputs.values()}
         self.results.note_code(row.method.name, row.prepared.dataset, codes)
-        self._scale_alike(export, scored)
         has_changed = self.results.put_scores(scored, export.conditions(scored, costs), export.kind)
         folder = self.results.frames_folder(row.prepared.dataset, export.kind)
         shown = row.previewed_frames if draws else dict.fromkeys(row.scored_outputs())
@@ -81,21 +78,6 @@ class Tabulation:
         for name in shown.keys() & row.outputs.keys():
             row.previews_of(name, shown[name]).copy(row.method.name, folder / name)
         return has_changed
-
-    def _scale_alike(self, export: "_RowExport", scored: Scored) -> None:
-        """Scale the FLOPs of all routings of a script if one has no count at 320x180, so that they stay comparable."""
-        method = export.row.method
-        if not isinstance(method, CommandMethod):
-            return
-        rows = self._script_rows.setdefault((method.command_key(), export.row.prepared.dataset, export.kind), {})
-        rows.pop(method.name, None)
-        export.scales_flops |= any(other.scales_flops for other, _ in rows.values())
-        for other, scores in rows.values():
-            if export.scales_flops and not other.scales_flops:
-                other.scales_flops = True
-                costs = self.costs.get(other.row.method.identity, MethodCosts())
-                self.results.put_scores(scores, other.conditions(scores, costs), other.kind)
-        rows[method.name] = export, scored
 
     def _report(self, export: "_RowExport", scored: Scored) -> None:
         """Print warnings, and why scores are missing. The failures of full clips replace those of the sample."""
@@ -138,7 +120,6 @@ class _RowExport:
         self.may_have_used_tf32 = isinstance(row.method, CommandMethod) and any(
             row.method.may_have_used_tf32(output.record) for output in self.outputs.values()
         )
-        self.scales_flops = any(x.record.flops and x.record.table_flops is None for x in self.outputs.values())
 
     def _is_copy_of_gt(self, clip: str) -> bool:
         facts = (record.facts for record in self.records[clip])
@@ -259,10 +240,8 @@ class _RowExport:
                 *self._caveats_of_command(),
                 *self._caveats_of_matrices(),
                 *method.caveats(dataset),
-                *scaled_flops.caveats(method.title, flops, self._flops_of_command(global_attention=True)),
                 *prepared.caveats(),
                 *costs.caveats(method.title, dataset.name),
-                *([SCALED_FLOPS.format(method.title)] if flops and self.scales_flops else []),
                 *filter(None, [describe_protocol(dataset.card, row.scoring.plan.measures)]),
             ),
             protocol=str(method.protocol or ""),
@@ -297,14 +276,10 @@ class _RowExport:
                 peaks[largest] = output.record.peak_bytes
         return {format_size(size): peak for size, peak in peaks.items() if peak}
 
-    def _flops_of_command(self, *, global_attention: bool = False) -> float | None:
-        """Return the FLOPs of a command, scaled to the frame size of the tables."""
-        flops = []
-        for clip, output in self.outputs.items():
-            record = replace(output.record, table_flops=None) if self.scales_flops else output.record
-            size = self.row.clips[clip].size
-            flops.append(scaled_flops.per_table_frame(record, size, global_attention=global_attention))
-        return self._mean(flops)
+    def _flops_of_command(self) -> float | None:
+        """Return the FLOPs of a command per frame of 320x180, if every clip has a count at that size."""
+        counts = {clip: output.record.table_flops for clip, output in self.outputs.items()}
+        return self._mean([None if x is None else x / self.row.clips[clip].size.frames for clip, x in counts.items()])
 
     def _caveats_of_command(self) -> Iterator[str]:
         title = self.row.method.title

@@ -22,8 +22,9 @@ from ..recording.meta_device import LARGE, READS_A_VALUE, Answers, MetaDevice, i
 from ..recording.storages import storage_of
 from ..trace.records import CPU, EFFICIENT, FLASH, GPU, MATH, PLACEHOLDER, ZERO_FRAMES, ZERO_NUMBER
 from .autocast import Autocast
-from .conditions import answer_that_avoids_raising
+from .conditions import answer_that_passes
 from .data_sheet import Gpu
+from .invented_values import InventedValues, OrdinaryTruths, fill_with_zeros, holds_numbers
 from .kernels import is_channels_last
 
 MAX_READS = 10_000
@@ -45,6 +46,7 @@ class SimulatedGpu(MetaDevice):
     Attributes:
         card: The GPU that the program sees.
         assume: Records a kind of assumption at the running line.
+        invented: What a script gets where it reads values.
     """
 
     fuses_rms_norm = True
@@ -57,10 +59,12 @@ class SimulatedGpu(MetaDevice):
         *,
         is_script: bool = False,
     ) -> None:
-        """A script gets zeros where it reads values. A module gets the `answers`, or else NeedsValues is raised."""
+        """Where a module reads values, it gets the `answers`, or else NeedsValues is raised."""
         super().__init__(answers, results)
         self.card = card
         self.assume: Callable[[str], None] = lambda kind: None
+        self.invented = InventedValues()
+        self._truths = OrdinaryTruths()
         self.autocast = Autocast(self.holds)
         self.thread = _ThreadState()
         self._is_script = is_script
@@ -104,11 +108,14 @@ class SimulatedGpu(MetaDevice):
     def execute(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Return the result of one operator. For a script, raises UserError if that needs values."""
         try:
-            return self._execute(func, args, kwargs)
+            result = self._execute(func, args, kwargs)
         except NeedsValues as error:
             if not self._is_script:
                 raise
             raise UserError(f"it cannot be forecast, because {error}; measure it on a GPU instead") from error
+        if self._is_script and not is_view(func):
+            self._truths.follow(func, args, result)
+        return result
 
     def _execute(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         operands = tensors_in((*args, *kwargs.values()))
@@ -180,12 +187,13 @@ class SimulatedGpu(MetaDevice):
         tensor = torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device="cpu")
         self._hollow.add(lasting_storage(tensor))
         if tensor.numel() <= LARGE:
-            _fill_with_zeros(tensor)
+            fill_with_zeros(tensor)
         return tensor
 
     def forget(self, tensor: Tensor) -> None:
         """Note that unknown values were written into a tensor."""
         super().forget(tensor)
+        self._truths.set(tensor, None)
         if not tensor.is_meta:
             self._hollow.add(lasting_storage(tensor))
 
@@ -197,18 +205,28 @@ class SimulatedGpu(MetaDevice):
         self._reads[line] += 1
         if self._reads[line] > MAX_READS or not (is_condition or tensor.is_floating_point()):
             raise needs_values("reads the value of a tensor")
+        if is_condition and (answer := self._answer_of_condition(func, tensor)) is not None:
+            return answer
         self.assume(ZERO_NUMBER)
-        return answer_that_avoids_raising() if is_condition else 0.0
+        number = self.invented.number()
+        return bool(number) if is_condition else number
+
+    def _answer_of_condition(self, func: Any, tensor: Tensor) -> bool | None:
+        """Return the value of a condition on ordinary frames, which pass every check, or None if it depends on them."""
+        if (answer := answer_that_passes()) is not None:
+            return answer
+        return False if func is torch.ops.aten.equal.default else self._truths.of(tensor)
 
     def read(self, tensor: Tensor) -> None:
-        """Fill a script's tensor with zeros if it was not computed. For a module, raises NeedsValues then."""
+        """Fill a script's tensor on the host if it was not computed. For a module, raises NeedsValues then."""
         if not self._was_not_computed(tensor):
             return
         if not self._is_script:
             raise needs_values("reads the values of a tensor")
-        self.assume(ZERO_NUMBER if tensor.ndim < 2 else ZERO_FRAMES)
-        with torch.inference_mode():
-            _fill_with_zeros(tensor)
+        if not tensor.is_meta:
+            self.assume(ZERO_NUMBER if holds_numbers(tensor) else ZERO_FRAMES)
+            with torch.inference_mode():
+                self.invented.fill(tensor)
 
     def check_external(self, module: nn.Module) -> None:
         """Raise NeedsValues, because the kernels of such a module are unknown."""
@@ -246,9 +264,3 @@ def _has_fusable_layout(query: Tensor, key: Tensor, value: Tensor, mask: Tensor 
     if key.shape[:-2] != value.shape[:-2] or query.shape[:-3] != key.shape[:-3]:
         return False
     return enable_gqa or not _is_grouped(query, key)
-
-
-def _fill_with_zeros(tensor: Tensor) -> None:
-    """Zero a tensor on the CPU, where torch 2.4 has no such kernel for float8."""
-    is_float8 = tensor.is_floating_point() and tensor.element_size() == 1
-    (tensor.view(torch.uint8) if is_float8 else tensor).zero_()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -40,7 +41,7 @@ class ToSimulatedGpu(Redirection):
             Tensor.__format__: lambda x, form: format(x.item(), form) if x.is_meta and not x.ndim else format(x, form),
         }
         for method in (Tensor.numpy, Tensor.tolist, Tensor.__array__):
-            self._rewrites[method] = lambda x, *args, method=method, **kwargs: method(x.cpu(), *args, **kwargs)
+            self._rewrites[method] = functools.partial(self._read, method)
 
     def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Call a function."""
@@ -88,6 +89,13 @@ class ToSimulatedGpu(Redirection):
             raise NotImplementedError("Cannot copy out of meta tensor; no data!")  # as torch does on a real GPU
         with self._device.targeting(target):
             return Tensor.to(tensor, META, *args, **kwargs)  # a subclass has already run its own method
+
+    def _read(self, method: Callable[..., Any], tensor: Tensor, /, *args: Any, **kwargs: Any) -> Any:
+        if tensor.is_meta:
+            tensor = tensor.cpu()
+            with self._recorder.hidden():
+                self._device.read(tensor)
+        return method(tensor, *args, **kwargs)
 
     def _type(self, tensor: Tensor, *args: Any, **kwargs: Any) -> Any:
         result = tensor.type(*args, **kwargs)

@@ -28,7 +28,6 @@ MAX_LINES = 4
 _NOT_RESULTS = (estimate.WEIGHTS, estimate.INPUTS, estimate.WORKSPACE, estimate.OTHER_PROCESSES)
 _ASSUMPTIONS = {
     records.COMPILED: "The model is compiled ({}), but the estimate is for eager mode; time and memory may differ.",
-    records.ZERO_NUMBER: "Assumed: the values read at {} do not change what runs. They are unknown, so 0 stood in.",
     records.NOT_MOVED: "Assumed: the tensors whose .data is assigned at {} stay where they are; torch 2.2 moves them.",
 }
 
@@ -317,7 +316,7 @@ def warnings_on(forecasts: Sequence[Forecast], peaks: Sequence[int] = ()) -> Ite
         for kind, sentence in _ASSUMPTIONS.items():
             if lines := trace.assumed_at(kind):
                 yield sentence.format(_some(lines))
-        yield from _warnings_on_other_gpus(trace, forecasts)
+        yield from _warnings_on_older_traces(trace, forecasts)
     if old := [x.gpu.title for x in forecasts if x.gpu.capability < AMPERE and x.count.precision == "bfloat16"]:
         yield (
             f"Warning: the {' and the '.join(old)} can only emulate bfloat16, at the rate of float32 and without cuDNN "
@@ -336,13 +335,18 @@ def _warnings_on_refusals(forecasts: Sequence[Forecast]) -> Iterator[str]:
         yield f"Warning: it fails on the {' and the '.join(titles)}: {reason}."
 
 
-def _warnings_on_other_gpus(trace: Trace, forecasts: Sequence[Forecast]) -> Iterator[str]:
+def _warnings_on_older_traces(trace: Trace, forecasts: Sequence[Forecast]) -> Iterator[str]:
+    """Yield what a new recording would check."""
+    if trace.metadata.is_checked:
+        return
+    if lines := trace.assumed_at(records.ZERO_NUMBER):
+        yield f"This older trace assumes that the values read at {_some(lines)} decide nothing; record it again."
     lines = trace.assumed_at(records.ASKED_ABOUT_GPU)
     seen = trace.metadata.gpus[:1]
     if lines and seen and any(forecast.gpu.title != seen[0].title for forecast in forecasts):
         yield (
             f"Warning: the code asked about its GPU at {_some(lines)}, and saw the {seen[0].title}. It may work "
-            "differently on another; name that one first in --gpu, and run the code again."
+            "differently on another; record it again, and name that one in --gpu."
         )
 
 

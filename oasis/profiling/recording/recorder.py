@@ -9,6 +9,7 @@ returns an object like `oasis.networks.loading.onnx_graph.GraphCost`.
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
@@ -20,6 +21,7 @@ from torch.nn.modules import module as module_hooks
 from ...attention.observing import IS_OBSERVING
 from ...attention.positions.state import reachable_tensors
 from ...attention.tensors import CAST_FROM
+from ...errors import UserError
 from ...probe.patching import patched
 from ...versions.pytorch import ALWAYS_CALL, HAS_FAST_PATH_SWITCH, RELEASE, WeakIdKeyDictionary
 from .. import formulas
@@ -81,6 +83,7 @@ class Recorder(CallRecorder):
     Attributes:
         device: Runs the operators.
         steps: The number of operators so far.
+        max_steps: The number at which a run that may never end is stopped by a UserError.
         snapshots: With `finds_holders`, records the variables that hold each storage.
         allows_other_operators: See `oasis.model.memory.is_plain_inference`.
     """
@@ -98,6 +101,7 @@ class Recorder(CallRecorder):
         self.device = device or Device()
         self.thread = _ThreadState()
         self.allows_other_operators = False
+        self.max_steps = math.inf
         self._original = original
         self._finds_holders = finds_holders
         super().__init__(folder, describe)
@@ -177,6 +181,8 @@ class Recorder(CallRecorder):
 
     def record(self, name: str, flops: int | None, arguments: Arguments, attention: str = "") -> None:
         """Record an operator that has run. It must be called in a `hidden` block."""
+        if self.steps >= self.max_steps:
+            raise UserError(f"it was stopped after {self.steps:,} operators")
         journal = self.journal
         is_applied = bool(flops) or self._is_in_module()
         with journal.lock:

@@ -4,6 +4,7 @@ records   what `oasis.profiling.recording` writes, and the journal that takes it
 steps     the steps and storages of one process; `reading` makes them from its records
 model     a `Trace`: the runs of a module or a script, and their metadata
 file      saves and loads a trace; `legacy` adds the facts that the first version lacks
+totals    what tells whether two runs do the same work
 dataflow  which steps lead to which
 collector pauses the garbage collector while one is read
 counts    its parameters, FLOPs and bytes; `scaling` takes those of small clips to a large one

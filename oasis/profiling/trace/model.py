@@ -42,6 +42,7 @@ class Metadata(NamedTuple):
         longest_clips: The most frames that fit, by the title of each GPU that is too small for a module's clip.
         why_no_flops: Why only the calls of modules were recorded, or "".
         saved_flops: The FLOPs that a module's routing saves. A script has a `Saving` for each routed layer instead.
+        is_checked: Whether the work is known to be the same on all `gpus`, and with other values than invented zeros.
     """
 
     title: str = ""
@@ -62,6 +63,7 @@ class Metadata(NamedTuple):
     longest_clips: tuple[tuple[str, int], ...] = ()
     why_no_flops: str = ""
     saved_flops: int = 0
+    is_checked: bool = False
 
 
 @dataclass(frozen=True, eq=False)

@@ -26,7 +26,7 @@ from ...profiling.recording.recorder import Recorder
 from ...profiling.trace.records import CHECKPOINT, Saving
 from .parts import PartFinder
 from .recording import SpanRecorder, WeightDescriber
-from .reporting import Settings
+from .reporting import Settings, report
 from .spans import Call, Span, current_caller
 
 
@@ -38,7 +38,7 @@ class OperatorRecorder(SpanRecorder):
     def __init__(self, settings: Settings, parts: PartFinder, undo: contextlib.ExitStack) -> None:
         describer = WeightDescriber(parts)
         device = _simulated_gpu(settings) if settings["gpu"] else Device(counts_meta=False)
-        recorder = Recorder(device, settings["out"], describer, parts.original, finds_holders=True)
+        recorder = Recorder(device, settings["out"], describer, parts.original, finds_holders="trial" not in settings)
         self._simulation = _simulate(recorder, settings, undo) if settings["gpu"] else None
         self._formulas = settings["formulas"]
         super().__init__(settings, parts, recorder, describer)
@@ -129,10 +129,18 @@ def _simulated_gpu(settings: Settings) -> Device:
 
 
 def _simulate(recorder: Any, settings: Settings, undo: contextlib.ExitStack) -> Any:
+    from ...profiling.gpu.invented_values import InventedValues
     from ...profiling.gpu.simulation import Simulation
     from .cpu import without_libraries
 
     os.environ["PYTORCH_DDP_USE_SIDE_STREAM"] = "0"  # torch 2.0 would ask the driver for that stream
+    trial = settings.get("trial", {})
+    recorder.max_steps = trial.get("max_steps", recorder.max_steps)
+    recorder.device.invented = InventedValues(
+        trial.get("level", 0.0),
+        trial.get("sites"),
+        lambda site, is_number: report(settings, "invented", site=site, is_number=is_number),
+    )
     simulation = Simulation(recorder.device, recorder)
     undo.enter_context(without_libraries(settings))
     undo.enter_context(simulation.installed())
