@@ -1,4 +1,4 @@
-"""`oasis degrade` and `oasis datasets prepare` say when they replace copies, or leave them beside others."""
+"""`oasis degrade` and `oasis datasets prepare` mix no recipes, and say when they replace copies."""
 
 from pathlib import Path
 
@@ -22,20 +22,21 @@ def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_degrade_names_what_it_replaces_and_what_stays_beside_it(capsys: pytest.CaptureFixture[str]) -> None:
-    def degrade(arguments: str) -> tuple[str, str]:
-        assert main(["degrade", *arguments.split(), "--workers", "1"]) == 0
-        return capsys.readouterr()
+@pytest.mark.parametrize(
+    "other", ["second lq --recipe bd-pfnl", "first lq --recipe bd-pfnl", "second/c.mkv lq --seed 1"]
+)
+def test_degrade_refuses_to_mix_recipes_before_it_writes(other: str, capsys: pytest.CaptureFixture[str]) -> None:
+    def degrade(arguments: str) -> int:
+        return main(["degrade", "--recipe", "bi-double", *arguments.split(), "--workers", "1"])
 
     write_clips("first", ["a", "b"])
     write_clips("second", ["c", "d"])
-    degrade("first lq --recipe bi-double")
-    out, err = degrade("second lq --recipe bi-double")
-    assert "replaces" not in out
-    assert err == ""
-    out, err = degrade("second lq --recipe bd-pfnl")
-    assert out.count("replaces") == out.count("bi-double, seed 0") == 2
-    assert_mentions(err, "lq 2 a.mkv bi-double seed 0")
+    assert degrade("first lq") == 0
+    before = {path: path.read_bytes() for path in Path("lq").iterdir()}
+    assert degrade(other) == 2
+    assert_mentions(capsys.readouterr().err, "lq a.mkv bi-double seed 0 another folder")
+    assert {path: path.read_bytes() for path in Path("lq").iterdir()} == before
+    assert degrade("second lq") == 0
 
 
 def test_prepare_names_clips_whose_ground_truth_changed(capsys: pytest.CaptureFixture[str]) -> None:

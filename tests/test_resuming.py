@@ -72,7 +72,11 @@ COMMANDS = {
         other="--at 0:01",
     ),
     "degrade": Command(
-        words="degrade gt made --recipe consistent --workers 1", results="*.mkv*", other="--seed 1", alone=False
+        words="degrade gt made --recipe consistent --workers 1",
+        results="*.mkv*",
+        other="--seed 1",
+        refusal="seed 0 1",
+        alone=False,
     ),
     "datasets prepare": Command(
         words="datasets prepare set.yaml made --gt gt --recipe dove",
@@ -197,7 +201,8 @@ class Run:
     def results(self) -> dict[str, bytes]:
         """Return the bytes of all results."""
         result = sorted((self.folder / "made").glob(self.command.results))
-        return {str(path.relative_to(self.folder)): path.read_bytes() for path in result if path.is_file()}
+        result = [path for path in result if path.is_file() and "/.replaced-" not in path.as_posix()]
+        return {str(path.relative_to(self.folder)): path.read_bytes() for path in result}
 
 
 @pytest.fixture(scope="module")

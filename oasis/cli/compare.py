@@ -13,6 +13,7 @@ from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_c
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path
+from oasis.files.manifest import keeping_edits
 from oasis.runs.default_folders import default_folder
 from oasis.runs.formatting import format_duration
 
@@ -80,7 +81,8 @@ def _compare(args: argparse.Namespace) -> None:
         outputs = [*upscaled, *(upscalers.with_scores(output, clip) for output in external)]
         answer, best = upscalers.recommend(outputs)
         answer += _bad_frames_note(source, previews)
-        path = page.write_page(clip, outputs, answer, best)
+        with keeping_edits(out, ["index.html", "site", excerpt.FRAMES_FOLDER]):
+            path = page.write_page(clip, outputs, answer, best)
     print(f"{path}  (open it in a browser) {answer}")
     print(_next_command(args.film, upscaled))
 

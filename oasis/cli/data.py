@@ -12,6 +12,7 @@ from oasis.cli.options import ClipBatch, Commands, add_command
 from oasis.data import cards, weights
 from oasis.errors import UserError
 from oasis.files import tables
+from oasis.files.backups import keeping_replaced
 from oasis.runs import dist
 from oasis.runs.formatting import counted
 from oasis.runs.limits import available_cpus
@@ -127,12 +128,13 @@ def _prepare(args: argparse.Namespace) -> None:
     is_prepared, sources = (args.out / RECORD_FILE).is_file(), list(gt.values())
     files.check_overwrite(sorted(written.difference(sources)), sources, may_replace=lambda path: is_prepared)
     hashes_before = _prepared_gt_hashes(args.out / RECORD_FILE)
-    if is_built_in:
-        record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
-    else:
-        recipe = args.recipe or recipe_of_prepared_folder(args.out) or next(iter(card.recipes.values()), "bi")
-        dataset = cards.ground_truth_name(card.name)
-        record = prepare_dataset(gt, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
+    with keeping_replaced(args.out, [*sorted(written.difference(sources)), args.out / "recipes"], hidden=True):
+        if is_built_in:
+            record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
+        else:
+            recipe = args.recipe or recipe_of_prepared_folder(args.out) or next(iter(card.recipes.values()), "bi")
+            dataset = cards.ground_truth_name(card.name)
+            record = prepare_dataset(gt, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
     print(
         f"{args.out}: {len(record['clips'])} clips degraded with the recipe {record['recipe']}; their hashes are in "
         f"{args.out / RECORD_FILE}"
@@ -164,8 +166,8 @@ def _prepared_gt_hashes(record: Path) -> dict[str, str]:
 def _degrade(args: argparse.Namespace) -> int:
     """Generate low-quality input from clean videos or photographs.
 
-    The output is 4 times smaller. The recipe is stored next to each output and reproduces it exactly. An earlier output
-    made with another recipe or seed is replaced, which is reported.
+    The output is 4 times smaller. The recipe is stored next to each output and reproduces it exactly. A folder of clips
+    holds one recipe and seed. An output that is replaced moves to a hidden folder .replaced-N beside it.
     """
     recipe = _parse_recipe(args.recipe)
 
@@ -188,12 +190,15 @@ def _degrade(args: argparse.Namespace) -> int:
         from oasis.report import plotting
 
         files.check_overwrite([args.sheet], list(outputs_by_source), may_replace=plotting.is_oasis_figure)
+    is_folder = jobs[0].out != args.output
+    if is_folder:
+        _check_one_recipe(args.output, f"{recipe if isinstance(recipe, str) else recipe['name']}, seed {args.seed}")
     copies_before = [_describe_copy(job.out) for job in jobs]
-    results = _degrade_clips(jobs, batch, min(args.workers, len(jobs)))
+    earlier = [path for job in jobs for path in (job.out, job.record)]
+    with keeping_replaced(args.output if is_folder else args.output.parent, earlier, hidden=True):
+        results = _degrade_clips(jobs, batch, min(args.workers, len(jobs)))
     for number in sorted(results):
         print(_summarise_clip(results[number], copies_before[number]))
-    if results and jobs[0].out != args.output:
-        _warn_of_mixed_copies(args.output, _describe_copy(results[min(results)].job.out))
     if args.sheet and results:
         _draw_contact_sheet(args.sheet, results[min(results)])
     return batch.status()
@@ -224,15 +229,18 @@ def _describe_copy(path: Path) -> str:
     return ""
 
 
-def _warn_of_mixed_copies(folder: Path, expected: str) -> None:
-    """Warn if a folder mixes recipes or seeds, because commands that read the folder use all of its clips."""
-    copies = {path.name: _describe_copy(path) for path in sorted(folder.iterdir())}
-    if others := [name for name, copy in copies.items() if copy not in ("", expected)]:
-        warnings.warn(
-            f"{folder} also contains clips degraded with another recipe or seed ({len(others)} in total, such as "
-            f"{others[0]} with {copies[others[0]]}); remove them or use another folder",
-            stacklevel=2,
-        )
+def _check_one_recipe(folder: Path, requested: str) -> None:
+    """Raise UserError if a folder has clips of another recipe or seed, because commands use all clips in a folder."""
+    from oasis.video.folders import visible_entries
+
+    for path in visible_entries(folder):
+        if (copy := _describe_copy(path)) not in ("", requested):
+            raise UserError(
+                f"{folder} already has clips that were degraded with {copy}, such as {path.name}; write those with "
+                f"{requested} to another folder"
+            )
+        if path.is_dir() and not path.is_symlink():
+            _check_one_recipe(path, requested)
 
 
 def _parse_recipe(text: str) -> "str | Mapping[str, Any]":

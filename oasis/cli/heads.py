@@ -30,6 +30,7 @@ from oasis.cli.options import (
 )
 from oasis.errors import UserError
 from oasis.files import tables
+from oasis.files.manifest import ALL, keeping_edits
 from oasis.heads.profile import startup
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
 from oasis.routing import RoutingTable
@@ -200,9 +201,11 @@ def _plot(args: argparse.Namespace) -> None:
     if command == "study":
         from oasis.studies.report import rewrite_pages
 
-        rewrite_pages(args.folder)
+        with keeping_edits(args.folder, ALL):
+            rewrite_pages(args.folder)
     elif command in ("profile", "harm", "frontier"):
-        import_study(command, "page").write_page(args.folder)
+        with keeping_edits(args.folder, ALL):
+            import_study(command, "page").write_page(args.folder)
     else:
         raise UserError(
             f"{args.folder} contains results of `oasis {command}`; pass the results of profile, harm, frontier or study"

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.options import DEVICE_OPTION, ClipBatch, Commands, add_command, choose_device
 from oasis.errors import UserError
+from oasis.files.backups import keeping_replaced
 from oasis.runs.formatting import runs_of
 
 if TYPE_CHECKING:
@@ -91,7 +92,7 @@ def _repair(args: argparse.Namespace) -> int:
         with batch.catch_failure(path):
             # Its page may replace that of an earlier output.
             may_replace = args.overwrite or naming.read_record(out) is not None
-            _repair_video(path, out, selection, load, may_replace=may_replace)
+            _repair_video(path, out, selection, load, may_replace=may_replace, overwrite=args.overwrite)
     for folder in {out.parent for out in pairs.values()} if not args.output else ():
         if not any(folder.iterdir()):  # made for videos of which none had bad frames
             folder.rmdir()
@@ -99,7 +100,13 @@ def _repair(args: argparse.Namespace) -> int:
 
 
 def _repair_video(
-    path: Path, out: Path, selection: FrameSelection, load: "Callable[[], LoadedWeights]", *, may_replace: bool
+    path: Path,
+    out: Path,
+    selection: FrameSelection,
+    load: "Callable[[], LoadedWeights]",
+    *,
+    may_replace: bool,
+    overwrite: bool,
 ) -> None:
     """Repair one video, and say what was found and done."""
     from oasis.extras.repair.detection import LONGEST_DEFECT, survey_clip
@@ -131,7 +138,7 @@ def _repair_video(
     for line in describe_bad_frames(source, bad):
         print(line)
     scene_starts = survey.scenes_without(bad, len(source.times))
-    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=scene_starts)
+    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=scene_starts, overwrite=overwrite)
     files.check_overwrite([job.page], may_replace=lambda page: may_replace)
     _run_job(load(), job)
 
@@ -173,7 +180,8 @@ def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
             log = functools.partial(bar.write, file=sys.stderr)
             repair_video(loaded, job, progress=bar.update, log=log, show=page.add)
     if not is_finished or not job.page.exists():
-        page.write()
+        with keeping_replaced(job.page.parent, [] if job.overwrite else [job.page], hidden=True):
+            page.write()
     others = "all others are unchanged"
     if not job.target.lossless:
         others = "all frames were re-encoded (a .mkv output would leave the others unchanged)"

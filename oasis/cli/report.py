@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.options import Commands, add_command
 from oasis.files import records
-from oasis.files.manifest import keeping_edits
+from oasis.files.manifest import ALL, keeping_edits
 
 if TYPE_CHECKING:
     from oasis.report.board.rows import Rows
@@ -66,8 +66,7 @@ def _report(args: argparse.Namespace) -> int:
     _check_overwrite(out, frames, estimates)
     for problem in report_rows.problems:
         print("note:", problem)
-    is_of_benchmark = (out / "table.csv").exists()  # other reports are under version control
-    with keeping_edits(out) if is_of_benchmark else contextlib.nullcontext():
+    with _keeping_edits(out, is_default=not (args.folder or args.out)):
         written = write_leaderboard(report_rows, out, frames) + _write_efficiency(estimates, out)
         if out == folder:
             written += rewrite_last_run(report_rows, folder, reported)
@@ -88,6 +87,12 @@ def _check(submission: list[Path], results: Path, methods: Path) -> int:
         lines = terminal.check_folder(results, methods)
     print(*lines, "all checks passed", sep="\n")
     return 0
+
+
+def _keeping_edits(out: Path, *, is_default: bool) -> contextlib.AbstractContextManager[None]:
+    if (out / "table.csv").exists():  # of a benchmark
+        return keeping_edits(out)
+    return contextlib.nullcontext() if is_default else keeping_edits(out, ALL)  # the default is under version control
 
 
 def _write_efficiency(estimates: Path, out: Path) -> list[Path]:

@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import sys
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -15,9 +14,13 @@ from oasis.cli.options import (
     add_command,
     check_result_file,
 )
-from oasis.errors import UserError
+from oasis.errors import UserError, errors_as_warnings
 from oasis.files import records
+from oasis.files.backups import keeping_replaced
+from oasis.files.manifest import ALL, keeping_edits
 from oasis.routing import RoutingTable
+from oasis.runs.result_folders import command_of
+from oasis.studies import import_study
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -31,7 +34,7 @@ def add(commands: Commands) -> None:
         heads_csv FILE      heads.csv written by `oasis profile` or `oasis harm`, or summaries.csv
         --rule RULE|all     how to assign a pattern to each head (default: as for `oasis profile`); `all` compares the
                             rules at equal cost and writes nothing; otherwise one of: RULES
-        --out OUT.json      output file (default: routing.json next to FILE)
+        --out OUT.json      output file (default: routing.json next to FILE); an earlier one moves to replaced-N
         --statistic NAME    loss to minimise: kl_mean (default), kl_p50, kl_p95, kl_rel, out_err, or importance (output
                             error estimated from gradients; needs `oasis profile --importance`); with --harms:
                             latent_mse (default), latent_mse_rel, pixel_mse or psnr_y_loss
@@ -73,8 +76,7 @@ def _route_summaries(args: argparse.Namespace) -> None:
     out = check_result_file(args.out or args.heads_csv.with_name(candidates.ROUTING_FILE), RoutingTable.load)
     budget = candidates.budget_of(decide.parse_rule(args.rule)) if args.rule else 0.5
     table = candidates.Candidates.load(args.heads_csv).route(budget)
-    _report_replaced_routing(out, table)
-    table.save(out)
+    _save_routing(table, out)
     print_routing(table)
     print(candidates.describe_summaries(table), out, sep="\n")
 
@@ -98,8 +100,7 @@ def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Calla
     choices = _choices_of_arguments(args, heads, statistic)
     table = decide.route(choices, rule or decide.default_rule(choices))
     dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
-    _report_replaced_routing(out, table)
-    table.save(out)
+    _save_routing(table, out)
     print_routing(table)
     if args.latency:
         print(f"attention time   {table.rule['attention_seconds_ratio']:.4f} of dense")
@@ -108,7 +109,8 @@ def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Calla
     cost = Needs.of(heads).cost_of(table)
     print(*cost.lines_by_layer(), *cost.sentences(), out, sep="\n")
     if dense:
-        files.write_text(dense_layers, json.dumps({"dense_layers": dense}) + "\n")
+        with keeping_replaced(out.parent, [dense_layers]):
+            files.write_text(dense_layers, json.dumps({"dense_layers": dense}) + "\n")
         print(dense_layers)
     if cost.warning:
         warnings.warn(cost.warning, stacklevel=1)
@@ -153,14 +155,28 @@ def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", stati
     return decide.with_seconds(choices, args.latency) if args.latency else choices
 
 
-def _report_replaced_routing(out: Path, table: RoutingTable) -> None:
-    """Print a note if `out` holds a different routing, and how to update the HTML page that shows it."""
-    if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
-        return
-    has_page = out.name == "routing.json" and out.with_name("profiles.csv").exists()
-    advice = f"; run `oasis plot {out.parent}` to update the HTML page" if has_page else ""
-    origin = f"model {before.model}, rule {before.rule.get('name')}"
-    print(f"{out}: replacing a different routing ({origin}){advice}", file=sys.stderr)
+def _save_routing(table: RoutingTable, out: Path) -> None:
+    """Save a routing and keep the one that it replaces. The page of a profile that shows it is written again."""
+    from oasis.routing.candidates import ROUTING_FILE
+
+    folder, before = out.parent, out.exists() and out.read_bytes()
+    with keeping_replaced(folder, [out]):
+        table.save(out)
+    has_page = out.name in ("routing.json", ROUTING_FILE) and command_of(folder) == "profile"
+    if has_page and out.read_bytes() != before and (folder / "index.html").exists():
+        with errors_as_warnings("index.html"):
+            _rewrite_page(folder)
+
+
+def _rewrite_page(folder: Path) -> None:
+    with keeping_edits(folder, ALL):
+        (folder / "index.html").unlink()  # if this fails, no page shows the old routing
+        import_study("profile", "page").write_page(folder)
+    if command_of(folder.absolute().parent) == "study":
+        from oasis.studies.report import rewrite_pages
+
+        with keeping_edits(folder.absolute().parent, ALL):
+            rewrite_pages(folder.absolute().parent)
 
 
 def print_routing(table: RoutingTable) -> None:

@@ -1,6 +1,7 @@
 """The experiments on attention heads: `oasis study`, `harm`, `frontier`, `stability` and `ablate`."""
 
 import argparse
+import glob
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -28,6 +29,8 @@ from oasis.cli.options import (
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path, tables
+from oasis.files.backups import keeping_replaced
+from oasis.files.manifest import ALL, keeping_edits
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
 from oasis.runs.result_folders import check_folder_command
@@ -167,11 +170,13 @@ def _study(args: argparse.Namespace) -> None:
     from oasis.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:
-        print(rewrite_pages(_folder_of_report(args)))
+        with keeping_edits(out := _folder_of_report(args), ALL):
+            print(rewrite_pages(out))
         return
     out, work = _folders(args, "study", "study.json", f"*/{SECTION_FILE}")
     study = dataclass_from_arguments(StudyRequest, args, cut=clip_selection(args), diffusers=diffusers_options(args))
-    print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
+    with keeping_edits(out, ALL):
+        print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
 
 
 def _folder_of_report(args: argparse.Namespace) -> Path:
@@ -216,7 +221,8 @@ def _harm(args: argparse.Namespace) -> None:
     out, work = _folders(args, "harm", "changes.csv")
     if not args.patterns:  # a run that began under earlier defaults keeps them
         study_request = replace(study_request, patterns=harm.patterns_to_resume(study_request.patterns, work))
-    _print_findings(harm.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
+    with keeping_edits(out, ALL):
+        _print_findings(harm.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
 def _frontier(args: argparse.Namespace) -> None:
@@ -238,7 +244,8 @@ def _frontier(args: argparse.Namespace) -> None:
         frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=selection, ratios=ratios
     )
     out, work = _folders(args, "frontier", "frontier.csv")
-    _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
+    with keeping_edits(out, ALL):
+        _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
 def _print_findings(section: "Section", out: Path) -> None:
@@ -270,7 +277,8 @@ def _stability(args: argparse.Namespace) -> None:
                 f"{', '.join(unused)} cannot be used with density tables, which are compared without routing rules or "
                 "resampling"
             )
-        densities_page.write_page(paths, args.out, windows=windows, command=args.command)
+        with keeping_edits(args.out, ALL):
+            densities_page.write_page(paths, args.out, windows=windows, command=args.command)
     else:
         options = {name: getattr(args, name) for name in (*defaults, "statistic")}
         stability_page.write_page(paths, args.out, **options, command=args.command)
@@ -317,8 +325,8 @@ def _ablate(args: argparse.Namespace) -> None:
     arms, recipes = (tuple(names.split(",")) if names else None for names in (args.arms, args.recipes))
     bf16 = multiplies_in_bfloat16(args)
     request = dataclass_from_arguments(ablation.AblationRequest, args, bf16=bf16, arms=arms, recipes=recipes)
-    ablation.run_ablation(request, work, out, workers=args.workers)
-    print(out)
-    for path in ablation_figures.write_figures(out):
-        print(path)
+    earlier = [out, *out.parent.glob(f"{glob.escape(out.stem)}[-.]*")]
+    with keeping_replaced(out.parent, filter(Path.is_file, earlier)):
+        ablation.run_ablation(request, work, out, workers=args.workers)
+        print(out, *ablation_figures.write_figures(out), sep="\n")
     print(*ablation_figures.verdict_lines(files.read_csv(out.with_name(f"{out.stem}-differences.csv"))), sep="\n")

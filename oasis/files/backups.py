@@ -1,7 +1,6 @@
 """Keep the files that a command replaces, which may be earlier results or the user's edits of them."""
 
 import contextlib
-import filecmp
 import shutil
 import warnings
 from collections.abc import Iterable, Iterator
@@ -13,24 +12,26 @@ _LINKED_BYTES = 2**24  # larger files get a hard link instead of a copy
 
 
 @contextlib.contextmanager
-def keeping_replaced(folder: Path, paths: Iterable[Path]) -> Iterator[None]:
+def keeping_replaced(folder: Path, paths: Iterable[Path], *, hidden: bool = False) -> Iterator[None]:
     """Keep the files that a block changes or deletes in a new `folder`/replaced-N, and say so.
 
     Args:
         folder: The result folder.
-        paths: The files and folders below it that the block may write. It must replace large files by renaming, as
-            `files.replacing_file` does.
+        paths: The files and folders below it that the block may write. It must replace clips and large files by
+            renaming, as `files.replacing_file` does.
+        hidden: Use .replaced-N, because `folder` holds clips, and a visible backup would be taken for more of them.
     """
-    backup = files.first_unused_path(folder)
+    backup = files.first_unused_path(folder, "." * hidden + files.REPLACED)
     copies = {path: backup / path.relative_to(folder) for path in _files_among(paths)}
     try:
         for path, copy in copies.items():
             copy.parent.mkdir(parents=True, exist_ok=True)
-            (files.link_or_copy if path.stat().st_size > _LINKED_BYTES else shutil.copy2)(path, copy)
+            is_linked = hidden or path.stat().st_size > _LINKED_BYTES
+            (files.link_or_copy if is_linked else shutil.copy2)(path, copy)
         yield
     finally:
         replaced = [path for path, copy in copies.items() if copy.exists() and not _have_equal_bytes(path, copy)]
-        _remove(backup, [copy for path, copy in copies.items() if path not in replaced])
+        _remove(backup, [copies[path] for path in copies.keys() - replaced])
         if replaced:
             names = ", ".join(str(path.relative_to(folder)) for path in replaced[:4])
             more = f" and {len(replaced) - 4} more" if len(replaced) > 4 else ""
@@ -43,8 +44,9 @@ def _files_among(paths: Iterable[Path]) -> Iterator[Path]:
 
 
 def _have_equal_bytes(path: Path, copy: Path) -> bool:
-    filecmp.clear_cache()  # it goes by size and time
-    return path.is_file() and (path.samefile(copy) or filecmp.cmp(path, copy, shallow=False))
+    if not path.is_file() or path.stat().st_size != copy.stat().st_size:
+        return False
+    return path.samefile(copy) or files.sha256(path) == files.sha256(copy)
 
 
 def _remove(backup: Path, copies: Iterable[Path]) -> None:

@@ -17,6 +17,7 @@ from torch import nn
 from oasis import files
 from oasis.deploy.export import ExportError
 from oasis.errors import UserError, errors_as_warnings
+from oasis.files.manifest import ALL, keeping_edits
 from oasis.files.ownership import visible_names
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
@@ -306,7 +307,7 @@ class RedundancyReport:
         if kind.isalpha() and not path.is_dir():
             raise UserError(f"cannot save {path}; use .pdf, .png, .svg, .csv, or the name of a folder")
         check_folder(path)
-        with files.replacing_folder(path) as folder:
+        with keeping_edits(path, ALL), files.replacing_folder(path) as folder:
             self.write(folder, destination=path)
             if (path / REDUCED).exists() and _file_hashes(path / REDUCED) != _file_hashes(folder / REDUCED):
                 backup = (path / REDUCED).replace(files.first_unused_path(path))

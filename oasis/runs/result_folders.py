@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from oasis import files
 from oasis.errors import UserError
+from oasis.files.manifest import MANIFEST, keeping_edits
 
 _PAGE_FILES = ("index.html", "chapter.json")
 _ROUTING_FILES = ("routing.json", "dense_layers.json")
@@ -58,7 +59,8 @@ def check_folder_command(folder: Path, command: str) -> None:
 def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[Path]:
     """Write results to a temporary folder, and move them into `out` if the block succeeds.
 
-    Results of a different run are moved to `out`/replaced-N with a warning. Unrelated files are left alone.
+    Results of a different run are moved to `out`/replaced-N with a warning, and so are edited files. Unrelated files
+    are left alone.
 
     Args:
         out: The result folder.
@@ -72,18 +74,19 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
         UserError: If `out` contains results of another command.
     """
     check_folder_command(out, command)
-    with files.replacing_folder(out) as folder:
+    with contextlib.ExitStack() as while_moving, files.replacing_folder(out) as folder:
         yield folder
         check_folder_command(out, command)  # another process may have written there in the meantime
         measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
-            names = {*_files_of_section(out), *_PAGE_FILES, *_ROUTING_FILES}
+            names = {*_files_of_section(out), *_PAGE_FILES, *_ROUTING_FILES, MANIFEST}
             names.update(entry.name for entry in folder.iterdir())
             names.update(path.partition("/")[0] for path in measured)
             backup = files.set_aside(out, [entry for entry in out.iterdir() if entry.name in names])
             warnings.warn(
                 f"{out} contained results of another run ({other} differs). They were moved to {backup}.", stacklevel=3
             )
+        while_moving.enter_context(keeping_edits(out, [entry.name for entry in folder.iterdir()]))
 
 
 def is_replaced(path: Path, out: Path) -> bool:

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, TypeAlias
 import oasis
 from oasis import compat, files, runs, video
 from oasis.data.outputs import record_path, relative_source_path
+from oasis.files.backups import keeping_replaced
 from oasis.model.tiling import Tiling
 from oasis.routing import Pattern, parse_pattern
 from oasis.stack.build import plan_chunks
@@ -34,12 +35,16 @@ RECORD = "upscale.json"
 
 @dataclass(frozen=True, kw_only=True)
 class VideoJob:
-    """A video to be written to the file or folder `out` in the format `target`; `frames` limits its length."""
+    """A video to be written to the file or folder `out` in the format `target`; `frames` limits its length.
+
+    Unless `overwrite`, an earlier output is kept in a hidden folder beside it.
+    """
 
     source: Source
     target: Target
     out: Path
     frames: int | None = None
+    overwrite: bool = False
     record_name: ClassVar[str]
     hash_name: ClassVar[str]
 
@@ -80,14 +85,17 @@ class VideoJob:
             "versions": {"oasis": oasis.__version__} | versions,
             self.hash_name: None,
         }
-        if self.out.suffix:
-            joined = folder / f"joined{self.out.suffix}"
-            notes = join_segments(joined, segments, self.target, self.source, self.times)
-            self.write_record(record)
-            joined.replace(self.out)
-        else:  # a folder of PNG
-            self.write_record(record)
-            notes = join_segments(self.out, segments, self.target, self.source, self.times)
+        is_remuxed = list(segments) == [self.out]
+        earlier = [] if self.overwrite or is_remuxed else [self.out, self.record]
+        with keeping_replaced(self.out.parent, earlier, hidden=True):
+            if self.out.suffix:
+                joined = folder / f"joined{self.out.suffix}"
+                notes = join_segments(joined, segments, self.target, self.source, self.times)
+                self.write_record(record)
+                joined.replace(self.out)
+            else:  # a folder of PNG
+                self.write_record(record)
+                notes = join_segments(self.out, segments, self.target, self.source, self.times)
         return record | {self.hash_name: folders.hash_clip_files(self.out), "notes": notes}
 
 

@@ -29,7 +29,7 @@ class UpscaleOptions:
 
     `frames` limits the number of frames. `fps` applies to a folder of images. With `cheapest_tiles` and no `tiling`, an
     OASIS model on a CPU uses the fastest tile size instead of its own. For `codec` to `streams`, see `choose_target`.
-    `restarts`: restart the state of a recurrent network where it drifts.
+    `restarts`: restart the state of a recurrent network where it drifts. `overwrite`: keep no earlier output.
     """
 
     frames: int | None = None
@@ -43,6 +43,7 @@ class UpscaleOptions:
     cheapest_tiles: bool = False
     find_cuts: bool = True
     restarts: bool = True
+    overwrite: bool = False
 
 
 @exact_float32()
@@ -57,7 +58,7 @@ def upscale_file(
 ) -> UpscaledClip:
     """Upscale a video, an image or a folder of frames to `out`. An interrupted run resumes.
 
-    The suffix of `out` selects its format. Its folder is created, and any other file of that name is replaced.
+    The suffix of `out` selects its format. Its folder is created, and any other file of that name is set aside.
     `progress` receives counts of finished frames; without it, a terminal shows a progress bar. `log` receives messages
     for the user. Errors are those of `plan_job` and `upscale_clip`.
     """
@@ -99,6 +100,7 @@ def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log
         find_cuts=options.find_cuts and not whole_clip,
         whole_clip=whole_clip,
         restarts=options.restarts,
+        overwrite=options.overwrite,
     )
 
 

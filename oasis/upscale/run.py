@@ -172,7 +172,7 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
         "overlap": [job.tiling.overlap_frames, job.tiling.overlap],
         "limit": job.frames,
     }
-    handled_separately = ("source", "out", "tiling", "frames", "target")
+    handled_separately = ("source", "out", "tiling", "frames", "target", "overwrite")
     settings |= {field.name: getattr(job, field.name) for field in fields(job) if field.name not in handled_separately}
     settings["target"] = asdict(job.target)
     del settings["target"]["notes"]  # informational only

@@ -1,18 +1,21 @@
 """What a command changes or deletes is kept, and nothing else."""
 
+from unittest import mock
+
 import pytest
 
 from oasis import files
-from oasis.files import backups
+from oasis.files import backups, manifest
 
 
 def contents(folder):
     return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
 
 
-@pytest.mark.parametrize("linked_bytes", [0, 100])
-def test_changed_and_deleted_files_are_kept_even_after_an_error(linked_bytes, tmp_path, monkeypatch):
-    monkeypatch.setattr(backups, "_LINKED_BYTES", linked_bytes)
+@pytest.mark.parametrize("has_links", [False, True])
+def test_changed_and_deleted_files_are_kept_even_after_an_error(has_links, tmp_path, monkeypatch):
+    if not has_links:
+        monkeypatch.setattr("os.link", mock.Mock(side_effect=PermissionError))
     (model := tmp_path / "model").mkdir()
     for name in ("changed", "deleted", "same", "untouched"):
         (model / name).write_text("old")
@@ -32,3 +35,19 @@ def test_an_equal_result_leaves_no_backup(tmp_path):
     with backups.keeping_replaced(tmp_path, [tmp_path / "a"]):
         files.write_text(path, "same")
     assert [entry.name for entry in tmp_path.iterdir()] == ["a"]
+
+
+@pytest.mark.filterwarnings("ignore:the previous")
+def test_generated_files_are_kept_only_if_they_were_edited(tmp_path):
+    def generate(text, names=("index.html", "table.tex")):
+        with manifest.keeping_edits(tmp_path, manifest.ALL):
+            for name in names:
+                files.write_text(tmp_path / name, text)
+
+    generate("first")
+    generate("second")
+    assert not list(tmp_path.glob("replaced-*"))
+    (tmp_path / "table.tex").write_text("edited")
+    generate("third", ["index.html"])  # the edit must not pass for generated after this
+    generate("fourth")
+    assert [contents(folder) for folder in tmp_path.glob("replaced-*")] == [{"table.tex": "edited"}]

@@ -108,7 +108,7 @@ def test_malformed_statistics_are_refused(heads_csv, change, message):
 def test_what_is_no_table_is_refused(tmp_path, content):
     path = tmp_path / "heads.csv"
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=r"heads\.csv(: column 1 |.* table)"):
+    with pytest.raises(ValueError, match=r"heads\.csv(: column 1 |.* (table|UTF-8))"):
         read_heads(path)
 
 

@@ -116,8 +116,8 @@ def write_excerpt(
 ) -> Excerpt:
     """Write the excerpt that starts at frame `first` to a folder; the default is the liveliest of `previews`.
 
-    An identical existing excerpt is reused. Otherwise the results of the previous excerpt are deleted, with a message
-    to `log`.
+    An identical existing excerpt is reused. Otherwise the results of the previous excerpt are set aside, with a
+    message to `log`.
     """
     excerpt = Excerpt(
         source=source, folder=folder, first=liveliest(previews) if first is None else first, within=within
@@ -127,7 +127,8 @@ def write_excerpt(
     if _is_cached(excerpt, request, clips):
         return excerpt
     if before := compared_video(folder):
-        log(f"{folder}: replacing an earlier comparison of other frames from {before}; pass --out to keep both")
+        backup = files.set_aside(folder, [folder / name for name in (*RESULTS, RECORD, "index.html", "site")])
+        log(f"{folder}: an earlier comparison of other frames from {before} was moved to {backup}")
     files.write_text(folder / RECORD, "{}\n")  # claim the folder before writing anything else to it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)

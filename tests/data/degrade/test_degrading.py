@@ -94,8 +94,9 @@ def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_aga
     again = stored(tmp_path / "one")
     assert {path: result[0] for path, result in again.items()} == {path: result[0] for path, result in one.items()}
     assert again[tmp_path / "one/a.mkv"] == one[tmp_path / "one/a.mkv"]
-    assert run(tmp_path / "in", tmp_path / "one", "--seed", 1) == 0
-    assert not set(stored(tmp_path / "one").values()) & set(again.values())
+    assert run(tmp_path / "in", tmp_path / "other", "--seed", 1) == 0
+    contents = {content for content, _ in again.values()}
+    assert not contents & {content for content, _ in stored(tmp_path / "other").values()}
 
 
 def test_a_copy_follows_the_frame_rate_of_its_clip(tmp_path, capsys):
