@@ -275,7 +275,7 @@ def test_a_second_study_in_the_same_folder_is_refused(name: str, run: Run, capsy
     statuses: list[int] = []
 
     def start_second_and_stop(path: Path) -> None:
-        if len(written) == 3:
+        if len(written) == 3 and not statuses:
             statuses.append(run())
             raise KeyboardInterrupt
 

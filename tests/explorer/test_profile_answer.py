@@ -132,8 +132,8 @@ def test_summaries_get_a_row_and_do_not_outlive_their_run(root, tmp_path) -> Non
     assert RoutingTable.load(tmp_path / "routing-summaries.json").ratio <= 0.3
 
     assert profile(root, tmp_path, "--rounds 0 --explorer-detail 0") == 0
-    assert {path.parent.name for path in tmp_path.rglob("*summaries.*")} == {"replaced-1"}
-    assert (tmp_path / "replaced-1/explorer").is_dir()
+    assert {path.parent.name for path in tmp_path.rglob("*summaries.*")} == {"replaced-1", "replaced-2"}
+    assert (tmp_path / "replaced-2/explorer").is_dir()
     assert not json.loads((tmp_path / "run.json").read_text()).keys() & {"explorer", "comparison"}
     assert (tmp_path / "heads.csv").read_bytes() == (root / "run/heads.csv").read_bytes()
 

@@ -92,6 +92,7 @@ def test_the_command_reports_the_chosen_network(tmp_path: Path, capsys: pytest.C
     assert "trained with" in output.out
     assert main(["upscale", video_file, "--model", "bicubic"]) == 0
     first_output = out.read_bytes()
+    assert ".replaced-1" in capsys.readouterr().err
     assert main(["upscale", video_file]) == 0
     output = capsys.readouterr()
     assert output.err.startswith(f"bicubic: {out} ")

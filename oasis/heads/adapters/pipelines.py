@@ -20,6 +20,7 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import keep_positions
 from oasis.attention.positions.tokens import Contents
 from oasis.attention.routed import change
+from oasis.errors import UserError
 from oasis.heads.adapters.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.routing.routed import attend_by
 from oasis.networks.pipelines.layers import WatchedLayer

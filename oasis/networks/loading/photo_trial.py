@@ -13,7 +13,6 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis.data import photos
 from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.spec import Convention
@@ -51,7 +50,10 @@ def check_convention(model: CustomNetwork, rivals: list[Mapping[str, str]]) -> N
                     f"{model.name} restores photographs {gain:.2f} dB better with {_as_options(changes)}; pass that, "
                     f"or {_as_options(kept)} if it was trained so"
                 )
-    except FileNotFoundError:  # the light package lacks the photographs, and cannot benchmark either
+    except (
+        FileNotFoundError,
+        ModuleNotFoundError,
+    ):  # the light package lacks the photographs, and cannot benchmark either
         return
     finally:
         model.convention = assumed
@@ -105,6 +107,8 @@ def _measure(model: CustomNetwork, convention: Convention, number: int) -> Float
 @functools.lru_cache(maxsize=len(_PHOTOS) * len(_PLACES))
 def _crop(number: int, scale: int) -> tuple[Tensor, Tensor, Tensor]:
     """Return an input, its bicubic upscale and its ground truth, in 0..1. At scale 1, the input is blurred."""
+    from oasis.data import photos
+
     place, photo = divmod(number, len(_PHOTOS))
     planes = photos.photo_planes(_PHOTOS[photo])
     small = min(_SIDE, _PHOTO_SIDE // scale)
