@@ -22,6 +22,7 @@ from oasis.cli import main
 from oasis.cli.failures import exit_status
 from oasis.cli.options import Parser
 from oasis.cli.score import DEFAULT_MARGINS
+from oasis.files.redaction import clean_command
 from oasis.heads.profile import measure as profiling
 from oasis.routing import FRAME, GLOBAL, RoutingTable, decide, window
 from oasis.routing.heads import COLUMNS, read_heads
@@ -366,7 +367,7 @@ def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monk
     }
     record = json.loads((out / "run.json").read_text())
     typed = [*world(PROFILE), "--out", str(out), "--rule", "threshold:tau=0.5"]
-    assert record["command"] == " ".join(["oasis", *typed])
+    assert record["command"] == clean_command(["oasis", *typed]) and str(out) not in record["command"]
 
     first = (out / "routing.json").read_bytes()
     assert main(["route", str(out / "heads.csv"), "--rule", "threshold:tau=0.5"]) == 0
@@ -524,7 +525,8 @@ def test_what_does_not_fit_is_refused_before_torch_is_imported(tmp_path, capsys)
         ),
         *("datasets check vid44", "datasets prepare vid4 out --gt nofile"),
     ]
-    program = f"""import sys; from oasis.cli import main
+    program = f"""import sys; from oasis.files.redaction import clean_command
+from oasis.cli import main
 for words in {wrong}: print(main(words.split()), 'torch' in sys.modules, words)"""
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=tmp_path)
     assert done.stdout.splitlines() == [f"2 False {line}" for line in wrong]

@@ -92,7 +92,7 @@ def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(
 
 @pytest.mark.slow
 def test_a_rerun_reads_neither_large_weights_nor_clips_until_they_change(monkeypatch):
-    monkeypatch.setattr(model_summary, "MAX_HASHED_BYTES", 1)
+    monkeypatch.setattr(model_summary, "LARGE_BYTES", 1)
     mini_models.checkpoint(Path("model"))
     methods = {"code": code(1), "folder": "model"}
     before = run(methods).values

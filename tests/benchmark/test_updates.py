@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import threading
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from unittest import mock
@@ -24,6 +25,8 @@ from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.data.degrade import recipes
 from oasis.results import legacy
 from oasis.results.identity import Identity
+from oasis.results.records import OutputRecord
+from oasis.results.store import ResultStore
 
 OUTPUTS = Path("runs/bench/work/outputs")
 CONVENTION = {"layout": "bchw", "value_range": "0..1", "scale": 4, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -106,7 +109,13 @@ def test_the_outputs_of_a_release_that_hashed_folders_of_code_are_checked_and_re
     def with_code(parts):
         return Identity({**parts, legacy.CODE_PART: "an old hash"})
 
-    with mock.patch("oasis.benchmark.methods.model.Identity", with_code):
+    def add_as_before(store, key, record, add=ResultStore.add):
+        add(store, key, replace(record, has_environment=False) if isinstance(record, OutputRecord) else record)
+
+    with (
+        mock.patch("oasis.benchmark.methods.model.Identity", with_code),
+        mock.patch.object(ResultStore, "add", add_as_before),
+    ):
         score, _ = run()
     assert run() == (score, "b")
 

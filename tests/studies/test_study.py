@@ -138,9 +138,12 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
             studied.again(data=data)
 
 
-def test_a_study_that_an_earlier_version_began_resumes(studied: Studied) -> None:
+def test_the_sections_of_other_code_are_set_aside_and_written_again(studied: Studied) -> None:
     for path in (studied.report / "study.json", studied.work / "run.json"):
         path.write_text(re.sub(r'"oasis": "[^"]+"', '"oasis": "0.0.1"', path.read_text(encoding="utf-8")))
+    harms = (studied.report / "harm/harms.csv").read_bytes()
+    assert "replaced-1" in studied.again()[0]
+    assert [(studied.report / name / "harm/harms.csv").read_bytes() for name in ("replaced-1", ".")] == [harms] * 2
     assert studied.again() == []
 
 
