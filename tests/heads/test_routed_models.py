@@ -267,17 +267,25 @@ def test_decoding_with_a_kv_cache_is_routed(static: bool, padded: bool) -> None:
     assert (whole - dense)[:, -1].abs().max() > 0.01
 
 
-def test_the_hook_warns_of_calls_that_run_dense() -> None:
+def test_fixed_windows_are_refused_once_a_cache_drops_keys() -> None:
+    model = build_model("mistral", **LANGUAGE, sliding_window=8)
+    adapters.route(model, table_of(model, ["SGBG", "BBSG"]), tokens="text")
+    cache = model(IDS[:, :-1], use_cache=True).past_key_values
+    with pytest.raises(UserError, match="last 8 keys"):
+        model(IDS[:, -1:], past_key_values=cache)
+
+
+def test_the_hook_refuses_calls_that_would_run_dense() -> None:
     model, _, table, options = case("llama")
     adapters.route(model, table, method="hook", **options)
     with no_warnings():
         cache = model(IDS[:, :-1], use_cache=True).past_key_values
-    with pytest.warns(UserWarning, match="KV cache"):
+    with pytest.raises(UserError, match="KV cache"):
         model(IDS[:, -1:], past_key_values=cache)
     model, inputs, table, _ = case("dinov2")
     adapters.route(model, table, method="hook", tokens={"class": 1, "image": (1, 4, 6)})
     model(**inputs)
-    with pytest.warns(UserWarning, match="17 tokens"):
+    with pytest.raises(UserError, match="17 tokens"):
         model(draw(1, 3, 32, 32))
 
 

@@ -71,7 +71,8 @@ def test_a_routed_model_stays_causal(model: nn.Module) -> None:
     routed, other = model(TEXTS).logits, model(torch.cat([TEXTS[:, :8], TEXTS[:, 8:] + 1], dim=1) % 30).logits
     torch.testing.assert_close(routed[:, :8], other[:, :8])
     assert (routed - dense)[:, :3].abs().max() < 1e-4 < (routed - dense)[:, 3:].abs().max()
-    assert model.generate(TEXTS[:1], max_new_tokens=2, do_sample=False, pad_token_id=0).shape == (1, 14)
+    generated = model.generate(TEXTS[:1], max_new_tokens=2, do_sample=False, pad_token_id=0, use_cache=False)
+    assert generated.shape == (1, 14) and generated[0, 12] == routed[0, -1].argmax()
 
 
 def test_one_call_without_a_grid_is_no_table(model: nn.Module) -> None:

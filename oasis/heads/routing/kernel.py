@@ -1,6 +1,5 @@
 """Routed attention as one function of tensors and constants, which `torch.compile` and `torch.export` can trace."""
 
-import warnings
 from collections.abc import Sequence
 
 import torch
@@ -114,10 +113,9 @@ def _check_cache(
             "disable it (use_cache=False), or name the self-attention modules with layers="
         )
     if limit is not None and any(pattern.kind == "window" for pattern in heads) and keys >= limit:
-        warnings.warn(
-            f"The KV cache keeps only the last {limit} keys, so fixed windows no longer begin at the same tokens as "
-            "without a cache. Use sliding patterns with this model.",
-            stacklevel=1,
+        raise UserError(
+            f"the KV cache of {module} keeps only the last {limit} keys, which would shift fixed windows; route with "
+            "sliding patterns, or disable the cache (use_cache=False)"
         )
 
 

@@ -147,7 +147,7 @@ def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
 
 
 class HookRouting:
-    """The observer behind the generic hook: it applies a routing, and warns where that is not what the user expects."""
+    """The observer behind the generic hook: it applies a routing, and objects where that is not what is expected."""
 
     def __init__(self, settings: RoutingSettings) -> None:
         self.settings = settings
@@ -156,14 +156,16 @@ class HookRouting:
         self._attend = attend_by(settings.table, settings.backend)
         self._last_forward: dict[str, int] = {}
         """The last forward in which each module was routed."""
+        self._has_other_attention: set[str] = set()
+        """The modules that also attend in another way, such as to a prompt, in a forward in which they are routed."""
         self._warned: set[object] = set()
 
     def __call__(self, call: AttentionCall) -> Tensor | None:
         """Return the routed output of a layer, and None for any other attention."""
         output = self._attend(call)
         if output is None:
-            if call.layer is None and self._last_forward.get(call.module, call.forward) != call.forward:
-                self._warn_of_dense_call(call)
+            if call.layer is None:
+                self._check_dense_call(call)
             return None
         self._last_forward[call.module] = call.forward
         if self._is_new(call.grid):
@@ -182,21 +184,25 @@ class HookRouting:
             )
         return output
 
-    def _warn_of_dense_call(self, call: AttentionCall) -> None:
+    def _check_dense_call(self, call: AttentionCall) -> None:
+        """Raise UserError if a layer that was routed in an earlier forward would run dense in this one."""
+        if self._last_forward.get(call.module, call.forward) == call.forward:
+            self._has_other_attention.add(call.module)
+            return
         queries, keys = call.query.shape[2], call.key.shape[2]
-        if keys > queries and self._is_new("cache"):
-            warnings.warn(
-                f"{call.module} has {queries} queries and {keys} keys, as with a KV cache. The generic hook cannot "
-                "route such calls, so they run dense. Disable the cache (use_cache=False), or route with "
-                "method='processor'.",
-                stacklevel=1,
-            )
-        if keys == queries and self._is_new(queries):
-            warnings.warn(
-                f"{call.module} runs dense, because the grid of its {queries} tokens is unknown in this forward pass. "
-                "Route the model again with tokens= for this size.",
-                stacklevel=1,
-            )
+        if keys < queries:
+            return
+        problem = (
+            f"{call.module} has {queries} queries and {keys} keys, as with a KV cache, which the generic hook cannot "
+            "route; disable the cache (use_cache=False), or route with method='processor'"
+            if keys > queries
+            else f"{call.module} cannot be routed, because the grid of its {queries} tokens is unknown in this forward "
+            "pass; route the model again with tokens= for this size"
+        )
+        if call.module not in self._has_other_attention:
+            raise UserError(problem)
+        if self._is_new((call.module, keys > queries)):  # this may be its other attention, which is never routed
+            warnings.warn(f"a call runs dense: {problem}", stacklevel=1)
 
     def _is_new(self, topic: object) -> bool:
         is_new = topic not in self._warned
