@@ -12,7 +12,7 @@ from oasis import networks
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model import tensors
-from oasis.model.loading import NO_ROUTING, load_model, select_routing, trained_routing
+from oasis.model.loading import NO_ROUTING, load_model, select_routing
 from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.building import UserCode
@@ -54,7 +54,8 @@ def load(
         weights: A checkpoint for a module or for a published architecture, or an ONNX file exported from it.
         device: Where the model runs.
         dtype: ``"float32"``, ``"bfloat16"`` or ``"float16"``. By default the model keeps its precision.
-        routing: A routing table, its file, or ``"none"``, for an OASIS model that is given by name or path.
+        routing: A routing table, its file, or ``"none"``, for an OASIS model that is given by name or path. Defaults to
+            the routing that the model was trained with, if any.
         weights_key: Selects one of several state dicts in the checkpoint.
         name: What messages and tables call user code. Defaults to the name of its class or function.
         key_frames: Run the network on key frames only, and make the other frames of a clip from them. By default only
@@ -133,20 +134,8 @@ def _load_spec(
 
 
 def _load_oasis(source: str, routing: Routing | None) -> LoadedModel:
-    """Load an OASIS model. Without a routing a folder stays dense, as the analyses of its heads need it."""
-    table = None if routing is None else select_routing(source, routing)
-    model, sha256, trained = load_model(source, table, dense=routing == NO_ROUTING)
-    path = Path(source, "routing.json")
-    warnings = []
-    if routing is None and path.is_file() and trained_routing(source):
-        warnings.append(f"warning: {model.name} was trained with a routing, but runs dense; that routing is {path}")
-    return LoadedModel(model, model.name, sha256, trained, assumed=tuple(warnings))
-
-
-def default_routing(model: Model) -> RoutingTable | None:
-    """Return the routing that a model was trained with, if it is an OASIS model that is given by name or path."""
-    source = model.source if isinstance(model, ModelSpec) else model
-    return trained_routing(source) if isinstance(source, str | Path) else None
+    model, sha256, trained = load_model(source, select_routing(source, routing), dense=routing == NO_ROUTING)
+    return LoadedModel(model, model.name, sha256, trained)
 
 
 def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:

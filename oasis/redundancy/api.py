@@ -133,6 +133,8 @@ def analyze(
         loaded = loader.load(model, device=options.device, **model_options)
         if isinstance(model, loader.LoadedModel):  # the analysis folds layers in place
             loaded = replace(loaded, model=copy_module(loaded.model))
+        if model_options.get("routing") is not None:  # its name alone no longer loads this model
+            loaded = replace(loaded, spec=None)
         sys.stderr.writelines(f"{line}\n" for line in loaded.assumed)
         # Nothing identifies the code of an object in memory, so its results are not reused.
         work = folder / "work" if folder and loaded.spec else Path(tempfile.mkdtemp(prefix="oasis-"))

@@ -11,6 +11,7 @@ import torch
 from mini_models import checkpoint, moving
 
 from oasis import files, video
+from oasis.files.manifest import MANIFEST
 from oasis.heads.profile.measure import ProfileRequest, profile, select_typical_heads
 from oasis.routing import RoutingTable, densities
 from oasis.routing.decide import read_heads
@@ -152,7 +153,7 @@ def test_a_run_replaces_one_of_the_same_name_and_leaves_other_files(model, clips
     (out / "notes.txt").write_text("mine")
     (out / "heads.csv").write_text("old")
     profile(ProfileRequest(model=str(model), data=str(clips / "a.mkv"), patterns=("frame",)), out)
-    assert sorted(path.name for path in out.iterdir()) == sorted([*WRITTEN, "notes.txt", "replaced-1"])
+    assert sorted(path.name for path in out.iterdir()) == sorted([*WRITTEN, MANIFEST, "notes.txt", "replaced-1"])
     assert len(read_heads(out / "heads.csv")) == 4 and (out / "notes.txt").read_text() == "mine"
 
 

@@ -285,6 +285,9 @@ def test_a_pipeline_is_found_in_the_cache_of_hugging_face(tmp_path: Path) -> Non
     result = pipelines.load(cache, pipelines.DiffusersOptions())
     assert (result.name, result.part) == (cache.name, cache / "snapshots" / "abc" / "transformer")
     assert result.run_timesteps(4) == pytest.approx([1000, 858, 602, 9], abs=1)
+    result.family.scheduler = {"_class_name": "DiffusionPipeline"}
+    with pytest.raises(ValueError, match="scheduler DiffusionPipeline is unknown"):
+        result.run_timesteps(4)
     (cache / "refs" / "main").write_text("gone")
     with pytest.raises(ValueError, match=r"snapshot .*abc, old"):
         pipelines.load(cache, pipelines.DiffusersOptions())

@@ -92,7 +92,7 @@ def test_timestep_noise_prompt_and_dtype_change_the_numbers(folder_of: Folder, c
         assert set(heads["timestep"]) == {900 if name == "late" else 500}
         assert set(heads["dtype"]) == {"bfloat16" if name == "half" else "float32"}
         command = json.loads((tmp_path / name / "run.json").read_text())["command"]
-        assert all(word in command for word in more)
+        assert all(Path(word).name in command for word in more)
     for name in ("late", "clean", "prompt"):
         assert (kl[name] - kl["usual"]).abs().max() > 1e-3, name
         assert (masses[name] - masses["usual"]).abs().max() > 1e-4, name

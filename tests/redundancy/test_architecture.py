@@ -15,6 +15,7 @@ import torch
 
 from oasis import files
 from oasis.errors import UserError
+from oasis.model.loading import mark_as_trained, packaged_routing
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.recipe import save_reduced
@@ -312,3 +313,22 @@ def test_bytecode_cannot_stand_in_for_the_code_that_was_read():
     with pytest.raises(UserError, match=r"\.pyc was added"):
         loader.load(folder)
     assert not Path("called").exists()
+
+
+@pytest.mark.slow
+def test_a_model_keeps_the_routing_that_it_was_trained_with() -> None:
+    shutil.copytree(Path(loader.__file__).parents[1] / "assets" / "tiny-routed", "checkpoint")
+    table = packaged_routing("tiny-routed")
+    mark_as_trained(table, table.weights_sha256).save("checkpoint/routing.json")
+    routed, dense = loader.load("checkpoint"), loader.load("checkpoint", routing="none")
+    expected = forward_clip(loader.load("tiny-routed").model, LQ)
+    assert torch.equal(forward_clip(routed.model, LQ), expected)
+    assert not torch.allclose(forward_clip(dense.model, LQ), expected, atol=1e-4)
+    save_reduced(Path("new"), routed, routed.model, [], {})
+    torch.testing.assert_close(output(Path("new")), expected)
+
+    save_reduced(Path("old"), dense, dense.model, [], {})  # as earlier versions did
+    recipe = json.loads(Path("old/reduced.json").read_text())
+    del recipe["routed"]
+    Path("old/reduced.json").write_text(json.dumps(recipe))
+    torch.testing.assert_close(output(Path("old")), forward_clip(dense.model, LQ))

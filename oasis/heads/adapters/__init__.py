@@ -134,7 +134,7 @@ def load(
         )
     if kind != "oasis":
         return upscalers.load(spec, device)
-    network, weights_sha256, trained = loader.load(spec, device=device)
+    network, weights_sha256, trained = loader.load(spec, device=device, routing=loader.NO_ROUTING)
     network.dit.backend = backend
     return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
 

@@ -15,11 +15,13 @@ from oasis.data.weights import WEIGHTS
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.configs import LEGACY_MODELS, MODELS
+from oasis.model.loading import load_model, trained_routing
 from oasis.networks.inference import root_of
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.reduced.stored_code import load_code, save_code
 from oasis.networks.spec import ModelSpec
+from oasis.routing import RoutingTable
 from oasis.runs.user_code import split_reference
 
 Loader = Callable[[ModelSpec], LoadedModel]
@@ -42,7 +44,8 @@ def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     elif spec.source not in (*networks.NAMES, *MODELS, *LEGACY_MODELS):
         prefix = DIFFUSERS_PREFIX if kind == "diffusers" else ""
         _copy_original(Path(spec.source.removeprefix(prefix)), folder / _COPIES[kind], with_folders=kind != "oasis")
-        spec = replace(spec, source=prefix + _COPIES[kind])
+        is_routed = kind == "oasis" and trained_routing(spec.source) is not None
+        return {"original": replace(spec, source=prefix + _COPIES[kind]).to_json(), "routed": is_routed}
     return {"original": spec.to_json()}
 
 
@@ -67,8 +70,16 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> 
             raise
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
-    if spec.source not in (*MODELS, *LEGACY_MODELS):
-        spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
+    if spec.source in (*MODELS, *LEGACY_MODELS):
+        return load(spec).model
+    spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
+    return _load_copy(spec, load, is_routed=bool(recipe.get("routed")))
+
+
+def _load_copy(spec: ModelSpec, load: Loader, *, is_routed: bool) -> nn.Module:
+    if kind_of(spec.source) == "oasis":  # earlier versions reduced it dense, even if it was trained with a routing
+        table = RoutingTable.load(Path(spec.source, "routing.json")) if is_routed else None
+        return load_model(spec.source, table).model
     model = load(spec).model
     remove_graphs(model)  # the original may be a reduced model itself
     return model
