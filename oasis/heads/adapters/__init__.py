@@ -19,7 +19,7 @@ from oasis.heads.adapters import pipelines, upscalers
 from oasis.heads.adapters.description import AdapterDescription, AttentionLayer, Changes
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.model.checkpoint import LoadedWeights
-from oasis.model.loading import find_config
+from oasis.model.loading import NO_ROUTING, find_config
 from oasis.networks import loader
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.pipelines.loading import DiffusersOptions
@@ -134,7 +134,7 @@ def load(
         )
     if kind != "oasis":
         return upscalers.load(spec, device)
-    network, weights_sha256, trained = loader.load(spec, device=device, routing=loader.NO_ROUTING)
+    network, weights_sha256, trained = loader.load(spec, device=device, routing=NO_ROUTING)
     network.dit.backend = backend
     return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
 
