@@ -292,6 +292,8 @@ def warm_isolated_calls(pytestconfig: pytest.Config) -> Iterator[None]:
             start = isolation._Client._start
             patch.setattr(isolation._Client, "_start", start_warm)
         yield
+    if isolation:
+        isolation._client.close()  # before the interpreter that it was forked from
 
 
 def start_processes_with(python: str, patch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from oasis import networks
-from oasis.benchmark.methods import network_choices
+from oasis.benchmark.methods import exclusive_gpus, network_choices
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.command import INPUT, OUTPUT, CommandMethod
 from oasis.benchmark.methods.model import ModelMethod
@@ -27,6 +27,12 @@ from oasis.report.board.site import GT_NAME
 from oasis.report.html import file_name
 from oasis.results.store import ResultStore
 from oasis.runs.user_code import split_reference
+
+
+def has_python_objects(request: BenchRequest) -> bool:
+    """Return whether a method or a metric is an object in the caller's memory."""
+    is_named = (isinstance(source, str | Path | ModelSpec | ScriptSpec) for _, source in request.named)
+    return bool(request.functions) or not all(is_named)
 
 
 def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None = None) -> list[Method]:
@@ -61,6 +67,7 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
         method.uses_cache = request.cache
         method.may_lack_frames = not request.can_sample
         if isinstance(method, CommandMethod):
+            exclusive_gpus.check_free(request.device, method.title)
             method.on_cpu = request.scripts_on_cpu
     _check_names(methods, request)
     return methods

@@ -13,7 +13,7 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -28,7 +28,8 @@ from oasis.benchmark.execution.code_check import CodeCheck
 from oasis.benchmark.execution.sampling import Sampling
 from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.legacy_outputs import adopt_legacy_results
-from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.method_selection import choose_methods, has_python_objects
+from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.methods.network_choices import RECOMMENDED
@@ -110,6 +111,8 @@ class Bench:
         self.store.load_hashes()
         self.profiler = method_profiling.CostProfiler(request, self.store, self.log)
         self.heads = _heads_folder(request.model, self.work)
+        if exclusive_gpus.keep_for_caller(request.device, has_objects=has_python_objects(request)):
+            self.workers = 1
         with self.progress.step("loading the methods"):
             self.methods = choose_methods(request, self.heads, self.store)
             with self.progress.step("looking for datasets"):
@@ -417,15 +420,19 @@ class Bench:
     def _profile_heads(self) -> Path:
         from oasis.benchmark.costs import routing_fidelity
 
-        return routing_fidelity.profile_heads(self.request.model, self.request.device, self.heads)
+        return self._call_on_device(routing_fidelity.profile_heads, self.heads)
 
     def _study_heads(self) -> None:
         from oasis.benchmark.costs import routing_fidelity
 
         self.log(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
         heads_csv = self._profile_heads()
-        path = routing_fidelity.measure_fidelity(self.request.model, self.request.device, heads_csv, self.work)
+        path = self._call_on_device(routing_fidelity.measure_fidelity, heads_csv, self.work)
         self.results.put_fidelity(path, self.request.device)
+
+    def _call_on_device(self, study: Callable[..., Path], *paths: Path) -> Path:
+        model, device = self.request.model, self.request.device
+        return exclusive_gpus.call_on(device, f"the heads of {model} cannot be studied", study, model, device, *paths)
 
     def _publish(self, plan: RunPlan, *, leaderboard: bool = True) -> BenchResult:
         if leaderboard:

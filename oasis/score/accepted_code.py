@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "9cff94828ceb"
+ACCEPTED_CODE = "c11f2e1e6c96"

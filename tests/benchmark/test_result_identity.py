@@ -98,8 +98,10 @@ def test_a_rerun_reads_neither_large_weights_nor_clips_until_they_change(monkeyp
     before = run(methods).values
     Path("loads.log").unlink()
     run(methods)
-    with mock.patch.object(files, "sha256", side_effect=AssertionError):
+    with mock.patch.object(files, "sha256", wraps=files.sha256) as sha256:
         assert run(methods).values.equals(before)
+    assert not {call.args[0].suffix for call in sha256.call_args_list} & {".safetensors", ".pt", ".pth", ".mkv"}
+    assert not any("clips" in call.args[0].parts for call in sha256.call_args_list)
     assert not Path("loads.log").exists()
     mini_models.checkpoint(Path("model"), seed=1)
     assert (run(methods | {"code": code(8)}).values["value"] != before["value"]).all()

@@ -17,7 +17,7 @@ from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.data.clips import ClipSelection, crop_centre
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import count_pass, random_clip
-from oasis.results.code_version import hash_of_package
+from oasis.results import code_version
 from oasis.results.records import NoteRecord
 from oasis.results.store import ResultStore
 from oasis.runs.user_code import reporting_errors
@@ -31,7 +31,7 @@ def count_on_datasets(method: ModelMethod, datasets: Sequence[PreparedDataset]) 
     """Return the FLOPs per 320x180 frame for each dataset on which they differ from those of random input."""
     counts = {}
     for prepared in (prepared for prepared in datasets if method.applies_to(prepared.original)):
-        key = runs.hash_of_values(method=method.identity, clips=prepared.content, code=hash_of_package())
+        key = runs.hash_of_values(method=method.identity, clips=prepared.content, code=code_version.current())
         store = ResultStore(prepared.work)
         with contextlib.suppress(ValueError):  # the caption then says that the count may depend on the content
             if not (method.uses_cache and store.find(NoteRecord, key)):

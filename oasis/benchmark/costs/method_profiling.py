@@ -19,6 +19,7 @@ from oasis.benchmark.costs.fvcore_count import count_with_fvcore
 from oasis.benchmark.costs.timing import TimedCall
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.exclusive_gpus import call_on
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
@@ -35,6 +36,7 @@ from oasis.profiling.clips import Size, format_size
 from oasis.results import code_version
 from oasis.results.records import CostRecord, TimingRecord
 from oasis.results.store import ResultStore
+from oasis.routing import RoutingTable
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.formatting import list_names
 from oasis.runs.timing.machine import machine_state, processor_name
@@ -106,7 +108,7 @@ class CostProfiler:
         for model in models if has_command else ():
             self._count_peaks_on_datasets(model, datasets)
         if self.request.studies_heads:
-            topic = [FULL_SIZE_MODEL, _count_settings(), code_version.hash_of_package()]
+            topic = [FULL_SIZE_MODEL, _count_settings(), code_version.current()]
             stored = self.store.cached(topic, lambda: _summary(_rows_of_full_size()))
             counts += [tables.Cost(**row) for row in stored]
         self.exports.append((counts, _count_settings(), tables.Cost))
@@ -115,7 +117,8 @@ class CostProfiler:
         networks.sort(key=lambda network: not network.choice.ours)  # the first is the baseline
         device, attention = self.request.device, self.request.studies_heads
         if networks:
-            self._time(networks, partial(timing.time_together, networks, device, attention=attention), attention)
+            measure = partial(timing.time_together, networks, device, attention=attention)
+            self._time(networks, partial(call_on, device, "the timing failed", measure), attention)
         if has_command:
             return  # a command is timed on the dataset, and the table then shows that time for all
         for model in (model for model in timed if model not in networks):
@@ -165,18 +168,15 @@ class CostProfiler:
                     peaks[size] = peak
 
     def _cost_record(self, model: ModelMethod) -> CostRecord:
-        oasis_model = model if isinstance(model, NetworkMethod) and model.choice.ours else None
-        with_fvcore = bool(oasis_model) and self.request.studies_heads
-        settings = {**_count_settings(), "code": code_version.hash_of_package()}  # counting again takes only seconds
+        is_oasis = isinstance(model, NetworkMethod) and bool(model.choice.ours)
+        with_fvcore = is_oasis and self.request.studies_heads
+        settings = {**_count_settings(), "code": code_version.current()}  # counting again takes only seconds
         key = runs.hash_of_values(method=model.identity, with_fvcore=with_fvcore, **settings)
         if self.request.cache and (records := self.store.find(CostRecord, key)):
             return records[-1]
         self._announce(f"counting {model.title} for a clip of {timing.describe_size()}")
-        if oasis_model:
-            record = CostRecord(
-                rows=_summary(_rows_of_oasis(oasis_model, with_fvcore=with_fvcore)),
-                peak_bytes=peak_memory.count_peak(oasis_model.loaded, model.protocol, timing.SIZE),
-            )
+        if is_oasis:
+            record = model.call(model.title, _count_oasis, model.protocol, model.routing, with_fvcore)
         else:
             record = model.call(model.title, _count, model.protocol, timing.SIZE)
         if edited := model.edited_files():
@@ -200,13 +200,13 @@ class CostProfiler:
             why = ", because the machine was busy before" if was_busy else ""
             names = ", ".join(model.name for model in models)
             self._announce(f"timing {names} for a clip of {timing.describe_size()}{why}{timing.HOW_TO_SKIP}")
-            before = machine_state(device)
+            before = call_on(device, "the timing failed", machine_state, device)
             calls = measure()
-            machine = timing.describe_machine(device, before)
+            machine = call_on(device, "the timing failed", timing.describe_machine, device, before)
             if edited := [name for model in models for name in model.edited_files()]:
                 self.log(f"warning: the times of {names} are discarded: {list_names(edited)} changed during the run")
                 return
-            record = TimingRecord(calls=list(map(vars, calls)), machine=machine, code=code_version.hash_of_package())
+            record = TimingRecord(calls=list(map(vars, calls)), machine=machine, code=code_version.current())
             for key in keys.values():
                 self.store.add(key, record)
         rows, busy = _timing_rows(record, labels, device)
@@ -258,14 +258,25 @@ def _count_settings() -> dict[str, Any]:
     return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": format_size(timing.SIZE)}
 
 
-def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
-    network, size = method.loaded.model, timing.SIZE
-    assert isinstance(network, Oasis)
-    tiled = cost.operations(network.config, size, method.routing, tiling=method.protocol.tiling)
+def _count_oasis(
+    loaded: LoadedModel, protocol: InferenceProtocol, routing: RoutingTable | None, with_fvcore: bool
+) -> CostRecord:
+    assert isinstance(loaded.model, Oasis)
+    return CostRecord(
+        rows=_summary(_rows_of_oasis(loaded.model, protocol, routing, with_fvcore=with_fvcore)),
+        peak_bytes=peak_memory.count_peak(loaded, protocol, timing.SIZE),
+    )
+
+
+def _rows_of_oasis(
+    network: Oasis, protocol: InferenceProtocol, routing: RoutingTable | None, *, with_fvcore: bool
+) -> Iterator[tables.Cost]:
+    size = timing.SIZE
+    tiled = cost.operations(network.config, size, routing, tiling=protocol.tiling)
     yield from cost.cost_rows(tiled, subject="", case=format_size(size), itemsize=network.dtype.itemsize)
     if not with_fvcore:
         return
-    untiled = cost.operations(network.config, SMALL, method.routing)
+    untiled = cost.operations(network.config, SMALL, routing)
     yield from cost.cost_rows(untiled, subject="", case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)

@@ -14,7 +14,7 @@ from oasis.profiling.clips import ClipCount, ShapeRecorder, Size, trace_clip, tr
 from oasis.profiling.flops import is_external
 from oasis.profiling.module_costs import count_trace
 from oasis.profiling.trace.model import Trace
-from oasis.results.code_version import hash_of_package
+from oasis.results import code_version
 from oasis.results.records import CostRecord
 from oasis.results.store import ResultStore
 from oasis.runs.user_code import reporting_errors
@@ -30,7 +30,7 @@ def largest_clip(prepared: PreparedDataset) -> Size:
 
 def cached_peak(method: ModelMethod, size: Size, store: ResultStore) -> int | None:
     """Return the result of `count_peak` from the store, and count it first if it is missing."""
-    key = runs.hash_of_values(method=method.identity, peak_of=size, code=hash_of_package())
+    key = runs.hash_of_values(method=method.identity, peak_of=size, code=code_version.current())
     if not (method.uses_cache and store.find(CostRecord, key)):
         store.add(key, CostRecord(peak_bytes=method.call(method.title, count_peak, method.protocol, size)))
     return store.find(CostRecord, key)[-1].peak_bytes

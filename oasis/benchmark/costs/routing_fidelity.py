@@ -18,7 +18,7 @@ from oasis.heads import adapters
 from oasis.heads.adapters.description import local_head_patterns
 from oasis.heads.profile import measure as profiling
 from oasis.redundancy.executing.head_effect import EffectMeter
-from oasis.results.code_version import hash_of_package
+from oasis.results import code_version
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices, Rule, random_like
 from oasis.studies.degraded import degrade
@@ -51,7 +51,7 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
         "oasis": oasis.__version__,
         "torch": torch.__version__,
     }
-    settings = {"device": runs.device_name(device), "ratios": RATIOS, "seeds": SEEDS, "code": hash_of_package()}
+    settings = {"device": runs.device_name(device), "ratios": RATIOS, "seeds": SEEDS, "code": code_version.current()}
     key = runs.hash_of_values(**metadata, **settings)
     store = runs.Store(work / "fidelity" / key[:16])
 

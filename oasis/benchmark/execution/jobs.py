@@ -20,6 +20,7 @@ from typing import Any
 from oasis import runs
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
+from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.planning import scores
@@ -157,7 +158,9 @@ class Execution:
         if wanted := row.missing(item.clip, item.wanted(job.metrics)):  # a new output may equal one that was scored
             self._wanted[job] = wanted
             clip_job = row.clip_job(item.clip, wanted)
-            return partial(scores.score, clip_job, self._shared_features(item), was_run=row.method.gets_input)
+            score = partial(scores.score, clip_job, self._shared_features(item), was_run=row.method.gets_input)
+            device = self.forecast.settings.device if job.needs.gpu else "cpu"
+            return partial(exclusive_gpus.call_on, device, f"{item.clip} cannot be scored", score)
         return None
 
     def _shared_features(self, item: Item) -> Path | None:

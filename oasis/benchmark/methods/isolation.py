@@ -114,6 +114,7 @@ class _Client:
 
 
 _client = _Client()
+_is_child = False
 atexit.register(_client.close)
 
 
@@ -156,6 +157,11 @@ def release() -> None:
     _client.release()
 
 
+def is_child() -> bool:
+    """Return whether this is a process that `call_isolated` has started."""
+    return _is_child
+
+
 def serve(descriptor: int) -> None:
     """Fork a child whenever the client asks, and report the child's exit status. Runs in the server process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the client handles Ctrl-C and then ends these processes
@@ -171,6 +177,8 @@ def serve(descriptor: int) -> None:
 
 
 def _answer_calls(connection: Connection) -> None:
+    global _is_child
+    _is_child = True
     status = 1
     try:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -10,7 +10,7 @@ import torch
 
 from oasis import files, runs
 from oasis.benchmark.datasets.discovery import Dataset
-from oasis.benchmark.methods import isolation, source_search
+from oasis.benchmark.methods import exclusive_gpus, isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
@@ -67,10 +67,9 @@ class NetworkMethod(ModelMethod):
     @cached_property
     def summary(self) -> ModelSummary:  # type: ignore[override]
         """What is known about the network. Its weights may have to be downloaded before this is read."""
-        return self._summarise(self.choice.model, self._inspect)
+        return self._summarise(self.choice.model, partial(self.call, f"{self.title} cannot be loaded", self._inspect))
 
-    def _inspect(self) -> ModelSummary:
-        loaded = self.loaded
+    def _inspect(self, loaded: LoadedModel) -> ModelSummary:
         summary = ModelSummary.of(loaded, self.overrides)
         path = Path(self.choice.model.removeprefix(DIFFUSERS_PREFIX))
         is_folder = self.choice.is_path and path.is_dir()
@@ -99,7 +98,10 @@ class NetworkMethod(ModelMethod):
         release_models()
 
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a function with the network, in this process."""
+        """Call a function with the network: in this process, unless the GPU is exclusive."""
+        return exclusive_gpus.call_on(self.device, context, self._call_here, function, arguments)
+
+    def _call_here(self, function: Callable[..., T], arguments: Sequence[Any]) -> T:
         return function(self.loaded, *arguments)
 
     def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:

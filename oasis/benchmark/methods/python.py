@@ -14,7 +14,7 @@ import torch
 
 from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
-from oasis.benchmark.methods import inference, isolation, source_search
+from oasis.benchmark.methods import exclusive_gpus, inference, isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
@@ -107,6 +107,7 @@ class IsolatedMethod(_PythonMethod):
         results: ResultStore | None = None,
     ) -> None:
         super().__init__(name, title, device, overrides, results)
+        exclusive_gpus.check_free(device, title)
         self.spec = spec
         arguments = (f"{title} cannot be loaded", _inspect, spec, title, device, overrides, self.routing)
         self.summary = self._summarise(spec.to_text(), lambda: isolation.call_isolated(*arguments))
@@ -114,7 +115,8 @@ class IsolatedMethod(_PythonMethod):
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function with the model, in another process."""
         # By the user's spec, because `summary.spec` also calls a model that leaks state stateless.
-        keep = (self.name, self.identity) if self.spec.stateful is False else None
+        may_stay = self.spec.stateful is False and not exclusive_gpus.is_exclusive(self.device)
+        keep = (self.name, self.identity) if may_stay else None
         settings = (self.summary.spec, self.title, self.device, self.overrides.dtype, self.routing)
         return isolation.call_isolated(context, _load_and_call, settings, function, arguments, keep=keep)
 

@@ -4,7 +4,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from oasis.profiling.kinds import expensive_operators
-from oasis.results.code_version import hash_of_package
+from oasis.results import code_version
 from oasis.results.records import OutputRecord
 from oasis.runs.timing.machine import processor_name
 from oasis.scripts.costs import ScriptCount
@@ -107,7 +107,7 @@ class ClipTime:
 
 def hash_of_counter() -> str:
     """Return the version of the code that counts a script."""
-    return hash_of_package()
+    return code_version.current()
 
 
 def with_count(record: OutputRecord, count: SizeCount) -> OutputRecord:
