@@ -147,7 +147,7 @@ def _analyze(args: argparse.Namespace) -> None:
     axes = tuple(dict.fromkeys(args.axes.split(","))) if args.axes else AXES
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else None
     options = dataclass_from_arguments(Options, args, axes=axes, crop=crop, max_clips=args.clips)
-    loaded = loader.load(model_spec(args), device=args.device)
+    loaded = loader.load_observed(model_spec(args), device=args.device)
     print_assumed(loaded.assumed)
     out = _result_folder(args)
     with locked_folder(out / "work"), torch.no_grad():

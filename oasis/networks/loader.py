@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 import torch
 from torch import nn
 
-from oasis import networks
+from oasis import networks, runs
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model import tensors
@@ -22,6 +22,7 @@ from oasis.networks.loading.user_models import check_no_options, load_checkpoint
 from oasis.networks.published.basicvsr import from_mmagic
 from oasis.networks.spec import Convention, ModelSpec
 from oasis.networks.state import copy_module, seeded
+from oasis.results.observation import Observation
 from oasis.routing import RoutingTable
 from oasis.runs import user_code
 from oasis.runs.arguments import check_arguments
@@ -89,6 +90,19 @@ def load(
             loaded = replace(loaded, model=copy_module(loaded.model))
         loaded.model.to(getattr(torch, dtype))
     return with_key_frames(loaded, key_frames)
+
+
+def load_observed(model: Model, **options: Any) -> LoadedModel:
+    """Call `load` for a run that stores results, and set `dependencies_sha256` if the model is code named by path."""
+    source = model.source if isinstance(model, ModelSpec) else model
+    if not isinstance(source, str | Path) or kind_of(ModelSpec.from_text(str(source)).source) != "code":
+        return load(model, **options)
+    with Observation().observing() as used:
+        loaded = load(model, **options)
+    # The run itself may write into a listed folder, and `code_sha256` has the code. Names would tie it to a place.
+    names = (name for name in used.states.keys() - used.listed if not name.endswith(".py"))
+    states = sorted(filter(None, map(used.states.get, names)))
+    return replace(loaded, dependencies_sha256=runs.hash_of_values(states=states))
 
 
 def _dtype_name(dtype: str | torch.dtype) -> str:

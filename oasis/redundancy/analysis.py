@@ -231,6 +231,7 @@ def _identity(loaded: LoadedModel, device: str) -> dict[str, Any]:
         "trained": loaded.trained,
         "spec": loaded.spec and {**loaded.spec.to_json(), "source": None, "weights": None},
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
+        "dependencies_sha256": loaded.dependencies_sha256,
         "processor": processor_name(device),
         "oasis": oasis.__version__,
         "oasis_sha256": runs.hash_of_values(**hash_sources("oasis.redundancy.result")),

@@ -130,7 +130,7 @@ def analyze(
     if folder is not None:
         check_folder(folder)
     with torch.inference_mode(False):
-        loaded = loader.load(model, device=options.device, **model_options)
+        loaded = loader.load_observed(model, device=options.device, **model_options)
         if isinstance(model, loader.LoadedModel):  # the analysis folds layers in place
             loaded = replace(loaded, model=copy_module(loaded.model))
         if model_options.get("routing") is not None:  # its name alone no longer loads this model

@@ -26,7 +26,7 @@ from oasis.runs.code_hashes import hash_sources, library_versions
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
 """The key under which a record stores the hash of its other fields."""
-VERSIONS = ("oasis", "torch")
+VERSIONS = ("oasis", "torch", "dependencies")
 """Settings that change with an update. Such a change counts as one of the code."""
 _SHOWN_CHARACTERS = 40
 

@@ -23,7 +23,7 @@ def load_network(
 
     A model that was trained with a routing defaults to it. On CUDA, OASIS models, also reduced, default to bfloat16.
     """
-    loaded = loader.load(name, device=device, dtype=dtype, routing=routing)
+    loaded = loader.load_observed(name, device=device, dtype=dtype, routing=routing)
     is_named = not isinstance(name, LoadedModel)
     is_stored = is_named and loaded.spec and loader.kind_of(loaded.spec.source) in ("oasis", "reduced")
     if dtype is None and is_stored and (default := default_dtype(loaded.model, device)):

@@ -163,6 +163,8 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     settings |= {"model": model.name, "weights_sha256": loaded.weights_sha256}
     if code := getattr(loaded, "code_sha256", ""):
         settings["code_sha256"] = code
+    if dependencies := getattr(loaded, "dependencies_sha256", ""):
+        settings["dependencies_sha256"] = dependencies
     if capabilities_of(model).is_oasis:
         settings |= _oasis_settings(model)
     settings |= {

@@ -166,3 +166,28 @@ def test_a_package_changes_with_its_version_and_code_but_not_with_a_reinstallati
     write(site / "fancy/__pycache__/__init__.pyc", "")
     write(site / "fancy_other.py", "")
     assert dependencies.state_of(name) == states[-1]
+
+
+@pytest.mark.slow
+def test_an_upscaled_clip_is_not_taken_for_finished_after_a_dependency_changed(tmp_path, monkeypatch, warm_python):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    variables = {"PYTHONPATH": str(tmp_path / "site-packages"), "PYTHONDONTWRITEBYTECODE": "1"}
+    write("settings.py", SETTINGS)
+    write("net.py", MODEL.replace("frames.shape[-2:] == (8, 8)", "True"))
+
+    def upscale():
+        command = [warm_python, "-m", "oasis", "upscale", "data/a.mkv", "up.mkv", "--model", "net.py:upscale"]
+        return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
+
+    for name in INPUTS:
+        change(name, 0, variables)
+    assert upscale().returncode == 0
+    written = Path("up.mkv").stat().st_mtime_ns
+    assert upscale().returncode == 0
+    assert Path("up.mkv").stat().st_mtime_ns == written
+    for name in ("weights", "package", "variable"):
+        change(name, 1, variables)
+        done = upscale()
+        assert done.returncode and "--overwrite" in done.stderr, name
+        change(name, 0, variables)

@@ -81,6 +81,7 @@ class UpscalerAdapter(VideoAdapter):
     head_dim: int
     trained: bool = True
     code_sha256: str = ""
+    dependencies_sha256: str = ""
     text: int = 0
     left_out: str = ""
     is_whole: bool = False
@@ -103,6 +104,7 @@ class UpscalerAdapter(VideoAdapter):
             scale=self.network.scale,
             record={
                 **({"code_sha256": self.code_sha256} if self.code_sha256 else {}),
+                **({"dependencies": self.dependencies_sha256} if self.dependencies_sha256 else {}),
                 **({"left out": self.left_out} if self.left_out else {}),
                 "network": type(self.network.network).__name__,
                 "layer names": [f"{layer.module}, heads from {layer.heads.start}" for layer in self.layers],
@@ -398,7 +400,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     Raises:
         UserError: If it has no self-attention over a token grid, or keeps a state between frames.
     """
-    loaded = loader.load(model, device=device)
+    loaded = loader.load_observed(model, device=device)
     for line in loaded.assumed:
         tqdm.write(line, file=sys.stderr)
     wrapper: Any = loaded.model
@@ -414,6 +416,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
         weights_sha256=loaded.weights_sha256,
         trained=loaded.trained,
         code_sha256=loaded.code_sha256,
+        dependencies_sha256=loaded.dependencies_sha256,
         network=network,
         layers=(),
         window=Grid(1, 1, 1),
