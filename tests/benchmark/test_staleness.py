@@ -188,6 +188,6 @@ def test_an_upscaled_clip_is_not_taken_for_finished_after_a_dependency_changed(t
     assert Path("up.mkv").stat().st_mtime_ns == written
     for name in ("weights", "package", "variable"):
         change(name, 1, variables)
-        done = upscale()
-        assert done.returncode and "--overwrite" in done.stderr, name
-        change(name, 0, variables)
+        before = video.read_clip("up.mkv").frames.float().mean()
+        assert upscale().returncode == 0
+        assert video.read_clip("up.mkv").frames.float().mean() > before, name
