@@ -134,7 +134,8 @@ def load(
         )
     if kind != "oasis":
         return upscalers.load(spec, device)
-    network, weights_sha256, trained = loader.load(spec, device=device, routing=NO_ROUTING)
+    routing = NO_ROUTING if Path(name).is_dir() else None  # heads are measured dense
+    network, weights_sha256, trained = loader.load(spec, device=device, routing=routing)
     network.dit.backend = backend
     return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
 
