@@ -18,10 +18,10 @@ def download_weights(names: Iterable[str], log: Log) -> set[str]:
     Returns:
         The names whose weights could not be downloaded, or that failed their self-check.
     """
-    incomplete = [name for name in dict.fromkeys(names) if missing_weights(name)]
+    incomplete = [name for name in dict.fromkeys(names) if missing_weights(name) or _is_unchecked(name)]
     tried: set[str] = set()
     for name in incomplete:
-        needed = missing_weights(name)
+        needed = registry.find(name).weights if _is_unchecked(name) else missing_weights(name)
         if tried.issuperset(needed):  # DOVER's protocols, for example, share one file
             continue
         tried.update(needed)
@@ -44,6 +44,10 @@ def missing_weights(name: str) -> list[str]:
 
 def _is_metric(name: str) -> bool:
     return "@" in name and not os.path.exists(name)  # the folder of a model may have @ in its name
+
+
+def _is_unchecked(name: str) -> bool:
+    return _is_metric(name) and bool(fetch.unchecked_metrics(registry.find(name).weights))
 
 
 def _failed_check(name: str) -> str | None:

@@ -1,5 +1,6 @@
 """Create the meters for metrics given by their protocol names (`oasis.score.registry`)."""
 
+import functools
 import importlib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -14,7 +15,7 @@ from PIL import Image
 from oasis import video
 from oasis.data import weights
 from oasis.runs import allocator
-from oasis.score import failed_checks, registry
+from oasis.score import failed_checks, passed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
 from oasis.score.registry import Example
 
@@ -40,13 +41,39 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
                 f"{setting.clip}: frames of {setting.width}x{setting.height} pixels are too small for {name}, "
                 f"which needs {min_side} on each side"
             )
-        elif failure := failed_checks.reason(name):
+        elif failure := failed_checks.reason(name) or _failure_on_gpu(name, setting.device):
             errors[name] = failed_checks.FailedCheck(failure)
         else:
             groups.setdefault(_group_key(name), []).append(name)
     allocator.release_freed_memory()  # of the alignment check and of the previous clip
     meters = [group for members in groups.values() for group in _make_together(members, setting, errors)]
     return meters, errors
+
+
+def _failure_on_gpu(name: str, device: str) -> str | None:
+    """Return why a metric must not run on this GPU, which first repeats the self-checks of its weights."""
+    if not device.startswith("cuda"):
+        return None
+    needed = set(registry.find(name).weights)
+    checked = (metric for metric in registry.METRICS.values() if metric.example and needed.issuperset(metric.weights))
+    return next(filter(None, (_check_on_gpu(metric.name, device) for metric in checked)), None)
+
+
+@functools.cache
+def _check_on_gpu(name: str, device: str) -> str | None:
+    metric, gpu = registry.find(name), torch.cuda.get_device_name(device)
+    assert metric.example is not None
+    path = passed_checks.input_path(metric.example)
+    if passed_checks.has_passed(metric, gpu) or (path and not path.is_file()):
+        return None
+    try:
+        value = measure_example([name], path, device)[name]
+    except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError):
+        return None  # scoring meets the same error, and explains it
+    if mismatch := describe_mismatch(name, metric.example, value):
+        return f"its self-check failed on {gpu}: {mismatch}; pass --device cpu"
+    passed_checks.record(metric, gpu)
+    return None
 
 
 def _make_together(names: list[str], setting: Setting, errors: dict[str, Exception]) -> list[MeterGroup]:
@@ -88,14 +115,14 @@ def example_frames() -> tuple[Pixels, Pixels]:
     return reference[::4, ::4].repeat(4, axis=0).repeat(4, axis=1), reference
 
 
-def measure_example(names: Sequence[str], path: Path | None) -> dict[str, float]:
+def measure_example(names: Sequence[str], path: Path | None, device: str = "cpu") -> dict[str, float]:
     """Return the values of protocols of one metric for the file `path`, or for `example_frames` if that is None."""
     if path is None:
         clips: list[Iterable[Pixels]] = [[frame] for frame in example_frames()]
     else:
         clips = [[np.array(Image.open(path).convert("RGB"))] if path.suffix == ".bmp" else video.frame_arrays(path)]
     make = importlib.import_module(module_of(names[0])).make
-    results = measure_clip(make, names, *clips, clip="example")  # the clip's name seeds DOVER's sampling
+    results = measure_clip(make, names, *clips, clip="example", device=device)  # the name seeds DOVER's sampling
     return {name: result.value for name, result in results.items()}
 
 
