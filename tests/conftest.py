@@ -41,6 +41,8 @@ os.environ.setdefault("TORCHINDUCTOR_COMPILE_THREADS", "1")
 os.environ.setdefault("TORCHINDUCTOR_VEC_ISA_OK", "1")
 # A package index is all that tests need; users get weights from their makers.
 os.environ.setdefault("OASIS_WEIGHTS_FROM", "packages")
+# Consent to the code of reduced models is not recorded among the user's own.
+os.environ["XDG_CONFIG_HOME"] = (_settings_folder := tempfile.TemporaryDirectory()).name
 # The product never imports ONNX Runtime, but tests compare with it, and it would send telemetry.
 os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
 

@@ -164,7 +164,7 @@ def test_a_set_whose_card_knows_no_recipes_is_prepared_by_bicubic(tmp_path: Path
         "name": "mine",
         "aliases": [],
     }
-    del facts["recipes"]
+    del facts["recipes"], facts["input_shifts"]
     (tmp_path / "mine.yaml").write_text(yaml.safe_dump(facts), encoding="utf-8")
     (tmp_path / "gt").mkdir()
     video.write_clip(tmp_path / "gt" / "a.mkv", torch.zeros(2, 3, 12, 16, dtype=torch.uint8), 25)

@@ -24,6 +24,7 @@ from scripts import check_report_files, run_script
 
 from oasis import files, video
 from oasis.data import clips
+from oasis.data.clips import find_clips
 from oasis.heads import adapters
 from oasis.heads.adapters.description import local_head_patterns
 from oasis.heads.probe import measure_heads
@@ -64,7 +65,7 @@ def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[s
     heads = measure_heads(adapter, frames, patterns, queries=8).heads
     fixed = {name: route(heads, ("frame", name), "budget") for name in WINDOWS}
     random_routings = [route(heads, ("frame", PAPER), "random-within", seed=seed) for seed in range(SEEDS)]
-    for clip in degrade_videos(clean, ["uneven"], FRAMES, None):
+    for clip in degrade_videos(find_clips(clean), ["uneven"], FRAMES):
         clip_heads = measure_heads(adapter, [(clip.name, clip.lq)], patterns[:2], queries=8).heads
         arms = [
             *(("window", name, None, table) for name, table in fixed.items()),

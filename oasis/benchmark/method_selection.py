@@ -23,6 +23,7 @@ from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError
 from oasis.model.loading import NO_ROUTING
 from oasis.networks.loader import LoadedModel, ModelSpec, Routing
+from oasis.networks.reduced.stored_code import require_consent
 from oasis.report.board.site import GT_NAME
 from oasis.report.html import file_name
 from oasis.results.store import ResultStore
@@ -218,6 +219,7 @@ def _resolve_text(
 ) -> list[Method]:
     text = os.path.expanduser(source)
     if _is_reduced_user_code(text):
+        _ask_for_consent(Path(text))
         title = title or Path(text).resolve().name
         return [
             IsolatedMethod(file_name(title), title, ModelSpec(text), request.device, request.overrides(title), store)
@@ -245,6 +247,13 @@ def _is_reduced_user_code(text: str) -> bool:
         recipe = json.loads(Path(text, "reduced.json").read_text(encoding="utf-8-sig"))
         return split_reference(recipe["original"]["source"]) is not None
     return False
+
+
+def _ask_for_consent(folder: Path) -> None:
+    """Ask whether the code of a reduced model may run. The process that loads it has no terminal."""
+    recipe = json.loads((folder / "reduced.json").read_text(encoding="utf-8-sig"))
+    with contextlib.suppress(AttributeError, KeyError, TypeError):  # the loader reports a damaged recipe
+        require_consent(folder, ModelSpec.from_json(recipe["original"]), recipe.get("code"))
 
 
 def _is_network(source: str | Path) -> bool:

@@ -43,8 +43,6 @@ class OutputRecord(ResultRecord):
         time_remark: Why the former is missing, or how it compares with a control, as the end of a sentence.
         timer: A hash of what it covers, and of how it was taken.
         flops: A command's FLOPs for the whole clip.
-        attention_flops: The part of them that is attention, without its projections.
-        fixed_flops: The part that does not depend on the frames, such as a text encoder.
         table_flops: Its FLOPs for a clip of this length with frames of 320x180, if they were counted.
         parameters: The parameters that a command used.
         peak_bytes: The most bytes of tensors that were alive while its model ran on the clip.
@@ -77,8 +75,6 @@ class OutputRecord(ResultRecord):
     time_remark: str = ""
     timer: str = ""
     flops: int | None = None
-    attention_flops: int = 0
-    fixed_flops: int = 0
     table_flops: int | None = None
     parameters: int | None = None
     peak_bytes: int | None = None

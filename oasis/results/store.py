@@ -3,7 +3,7 @@
 import contextlib
 import secrets
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -30,7 +30,8 @@ class ResultStore:
     def _latest_first(self, kind: type[Record], key: str) -> Iterator[Record]:
         folder = self._folder(kind, key)
         stored = (runs.Store(folder).get(path.stem) for path in sorted(folder.glob("[0-9]*.json"), reverse=True))
-        return (kind(**fields) for fields in stored if fields)
+        known = {field.name for field in fields(kind)}  # earlier versions had more
+        return (kind(**{name: values[name] for name in known & values.keys()}) for values in stored if values)
 
     def add(self, key: str, record: ResultRecord) -> None:
         """Append a record. Records are numbered, because the clocks of machines differ."""

@@ -63,7 +63,7 @@ def held_out_videos(folder: Path, hashes: Collection[str], first_frames: Collect
         if folders.hash_clip_files(path) in hashes or _is_among(fingerprint_of(path), first_frames)
     ]
     if len(trained) == len(found):
-        raise UserError(f"{folder}: the model is trained on all of these clips; pass other videos as --check")
+        raise UserError(f"{folder}: the model is trained on all of these clips; score it on other videos")
     _warn_left_out(folder, trained, "the model is trained on them")
     return _without(found, trained)
 

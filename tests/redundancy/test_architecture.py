@@ -14,6 +14,8 @@ import pytest
 import torch
 
 from oasis import files
+from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.request import BenchRequest
 from oasis.errors import UserError
 from oasis.model.loading import mark_as_trained, packaged_routing
 from oasis.networks import loader
@@ -295,6 +297,13 @@ def test_a_terminal_asks(answer, runs, monkeypatch):
         assert b"fast/code" in os.read(keyboard, 10_000)
     os.close(keyboard)
     assert Path("imported").exists() == runs
+
+
+def test_the_benchmark_asks_before_it_starts_a_process_without_a_terminal(monkeypatch):
+    folder, _ = received(monkeypatch)
+    monkeypatch.setattr("oasis.networks.reduced.consent._confirms", lambda what: True)
+    choose_methods(BenchRequest(named=(("theirs", folder),)), Path("heads"))
+    assert Path("imported").exists()
 
 
 def test_the_maker_is_not_asked_even_without_a_writable_home(monkeypatch):

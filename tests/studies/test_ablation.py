@@ -19,6 +19,7 @@ from oasis.studies.ablation import heldout, quality
 from oasis.studies.ablation import measure as ablation
 from oasis.train import shards
 from oasis.train.dataset import ClipCrops, CropSize
+from oasis.train.videos import hashes_of_videos
 
 pytestmark = pytest.mark.usefixtures("undrawn")  # test_ablation_page.py draws
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
@@ -147,6 +148,16 @@ def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
     assert ablate(workspace, "schedule", "--videos", str(workspace / "videos")) == 2
     assert_mentions(capsys.readouterr().err, "small 48x32 192x128")
     assert not (workspace / "work").exists()
+
+
+@pytest.mark.slow
+def test_no_arm_is_scored_on_a_video_that_it_trains_on(workspace: Path, capsys: pytest.CaptureFixture) -> None:
+    (workspace / "videos").mkdir()
+    video.write_clip(workspace / "videos" / "seen.mkv", moving(5, 128, 192), builtin.FPS)
+    index = json.loads((path := workspace / "shards" / shards.INDEX).read_text())
+    path.write_text(json.dumps(index | {"videos": hashes_of_videos(workspace / "videos")}))
+    assert ablate(workspace, "schedule", "--videos", str(workspace / "videos")) == 2
+    assert_mentions(capsys.readouterr().err, "trained all clips")
 
 
 def test_rules_are_compared_at_the_cost_of_their_controls() -> None:

@@ -73,16 +73,27 @@ def _copy_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mo
     return replace(spec, source=source), entry | {"files": copies}
 
 
-def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
-    """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
+def require_consent(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> str:
+    """Check the code that a recipe names, and ask for consent unless it was given. Return a phrase for that code."""
     module, expression = _checked_reference(folder, spec, entry)
-    root = (folder / CODE).resolve() if entry is not None and "external" not in entry else None
-    origin = f" from {str(folder / CODE)!r}" if root and root.is_dir() else ""
+    origin = f" from {str(folder / CODE)!r}" if _has_copy(entry) and (folder / CODE).is_dir() else ""
     what = f"{module!r}{origin} for the architecture {expression!r}"
     consent.require(
         _hash_of_code(spec, entry or {"files": _legacy_hashes(folder, module)}),
         f"{folder} imports {what}. That code runs with your rights, and may come from someone else.",
     )
+    return what
+
+
+def _has_copy(entry: Mapping[str, Any] | None) -> bool:
+    return entry is not None and "external" not in entry
+
+
+def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
+    """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
+    what = require_consent(folder, spec, entry)
+    module, expression = _checked_reference(folder, spec, entry)
+    root = (folder / CODE).resolve() if _has_copy(entry) else None
     sys.stderr.write(f"{folder}: importing {what}\n")
     deferred = (entry or {}).get("deferred", ())
     source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=entry is not None)

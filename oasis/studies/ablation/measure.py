@@ -33,6 +33,7 @@ from oasis.studies.ablation.arms import CONSTANT, SCHEDULE_ARMS, Arm, choose_arm
 from oasis.studies.ablation.request import AblationRequest as AblationRequest
 from oasis.train import run as training
 from oasis.train import stages
+from oasis.train.selection import held_out_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import FAMILIES, PRESETS, Stage
 from oasis.train.videos import hashes_of_videos
@@ -59,7 +60,9 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
     videos = None
     if request.videos is not None:
         recipes = request.recipes or [names[-1] for names in _training_recipes(request)]
-        videos = list(quality.degrade_videos(request.videos, recipes, request.frames, request.clips))
+        crops = Shards(request.shards).index
+        unseen = held_out_videos(request.videos, crops["videos"].values(), crops.get("first_frames", ()))
+        videos = list(quality.degrade_videos(dict(list(unseen.items())[: request.clips]), recipes, request.frames))
     if not compat.find_settings_file(work / runs.SETTINGS_FILE).exists():
         taken = [work / name for name in (*_WORK_ENTRIES, *(request.recipes or ()))]
         files.check_overwrite(taken, advice="pass another folder as --work")

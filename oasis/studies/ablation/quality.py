@@ -1,7 +1,7 @@
 """Quality of networks on synthetically degraded real videos, separately for normal and heavily degraded frames."""
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -44,19 +44,20 @@ class ClipScore(NamedTuple):
     value: float
 
 
-def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int | None) -> Iterator[DegradedClip]:
+def degrade_videos(videos: Mapping[str, Path], recipes: Sequence[str], frames: int) -> Iterator[DegradedClip]:
     """Yield the centre crop of every video, degraded deterministically by every recipe.
 
     Raises:
         UserError: If a video is too short or too small.
     """
     height, width = (clips.SCALE * side for side in LQ_SIZE)
-    selection = clips.ClipSelection(frames=frames, crop=(height, width), clips=limit)
-    for clip in clips.load_selected_clips(str(videos), selection):
+    selection = clips.ClipSelection(frames=frames, crop=(height, width))
+    for title, path in videos.items():
+        clip = clips.crop_clip(clips.read_clip(title, path, frames), selection, clean=False)
         if clip.lq.shape != (frames, 3, height, width):
             count, _, rows, columns = clip.lq.shape
             raise UserError(
-                f"{videos}: {clip.name} has {count} frames of {columns}x{rows}, but at least {frames} frames of "
+                f"{path} has {count} frames of {columns}x{rows}, but at least {frames} frames of "
                 f"{width}x{height} are needed. Remove it from --videos."
             )
         gt = np.ascontiguousarray(rearrange(clip.lq, "t c h w -> t h w c").numpy())
