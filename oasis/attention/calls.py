@@ -62,6 +62,8 @@ class AttentionCall:
         positions: Where each batch item's tokens lie in the clip; see `located`.
         repeat: How many layers its module has had before in this forward pass.
         clip: The first input tensor of the forward pass, if known.
+        start: If the queries are only a slice of the `tokens`, the index of the first. The keys are all of them.
+        is_sliced: Whether the model takes its queries in slices. A `whole_layers` observer gets them joined.
     """
 
     module: str
@@ -86,6 +88,8 @@ class AttentionCall:
     positions: Positions | None = None
     repeat: int = 0
     clip: Tensor | None = None
+    start: int | None = None
+    is_sliced: bool = False
 
     def part(self, layer: int, heads: slice) -> "AttentionCall":
         """Return the call restricted to a slice of its heads, renumbered as `layer`."""
@@ -121,7 +125,13 @@ class AttentionCall:
     @property
     def has_other_keys(self) -> bool:
         """Whether the keys are other tokens than the queries, or in another order."""
-        return self.cache is not None or (self.positions is not None and self.positions.key_tokens is not None)
+        has_layout_of_keys = self.positions is not None and self.positions.key_tokens is not None
+        return self.cache is not None or self.start is not None or has_layout_of_keys
+
+    @property
+    def text_tokens(self) -> int:
+        """The number of tokens outside the grid. Raises UserError if no grid is known."""
+        return self.known_tokens.count - self.grid.tokens
 
     @property
     def key_tokens(self) -> Tokens:
@@ -135,8 +145,10 @@ class AttentionCall:
 
     @functools.cached_property
     def _cells(self) -> list[Tensor]:
-        are_outside = (tokens.positions[:, 0] < 0 for tokens in (self.known_tokens, self.key_tokens))
-        return [on_device_of(self.query, x) for x in (*self.located.cells(self.known_tokens), *are_outside)]
+        query_is_outside, key_is_outside = (x.positions[:, 0] < 0 for x in (self.known_tokens, self.key_tokens))
+        queries, keys = self.located.cells(self.known_tokens)
+        own = slice(None) if self.start is None else slice(self.start, self.start + self.query.shape[2])
+        return [on_device_of(self.query, x) for x in (queries[own], keys, query_is_outside[own], key_is_outside)]
 
     def restricted(self, scores: Tensor, pattern: Pattern, rows: slice | Int[Tensor, "r"] = slice(None)) -> Tensor:
         """Return the scores of some queries without the keys outside a pattern.
@@ -324,6 +336,8 @@ class AttentionCall:
         """
         if self.causal:
             raise summary_limits.refusal(self.module, summary_limits.CAUSAL)
+        if self.is_sliced:
+            raise summary_limits.refusal(self.module, summary_limits.SLICED)
         if self.has_other_keys:
             raise summary_limits.refusal(self.module, summary_limits.CACHED)
         if self.has_own_scores:

@@ -30,6 +30,8 @@ def why_routing_saves_nothing(call: AttentionCall) -> str:
         return "its attention kernel has a sparse mask of its own"
     if call.logits is not None:
         return "it computes all attention scores itself"
+    if call.is_sliced:
+        return "it takes its queries in slices"
     return "it attends to cached keys or to other frames" if call.has_other_keys else ""
 
 

@@ -89,6 +89,11 @@ def head_statistics(
     Raises:
         UserError: If the grid is unknown, or the queries, keys or values are not finite.
     """
+    if call.start is not None:
+        raise UserError(
+            f"{call.module or 'the model'} takes its queries in slices, and one cannot stand for the layer; measure it "
+            "with a HeadTable, or profile its script"
+        )
     calls, text = [call, *call.rest], call.query.shape[2] - call.grid.tokens
     with torch.autocast(call.query.device.type, enabled=False):  # it would round the scores
         parts = [_measure(part, patterns, queries, fast) for part in calls]

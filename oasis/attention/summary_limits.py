@@ -10,6 +10,7 @@ from ..versions.pytorch import is_fake
 
 CAUSAL = "is causal, and a summary would leak the future"
 CACHED = "attends to cached keys, or to other tokens than its queries"
+SLICED = "takes its queries in slices"
 WRITTEN_OUT = "computes its own scores instead of calling scaled_dot_product_attention"
 MASK_BY_QUERY = "has a mask or position bias that differs between queries, such as a causal one"
 _checked: set[tuple[str, torch.Size]] = set()

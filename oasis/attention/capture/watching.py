@@ -14,7 +14,7 @@ import sys
 import types
 import warnings
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -25,7 +25,7 @@ from ...errors import UserError
 from ..calls import AttentionCall, CombinedObserver, Observer
 from ..observing import observing
 from ..positions.declared import Declarations, Layouts
-from ..positions.locate import CROSS, LINE, PROMPT, Location
+from ..positions.locate import CROSS, IRREGULAR, LINE, OTHER_KEYS, PROMPT, UNTRACED, Location
 from ..positions.locator import Locator
 from ..positions.tokens import Tokens
 from ..tensors import is_backward_pass, tensors_in
@@ -33,9 +33,10 @@ from .fused.interception import intercepting_kernels
 from .hooks import PROCESSORS, CallPatcher, TurnLock, eager_mode, owner_of, uncompiled, unwrap
 from .interception import AttentionMode, Refusal, active_listeners
 from .layer_checks import DETECTED, LayerChecks
-from .layouts import SLICES, CallFields, by_head, heads_of, join_parts
+from .layouts import SLICES, UNKNOWN_HEADS, BatchedHeads, CallFields, by_head, heads_of, join_parts
 from .numbering import TIMES, LayerNumbers, StepCounter, layer_names
 from .omissions import NOT_NAMED, Omissions
+from .query_slices import INCOMPLETE, join_slices
 
 logger = logging.getLogger("oasis")
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
@@ -100,7 +101,15 @@ class RunningModule(NamedTuple):
 
 @dataclass(eq=False)
 class Layer:
-    """The last layer that attended. `site` is its call stack; `parts` are buffered for `whole_layers` observers."""
+    """The last layer that attended.
+
+    Attributes:
+        site: Its call stack.
+        parts: Its calls, which are buffered for `whole_layers` observers.
+        next_slice: The first query and the number of keys of the slice that would continue it.
+        digests: Those of the locations of its calls.
+        has_gaps: Whether some of its calls attend over the video, but could not be located.
+    """
 
     running: RunningModule
     site: tuple[Any, ...]
@@ -109,6 +118,9 @@ class Layer:
     repeat: int = 0
     is_located: bool = False
     parts: list[dict[str, Any]] = field(default_factory=list)
+    next_slice: tuple[int, int] | None = None
+    digests: set[int] = field(default_factory=set)
+    has_gaps: bool = False
 
 
 class Watcher:
@@ -317,52 +329,86 @@ class Watcher:
         if self.running[0].path and not is_recomputed and self.arguments is not None:
             self._enter_block(self.arguments)
         running = self.running[-1]
-        location = self.locator.locate(running.path, query, key, value)
-        layer, continues = self._layer_of(location.follows)
+        traced = self.locator.locate(running.path, query, key, value)
         shape = math.prod(query.shape[: -2 if query.ndim < 4 else -3]), query.shape[-2], value.shape[-2]
+        layer = self._layer_of(traced, shape[2])
         is_packed = fields.pop("is_packed", False)
         fields |= {"query": query, "key": key, "value": value, "compute": compute, "clip": self.locator.clip}
+        batched = BatchedHeads.of(query, traced, heads_of(running.module))
         with observing():
-            fields |= self._classify(layer, location, shape, is_packed)
+            location = self._declared(layer, traced, shape)
+            fields = batched.split(fields) if batched else fields
+            fields |= self._classify(layer, batched.of_items(location) if batched else location, shape, is_packed)
+        if fields["layer"] is not None:
+            self._check_heads(layer, fields["query"], traced)
         layer.calls += 1
+        layer.digests.add(traced.digest)
         if fields["layer"] is None:
             self.leave_out(fields["left_out"])
-        elif getattr(self.observe, "whole_layers", False):
-            if fields["cache"]:
-                fields |= {"key": key.clone(), "value": value.clone()}  # the model may overwrite its cache
-            layer.parts += [] if is_recomputed else [fields]
+            layer.has_gaps |= fields["left_out"] in (IRREGULAR, OTHER_KEYS, UNTRACED)
+        elif self._takes_whole_layers:
+            layer.parts += [] if is_recomputed else [_buffered(fields) | {"digest": traced.digest}]
             return None
-        heads = heads_of(running.module)
-        is_slice = len(query) % heads > 0 if query.ndim == 3 else continues and query.shape[-3] < heads
-        if fields["layer"] is not None and is_slice:
-            raise UserError(SLICES.format(running.path or self.name))
         output = self.observe(self._make_call(layer, fields))
-        if output is not None:
-            self.before_changes.update(running.called)
-        return output
+        if output is None:
+            return None
+        self.before_changes.update(running.called)
+        return batched.merge(output) if batched else output
+
+    @property
+    def _takes_whole_layers(self) -> bool:
+        return getattr(self.observe, "whole_layers", False)
+
+    def _check_heads(self, layer: Layer, query: Tensor, traced: Location) -> None:
+        """Raise UserError unless the heads of a call can be told apart. Those of a whole layer are joined later."""
+        name, heads = self.running[-1].path or self.name, heads_of(self.running[-1].module)
+        if not heads and query.ndim == 3 and len(query) > 1:
+            raise UserError(UNKNOWN_HEADS.format(name, len(query)))
+        if not heads:
+            is_slice = bool(traced.digest) and traced.digest in layer.digests
+        else:
+            is_slice = len(query) % heads > 0 if query.ndim == 3 else bool(layer.calls) and query.shape[-3] < heads
+        if is_slice and not self._takes_whole_layers:
+            raise UserError(SLICES.format(name))
 
     def _check_undisturbed(self) -> None:
         if not self.active or active_listeners():
             problem = "runs inside another watched or routed model" if self.active else "is still running after watch()"
             raise UserError(f"this {self.name} {problem}; keep each forward pass within one watch() block or routing")
 
-    def _layer_of(self, follows: bool) -> tuple[Layer, bool]:
-        """Return the layer of a call, and whether the call continues that layer, for example with another window."""
+    def _layer_of(self, traced: Location, keys: int) -> Layer:
+        """Return the layer of a call. It may continue the last one, with another window or another slice of queries."""
         running, last = self.running[-1], self.last
         site = _call_site()
-        if last is not None and running is last.running and site == last.site and not follows:
-            return last, True
+        if last is not None:
+            is_next_slice = traced.whole is not None and last.next_slice == (traced.start, keys)
+            is_in_loop = running is last.running and site == last.site and not traced.follows
+            if is_in_loop or (is_next_slice and running.path == last.running.path):
+                return last
         self.finish_layer()
         self.locator.begin_layer()
         self.declarations.enter(self._path())
         self.last = Layer(running, site)
-        return self.last, False
+        return self.last
 
-    def _classify(self, layer: Layer, traced: Location, shape: tuple[int, int, int], is_packed: bool) -> dict[str, Any]:
+    def _declared(self, layer: Layer, traced: Location, shape: tuple[int, int, int]) -> Location:
+        """Return the location of a call under the user's declarations, and note which slice would follow it."""
+        _, count, keys = shape
+        start = layer.next_slice[0] % keys if layer.next_slice else 0
+        name = self._path() or self.name
+        location = self.declarations.apply(traced, name, layer.calls, shape, start if start + count <= keys else None)
+        layer.next_slice = (location.start + count, keys) if location.whole else None
+        return location
+
+    def _classify(
+        self, layer: Layer, location: Location, shape: tuple[int, int, int], is_packed: bool
+    ) -> dict[str, Any]:
         """Return the fields of `AttentionCall` that say which layer a call is, or why it is none."""
         path, (_, count, keys) = self._path(), shape
         is_named = self.numbering.is_named(path)
-        tokens, positions, reason, _ = self.declarations.apply(traced, path or self.name, layer.calls, shape)
+        location, of_slice = _as_slice(location, count)
+        is_chunk = keys > count and "start" not in of_slice and of_slice.get("slice") != slice(0, count)
+        tokens, positions, reason = location[:3]
         is_self_attention = count == keys and reason not in (CROSS, PROMPT)
         self.lengths |= {count} if is_self_attention else set()
         is_axial = reason == LINE and not (is_named or is_packed or layer.is_located)
@@ -371,11 +417,11 @@ class Watcher:
         elif tokens is None and is_self_attention:
             self.without_grid[path] = count, reason
         elif tokens is not None and not layer.is_located:
-            self._number(layer, path, is_chunk=keys > count, is_axial=is_axial)
+            self._number(layer, path, is_chunk=is_chunk, is_axial=is_axial)
         if tokens is None or positions is None or layer.number is None:
             return {"module": path, "tokens": tokens, "layer": None, "left_out": self._why_left_out(path, reason)}
         fields = {"module": path, "tokens": tokens, "layer": layer.number, "repeat": layer.repeat}
-        return fields | {"positions": positions, "cache": positions.cache}
+        return fields | of_slice | {"positions": positions, "cache": positions.cache}
 
     def _why_left_out(self, path: str, reason: str) -> str:
         is_excluded = self.numbering.names is not None and not self.numbering.is_named(path) and reason != CROSS
@@ -408,25 +454,53 @@ class Watcher:
         last, self.last = self.last, None
         if last is None or not last.parts:
             return
-        groups = defaultdict[object, list[CallFields]](list)
-        for index, part in enumerate(last.parts):
-            tokens, key_tokens = part["tokens"], part["positions"].key_tokens
-            layouts = [(x.grid, x.count, x.video.start, x.order) for x in (tokens, key_tokens) if x is not None]
-            groups[index if "score_rows" in part else (*layouts, part["cache"] and part["cache"][1:])].append(part)
         heads, name = heads_of(last.running.module), last.running.path or "the model"
+        if last.has_gaps:
+            raise UserError(INCOMPLETE.format(name))
         with torch._C.DisableTorchFunction(), self.locator.untraced(), observing():
-            calls = [self._make_call(last, join_parts(parts, heads, name)).in_raster() for parts in groups.values()]
+            groups = _by_layout(join_slices(last.parts, name))
+            calls = [self._make_call(last, join_parts(parts, heads, name)).in_raster() for parts in groups]
             first, *rest = sorted(calls, key=lambda call: -call.key.shape[2])
             self.observe(replace(first, rest=rest))
 
     def _make_call(self, layer: Layer, fields: CallFields) -> AttentionCall:
         """Build the `AttentionCall` that observers receive."""
-        fields = by_head(fields, heads_of(layer.running.module))
+        fields = {name: value for name, value in fields.items() if name not in ("slice", "whole", "digest")}
+        fields = by_head(fields, heads_of(layer.running.module) or 1)
         call = AttentionCall(forward=self.forwards - 1, step=self.step, timestep=self.step_counter.timestep, **fields)
         if call.layer is not None:
             cached = f" and {call.key_tokens.grid.t - call.grid.t} cached frames" if call.cache else ""
             self.sizes[f"{call.query.shape[1]} heads over {call.grid}{cached}"] += 1
         return call
+
+
+def _as_slice(location: Location, count: int) -> tuple[Location, dict[str, Any]]:
+    """Return the location to use for a call, and its fields for `join_slices`.
+
+    Queries that fill no box of their own get a "start", and the location of all queries.
+    """
+    if location.whole is None:
+        return location, {}
+    fields = {"slice": slice(location.start, location.start + count), "whole": location.whole}
+    if location.tokens is not None and not location.reason:
+        return location, fields
+    return location.whole, fields | {"start": location.start, "is_sliced": True}
+
+
+def _buffered(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return a call with copies of what the model may overwrite before its layer ends: a cache, or sliced queries."""
+    names = [*(["query"] if "slice" in fields else []), *(["key", "value"] if fields["cache"] else [])]
+    return fields | {name: fields[name].clone() for name in names}
+
+
+def _by_layout(parts: Iterable[CallFields]) -> list[list[CallFields]]:
+    """Group the parts of a layer that can be joined into one call."""
+    groups = defaultdict[object, list[CallFields]](list)
+    for index, part in enumerate(parts):
+        tokens, key_tokens = part["tokens"], part["positions"].key_tokens
+        layouts = [(x.grid, x.count, x.video.start, x.order) for x in (tokens, key_tokens) if x is not None]
+        groups[index if "score_rows" in part else (*layouts, part["cache"] and part["cache"][1:])].append(part)
+    return list(groups.values())
 
 
 def watcher_of(model: nn.Module) -> Watcher | None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Union
 
 from ...errors import UserError
-from .locate import CROSS, LINE, NO_GRID, OTHER_KEYS, PROMPT, Location
+from .locate import CROSS, LINE, NO_GRID, OTHER_KEYS, PROMPT, UNTRACED, Location
 from .tokens import Cache, Contents, Positions, Tokens
 
 Layouts = Union[Contents, Callable[[str], Union[Contents, list[Contents], None]]]
@@ -61,7 +61,9 @@ class Declarations:
         example = '"text", {"text": 256, "video": (13, 30, 45)}, or {"video": (-1, 30, 45)} for any number of frames'
         return f"describe the sequence with tokens=, such as {example} ({counts})"
 
-    def apply(self, traced: Location, name: str, sequence: int, shape: tuple[int, int, int]) -> Location:
+    def apply(
+        self, traced: Location, name: str, sequence: int, shape: tuple[int, int, int], start: int | None
+    ) -> Location:
         """Return the location of a call under the current declaration. Where both agree, the traced one says more.
 
         Args:
@@ -69,7 +71,21 @@ class Declarations:
             name: The module's name, for messages.
             sequence: The index of the call among those of its layer.
             shape: The numbers of sequences, queries and keys.
+            start: Where its queries begin if they are a slice that was not traced; None if they cannot be one.
         """
+        batch, count, keys = shape
+        is_fixed = isinstance(self.current, Tokens) and not self._has_any_frames and self.current.count == keys
+        is_untraced = traced.reason in (NO_GRID, UNTRACED)
+        if count < keys and (traced.whole is not None or (is_fixed and is_untraced and start is not None)):
+            whole = self._apply(traced.whole or Location(reason=NO_GRID), name, 0, (batch, keys, keys))
+            own = Location(reason=OTHER_KEYS)
+            if traced.whole is not None and not is_fixed:
+                own = self._apply(traced, name, sequence, shape)
+            start = traced.start if traced.whole else start
+            return own._replace(start=start or 0, whole=whole if whole.tokens else None)
+        return self._apply(traced, name, sequence, shape)
+
+    def _apply(self, traced: Location, name: str, sequence: int, shape: tuple[int, int, int]) -> Location:
         batch, count, keys = shape
         is_text = isinstance(self.current, str)
         if self.current is None or traced.reason == CROSS or (traced.reason == PROMPT and not is_text):

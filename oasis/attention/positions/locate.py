@@ -7,6 +7,7 @@ them in one order.
 from __future__ import annotations
 
 import math
+import zlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -17,7 +18,7 @@ from torch import Tensor
 
 from ...versions import zip_strict
 from ..patterns.grid import Grid
-from ..tensors import Bool, Int
+from ..tensors import Bool, Int, raw_bytes
 from .sources import BLANK, COLUMN, FRAME, ITEM, LOST, ROW, Clip, Source, Sources
 from .tokens import Axes, Positions, Tokens
 
@@ -40,16 +41,28 @@ class Location(NamedTuple):
         positions: Where they and the keys lie in the clip.
         reason: Why there is no layout, or `LINE` if the tokens are only a line of their grid.
         follows: Whether the queries depend on the output of the previous layer.
+        start: If the queries are a slice of the keys, the index of the first.
+        whole: The location that all of those keys then have as queries.
+        heads: How many of the sequences have the same tokens, as the heads in a batch axis do; 0 if that is unknown.
+        heads_first: Whether those sequences are ordered by head, and not by batch item.
+        digest: A checksum of which tokens the queries and the keys are; 0 if that is unknown.
     """
 
     tokens: Tokens | None = None
     positions: Positions | None = None
     reason: str = ""
     follows: bool = False
+    start: int = 0
+    whole: Location | None = None
+    heads: int = 0
+    heads_first: bool = False
+    digest: int = 0
 
     @property
     def is_rearranged(self) -> bool:
         """Whether the tokens are cut into windows, are out of raster order, or attend to other tokens."""
+        if self.whole is not None and self.tokens is None:
+            return self.whole.is_rearranged
         if self.tokens is None or self.positions is None:
             return False
         sides = zip(vars(self.tokens.grid).values(), self.positions.extent or ())
@@ -78,6 +91,43 @@ def locate(sources: Sources, queries: Int[Tensor, "b n"], keys: Int[Tensor, "b m
         keys: Those of the keys.
         first: The argument that holds the video for certain, if any. Sequences of others are prompts.
     """
+    location = _locate(sources, queries, keys, first)
+    if (start := _start_of_slice(queries, keys)) is not None:
+        whole = locate(sources, keys, keys, first)
+        video = whole.tokens.video if whole.tokens and not whole.reason else None
+        if video and not (start <= video.start and video.stop <= start + queries.shape[1]):
+            location = location._replace(start=start, whole=whole)
+    if queries.max() < 0 or len(queries) != len(keys):
+        return location
+    numbers = torch.cat([queries, keys], dim=1)
+    heads, heads_first = _equal_sequences(numbers)
+    return location._replace(heads=heads, heads_first=heads_first, digest=1 + zlib.crc32(raw_bytes(numbers)))
+
+
+def _start_of_slice(queries: Int[Tensor, "b n"], keys: Int[Tensor, "b m"]) -> int | None:
+    """Return where the queries begin among the keys, if they are a contiguous part of them in every sequence."""
+    count = queries.shape[1]
+    if len(queries) != len(keys) or count >= keys.shape[1] or queries[0].max() < 0:
+        return None
+    index = int(queries[0].argmax())
+    starts = ((keys[0] == queries[0, index]).nonzero()[:, 0] - index).tolist()
+    return next(
+        (start for start in starts if start >= 0 and torch.equal(keys[:, start : start + count], queries)), None
+    )
+
+
+def _equal_sequences(numbers: Int[Tensor, "b n"]) -> tuple[int, bool]:
+    """Return the size of the groups of equal sequences, and whether their members are spread out, not adjacent."""
+    count = len(numbers)
+    adjacent = math.gcd(count, *((numbers[1:] != numbers[:-1]).any(dim=1).nonzero()[:, 0] + 1).tolist())
+    if adjacent > 1:
+        return adjacent, False
+    repeats = (numbers == numbers[0]).all(dim=1).nonzero()[1:, 0].tolist()
+    period = next((n for n in repeats if not count % n and torch.equal(numbers[n:], numbers[:-n])), count)
+    return count // period, period < count
+
+
+def _locate(sources: Sources, queries: Tensor, keys: Tensor, first: object) -> Location:
     of_queries, of_keys = list(sources.among(queries)), list(sources.among(keys))
     query_inputs, key_inputs = ({source.clip.argument for source, _ in found} for found in (of_queries, of_keys))
     lacks_queries, lacks_keys = (bool((numbers == LOST).any()) for numbers in (queries, keys))

@@ -140,7 +140,7 @@ def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
                 f"{layer} with {heads} heads; use a table that was profiled for this model"
             )
         if table.text or not table.parts:  # named layers whose texts differ record none
-            check_text_tokens(table.text, call.query.shape[2] - call.grid.tokens)
+            check_text_tokens(table.text, call.text_tokens)
         return table.layer_patterns(layer)
 
     return Restriction(patterns_of, len(table.layers), backend, axial_layers=bool(table.parts))
@@ -172,8 +172,8 @@ class HookRouting:
             warn_if_far(call.grid, profiled_grid(self.settings.table))
         if (call.has_other_keys or call.score_rows) and self._is_new("masked"):
             warnings.warn(
-                f"{call.module} has cached keys, keys of other frames or a kernel's own mask, so patterns are "
-                "applied as masks on all scores. Routing changes its output but saves no time.",
+                f"{call.module} has cached keys, keys of other frames, queries in slices or a kernel's own mask, so "
+                "patterns are applied as masks on all scores. Routing changes its output but saves no time.",
                 stacklevel=1,
             )
         if call.logits is not None and self._is_new("logits"):

@@ -95,7 +95,7 @@ class _ReportedRouting:
         if len(patterns) != call.query.shape[1]:
             raise UserError(f"the routing does not fit the heads of {call.module}; profile this script again")
         if not self._part["has_names"]:
-            check_text_tokens(patterns[0].text, call.query.shape[2] - call.grid.tokens)
+            check_text_tokens(patterns[0].text, call.text_tokens)
         return patterns
 
     def __call__(self, call: AttentionCall) -> Tensor | None:
