@@ -29,6 +29,8 @@ from oasis.profiling.gpu.devices import CARDS, load_gpus
 from oasis.routing import GLOBAL, RoutingTable, parse_pattern
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from oasis.profiling.api import ModelProfile
     from oasis.profiling.clips import ShapeRecorder, Size
     from oasis.profiling.trace.model import Trace
@@ -52,6 +54,8 @@ def add(commands: Commands) -> None:
     )
     parser.add_usage(f"""
         --size TxHxW=33x180x320  frames, height and width of the low-quality input
+        --data FOLDER       really run on this clip, or on the first of this folder, for a script or for a model whose
+                            work depends on the content (default: noise of --size)
         --per-layer         list every module, not only the top-level ones
         --details           also print the bytes, the time by kind of operator, what sets the peak, and what is not
                             counted; for OASIS models, the FLOPs of every group of heads
@@ -80,7 +84,6 @@ def add(commands: Commands) -> None:
     """)
     parser.add_usage(f"""
         {scripts.OPTIONS}
-        --data FOLDER       count the first clip of this folder, or this clip (default: noise of --size)
         --frames N          frames that a command after -- processes (default: those of the first clip that it names)
         {scripts.COUNTING_OPTIONS}
     """)
@@ -142,10 +145,21 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
     print_assumed(loaded.assumed)
     outputs = CostFiles(args, loaded.name)
-    profile = profile_loaded(loaded, size, **_options(args))
+    clip = _clip_of_data(args) if args.data else None
+    size = size if clip is None else (clip.shape[2], clip.shape[3], clip.shape[4])
+    profile = profile_loaded(loaded, size, clip=clip, **_options(args))
     _print_and_write(args, outputs, profile)
     if args.csv:
         print(profile.save(args.csv))
+
+
+def _clip_of_data(args: argparse.Namespace) -> "Tensor":
+    from oasis import video
+
+    if args.gpu:
+        raise UserError("--gpu follows only shapes, so --data has no effect on a model; pass the clip's --size")
+    _, frames = next(scripts.clip_to_count(args))
+    return video.to_network(frames).transpose(0, 1)[None]
 
 
 def _options(args: argparse.Namespace) -> dict[str, Any]:
@@ -201,6 +215,8 @@ def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") 
 def _check_oasis_options(args: argparse.Namespace) -> None:
     if option := next(iter(model_options(args)), None):
         raise UserError(f"--{option.replace('_', '-')} does not apply to the OASIS model {args.model}; leave it out")
+    if args.data:
+        raise UserError(f"the work of the OASIS model {args.model} depends only on --size; leave out --data")
     if args.time and args.tile:
         raise UserError(f"--time measures one call; replace --tile {args.tile} with --size {args.tile}")
     if args.csv:

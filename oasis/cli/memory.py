@@ -161,12 +161,15 @@ def _trace_module(loaded: "LoadedModel", size: "Size", gpus: list[Gpu], autocast
     from oasis.profiling.api import describe
     from oasis.profiling.clips import ShapeRecorder, trace_on_shapes
     from oasis.profiling.gpu.api import naming_the_line
+    from oasis.profiling.gpu.other_gpus import check_same_work
 
-    shapes = ShapeRecorder(
-        gpus[0] if gpus else None, getattr(torch, autocast) if autocast else None, finds_holders=True
-    )
-    with naming_the_line(loaded.name):
-        trace = trace_on_shapes(loaded.model, size, shapes, may_extrapolate=False)
+    def record(gpu: Gpu | None) -> "Trace":
+        shapes = ShapeRecorder(gpu, getattr(torch, autocast) if autocast else None, finds_holders=True)
+        with naming_the_line(loaded.name):
+            return trace_on_shapes(loaded.model, size, shapes)
+
+    trace = record(gpus[0] if gpus else None)
+    check_same_work(loaded.name, trace, gpus, record)
     return describe(trace.with_metadata(gpus=tuple(gpus)), loaded, size)
 
 

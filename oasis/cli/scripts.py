@@ -60,7 +60,7 @@ def is_requested(args: argparse.Namespace) -> bool:
 
     if getattr(args, "script", None) is not None or is_script(args.model):
         return True
-    names = _ONLY_FOR_SCRIPTS + (("data", "frames") if hasattr(args, "plot") else ())
+    names = _ONLY_FOR_SCRIPTS + (("frames",) if hasattr(args, "plot") else ())
     if option := next((name for name in names if getattr(args, name, None)), None):
         raise UserError(f"--{option} applies to scripts, not to the model {args.model}; leave it out")
     return False
@@ -147,7 +147,7 @@ def _needs_protection(args: argparse.Namespace) -> bool:
 @contextlib.contextmanager
 def program_to_count(args: argparse.Namespace) -> Iterator["Program"]:
     """Yield the script on the clip that the arguments name."""
-    with _programs(args, _clip_to_count(args), needs_output=False) as (program,):
+    with _programs(args, clip_to_count(args), needs_output=False) as (program,):
         program.length = program.length or args.frames or _frames_of_command(args)
         yield program
 
@@ -164,7 +164,8 @@ def _frames_of_command(args: argparse.Namespace) -> int | None:
     return None
 
 
-def _clip_to_count(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
+def clip_to_count(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
+    """Yield the name and the 8-bit frames of the first clip of --data, or else of noise of --size."""
     import torch
 
     from oasis.data import clips

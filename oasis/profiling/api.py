@@ -15,9 +15,10 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.profiling import breakdown, module_costs
-from oasis.profiling.clips import ClipCount, ShapeRecorder, Size, format_size, trace_clip, trace_on_shapes
+from oasis.profiling.clips import ShapeRecorder, Size, format_size, trace_clip, trace_on_shapes, trace_pass
 from oasis.profiling.gpu.api import naming_the_line
 from oasis.profiling.gpu.devices import Gpu, load_gpu
+from oasis.profiling.gpu.other_gpus import check_same_work
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
 from oasis.profiling.kinds import NO_KERNELS, expensive_operators
 from oasis.profiling.latency import Latency, measure_latency, profile_call
@@ -37,8 +38,8 @@ class ModuleCost(NamedTuple):
     module: str
     type: str
     parameters: int
-    flops: int
-    macs: int
+    flops: int | None
+    macs: int | None
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -52,10 +53,10 @@ class ModelProfile:
         parameters: Number of parameters that inference uses.
         stored_parameters: Number of all parameters, including training branches and unused modules.
         flops: FLOPs of convolutions, matrix products and attention for the whole clip; 2 per multiply-add.
-            `costs.left_out` has those that only compute weights.
+            `costs.left_out` has those that only compute weights. None if such work could not be counted, for the
+            reason that `print` gives.
         modules: One row per module that has a cost; `pandas.DataFrame(profile.modules)` makes a table of them.
         uncounted: Number of calls of each operator without a FLOP formula.
-        estimated: Whether the FLOPs were scaled up from a smaller frame size.
         reads_values: Whether the model looks at tensor values, so that its FLOPs may depend on the content.
         notes: What a reader of the numbers should know.
         assumed: What the loader detected or assumed about the model.
@@ -71,10 +72,9 @@ class ModelProfile:
     scale: int
     parameters: int
     stored_parameters: int
-    flops: int
+    flops: int | None
     modules: tuple[ModuleCost, ...] = ()
     uncounted: dict[str, int] = field(default_factory=dict)
-    estimated: bool = False
     notes: tuple[str, ...] = ()
     assumed: tuple[str, ...] = ()
     latency: Latency | None = None
@@ -85,9 +85,9 @@ class ModelProfile:
     recorded: Trace | None = None
 
     @property
-    def macs(self) -> int:
+    def macs(self) -> int | None:
         """Multiply-adds: half of `flops`. fvcore and most super-resolution papers call this number FLOPs."""
-        return self.flops // 2
+        return None if self.flops is None else self.flops // 2
 
     @property
     def missing_operators(self) -> list[str]:
@@ -120,7 +120,7 @@ class ModelProfile:
         path = Path(path).expanduser()
         files.check_overwrite([path], may_replace=is_profile_file)
         measured = asdict(self.latency) if self.latency else {}
-        self._costs().save(path, {"size": self.size, "estimated": self.estimated}, measured)
+        self._costs().save(path, {"size": self.size}, measured)
         return path
 
     def _costs(self) -> CostTable:
@@ -171,7 +171,8 @@ def profile_model(
         The profile.
 
     Raises:
-        UserError: If the model cannot be loaded or run, or if a clip to be timed does not fit into memory.
+        UserError: If the model cannot be loaded or run, if its work depends on the content of the clip, or if a clip
+            that must really run does not fit into memory.
 
     Example:
         >>> from torch import nn
@@ -197,10 +198,12 @@ def profile_loaded(
     gpu: str | Path | Sequence[Gpu] | None = None,
     autocast: torch.dtype | None = None,
     tracer: Tracer | None = None,
+    clip: torch.Tensor | None = None,
 ) -> ModelProfile:
     """Return the profile of a model that is already loaded; the arguments are those of `profile_model`.
 
-    `gpu` may be several GPUs, and a `tracer` records the model in another way.
+    `gpu` may be several GPUs, and a `tracer` records the model in another way. A `clip` of shape `(1, 3, *size)` in
+    [-1, 1] is counted and timed in place of noise.
     """
     gpus = [load_gpu(gpu)] if isinstance(gpu, str | Path | Gpu) else list(gpu or ())
     if autocast and (time or not gpus):
@@ -209,10 +212,12 @@ def profile_loaded(
         if gpus:
             tracer = tracer or functools.partial(trace_on_shapes, loaded.model)
             trace, forecasts = _estimate(loaded, size, tracer, gpus, autocast)
+        elif clip is not None:
+            trace, forecasts = describe(trace_pass(loaded.model, clip), loaded, size), []
         else:
             trace = describe(tracer(size, ShapeRecorder()) if tracer else trace_clip(loaded.model, size), loaded, size)
             forecasts = []
-        return _profile(loaded, trace, forecasts, time, rounds)
+        return _profile(loaded, trace, forecasts, time, rounds, clip)
 
 
 def _estimate(
@@ -221,18 +226,18 @@ def _estimate(
     """Return the trace of a model on the simulated GPU, and its estimates with the longest clips that fit."""
     shapes = ShapeRecorder(gpus[0], autocast)
 
-    @functools.cache
-    def record(frames: int) -> Trace:
+    def record(frames: int, gpu: Gpu) -> Trace:
         with naming_the_line(loaded.name):
-            return tracer((frames, size[1], size[2]), shapes).with_metadata(gpus=tuple(gpus))
+            return tracer((frames, size[1], size[2]), replace(shapes, gpu=gpu)).with_metadata(gpus=tuple(gpus))
 
     def longest_clip(gpu: Gpu) -> int:
         def is_too_long(frames: int) -> bool:
-            return not module_costs.forecast_trace(record(frames), [gpu])[0].fits
+            return not module_costs.forecast_trace(record(frames, gpu), [gpu])[0].fits
 
         return bisect.bisect_left(range(1, size[0]), True, key=is_too_long)
 
-    trace = describe(record(size[0]), loaded, size)
+    trace = describe(record(size[0], gpus[0]), loaded, size)
+    check_same_work(loaded.name, trace, gpus, functools.partial(record, size[0]))
     forecasts = module_costs.forecast_trace(trace, gpus)
     longest = {x.gpu.title: longest_clip(x.gpu) for x in forecasts if not (x.fits or x.count.without_kernel)}
     trace = trace.with_metadata(longest_clips=tuple(longest.items()))
@@ -247,6 +252,7 @@ def describe(trace: Trace, loaded: loader.LoadedModel, size: Size) -> Trace:
         notes += (f"The input is padded to {format_size(padded)}, which is included.",)
     return trace.with_metadata(
         title=loaded.name,
+        is_checked=True,
         size=size,
         scale=model.scale,
         prefix=_prefix_of_network(model),
@@ -257,13 +263,17 @@ def describe(trace: Trace, loaded: loader.LoadedModel, size: Size) -> Trace:
 
 
 def _profile(
-    loaded: loader.LoadedModel, trace: Trace, forecasts: Sequence[Forecast], time: bool, rounds: int | None
+    loaded: loader.LoadedModel,
+    trace: Trace,
+    forecasts: Sequence[Forecast],
+    time: bool,
+    rounds: int | None,
+    clip: torch.Tensor | None,
 ) -> ModelProfile:
     """Return the profile of a model that is already recorded."""
     frames, height, width = trace.metadata.size
     size = frames, height, width
-    counted = ClipCount.of(trace)
-    count = counted.count
+    count = module_costs.count_trace(trace)
     costs = module_costs.table_of(trace, count)
     modules = (row for row in costs.rows if row.type != ATTENTION and (row.flops or row.parameters))
     profile = ModelProfile(
@@ -272,11 +282,10 @@ def _profile(
         scale=trace.metadata.scale,
         parameters=count.parameters,
         stored_parameters=count.stored_parameters,
-        flops=count.total,
+        flops=costs.total.flops,
         modules=tuple(ModuleCost._make((*row[:4], row.macs)) for row in modules),
         uncounted=count.uncounted,
-        estimated=counted.estimated,
-        reads_values=counted.reads_values,
+        reads_values=trace.metadata.reads_values,
         notes=tuple(costs.notes),
         assumed=loaded.assumed,
         forecast=forecasts[0] if forecasts else None,
@@ -287,8 +296,9 @@ def _profile(
     if not time:
         return replace(profile, costs=costs)
     model: Any = loaded.model
-    latency = measure_latency(model, size, rounds=rounds, largest_bytes=counted.largest_bytes)
-    events = profile_call(model, size)
+    largest = max((storage.bytes for run in trace.runs for storage in run.storages if storage.maker), default=0)
+    latency = measure_latency(model, size, rounds=rounds, largest_bytes=largest, clip=clip)
+    events = profile_call(model, size, clip)
     is_on_gpu = model.device.type == "cuda"
     costs = _with_times(costs, latency, events, trace.metadata.prefix, is_on_gpu=is_on_gpu)
     return replace(profile, latency=latency, trace=events, costs=costs)

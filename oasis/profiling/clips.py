@@ -1,8 +1,9 @@
 """Record a video model on a clip of any size."""
 
-import itertools
+import contextlib
+import math
 import warnings
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
@@ -21,49 +22,36 @@ from oasis.profiling.recording.device import Device, NeedsValues
 from oasis.profiling.recording.meta_device import Answers, MetaDevice, TrialDevice
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.shapes import copy_sharing_weights, record_on_shapes, restoring_state
-from oasis.profiling.trace import scaling
-from oasis.profiling.trace.model import EXTRAPOLATED, SCALED, Metadata, Recording, Trace
+from oasis.profiling.table import format_flops
+from oasis.profiling.trace.model import Metadata, Recording, Trace
+from oasis.runs import limits
 from oasis.stack.capabilities import capabilities_of
 
 Size: TypeAlias = tuple[int, int, int]
 """Frames, height and width of a low-quality (LQ) clip."""
 
-OPERATOR_BUDGET = 15_000
-"""Steps that take a few seconds to trace. Longer clips are extrapolated if their cost is linear in frames."""
 TRIAL: Size = (2, 64, 64)
-"""The size of real passes, for models that cannot run on shapes alone."""
+"""The size of the real pass that shows what a model reads from its tensors."""
+CHECK: Size = (4, 96, 96)
+"""The size of a second one, which shows whether that holds for other frames."""
+CONTENT_TOLERANCE = 0.01
+"""The share by which the FLOPs of real passes may differ, as they do where a top-k of sparse attention has ties."""
 
 
-@dataclass(frozen=True, kw_only=True)
-class ClipCount:
-    """The cost of a model on one clip.
+class DependsOnContent(UserError):
+    """A model does other work on a smooth clip than on noise, so no count holds for all clips of a size.
 
     Attributes:
-        count: FLOPs and parameters.
-        notes: How the count was obtained, if not by tracing the whole clip.
-        estimated: Whether it was scaled up from a smaller frame size.
-        reads_values: Whether the model looks at tensor values, so that its work may depend on the content.
-        largest_bytes: A lower bound for the size of the largest tensor; 0 if unknown.
+        parameters: The most parameters that it used.
     """
 
-    count: FlopCount
-    notes: tuple[str, ...] = ()
-    estimated: bool = False
-    reads_values: bool = False
-    largest_bytes: int = 0
-
-    @classmethod
-    def of(cls, trace: Trace) -> "ClipCount":
-        """Return the cost of a module's trace."""
-        is_scaled = trace.metadata.combination == SCALED
-        made = (storage.bytes for run in trace.runs for storage in run.storages if storage.maker)
-        return cls(
-            count=count_trace(trace),
-            notes=trace.metadata.notes,
-            estimated=is_scaled,
-            reads_values=trace.metadata.reads_values,
-            largest_bytes=0 if is_scaled else max(made, default=0),
+    def __init__(self, on_noise: FlopCount, on_smooth: FlopCount, size: Size) -> None:
+        super().__init__(
+            f"the model's work depends on the content: at {format_size(size)}, it takes {format_flops(on_noise.total)} "
+            f"for noise, and {format_flops(on_smooth.total)} for a smooth clip. Count it on your own frames, with "
+            "`oasis flops --data CLIP` and without --gpu, or with oasis.profiling.flops.count_flops"
         )
+        self.parameters = max(on_noise.parameters, on_smooth.parameters)
 
 
 @dataclass(frozen=True)
@@ -100,7 +88,14 @@ def random_clip(model: Any, size: Size) -> Tensor:
     return clip.to(model.device, model.dtype)
 
 
-def count_clip(model: Any, size: Size) -> ClipCount:
+def smooth_clip(model: Any, size: Size) -> Tensor:
+    """Return the opposite of `random_clip`: a dim gradient that hardly moves."""
+    channel, frame, row, column = torch.meshgrid(*map(torch.arange, (3, *size)), indexing="ij")
+    clip = 0.3 * torch.sin(channel + (0.5 * frame + row + 2 * column) / 64) - 0.4
+    return clip[None].to(model.device, model.dtype)
+
+
+def count_clip(model: Any, size: Size) -> FlopCount:
     """Count one call of a model, without computing it wherever possible.
 
     Args:
@@ -108,35 +103,60 @@ def count_clip(model: Any, size: Size) -> ClipCount:
         size: Frames, height and width of the input.
 
     Returns:
-        The count, and notes on what was extrapolated.
+        The count.
     """
-    return ClipCount.of(trace_clip(model, size))
+    return count_trace(trace_clip(model, size))
 
 
 def trace_clip(model: Any, size: Size) -> Trace:
-    """Record one call of a model: on shapes if possible, and otherwise on small real clips."""
+    """Record one call of a model on a whole clip: on shapes if they show all its FLOPs, and otherwise on noise.
+
+    Raises:
+        DependsOnContent: If other frames give another count.
+        UserError: If the model needs values, and the clip is too large for the memory.
+    """
     try:
-        return trace_on_shapes(model, size, ShapeRecorder())
+        trace = trace_on_shapes(model, size, ShapeRecorder())
+        if not any(run.unknown_masks for run in trace.runs):
+            return trace
+        reason = "the mask of its attention depends on values"
     except UserError:
         raise
     except Exception as error:  # NumPy code, custom kernels and data-dependent shapes each fail in their own way
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore")
-            return _trace_on_values(model, size, one_line(error, 120)).with_metadata(reads_values=True)
+        reason = one_line(error, 120)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        return _trace_on_values(model, size, reason).with_metadata(reads_values=True)
 
 
-def trace_on_shapes(model: Any, size: Size, shapes: ShapeRecorder, *, may_extrapolate: bool = True) -> Trace:
-    """Record one call of a model on shapes. Raises the model's error if it needs more than a trial on real values."""
+def trace_on_shapes(model: Any, size: Size, shapes: ShapeRecorder) -> Trace:
+    """Record one call of a model on shapes. Where it tests values, it gets those of a small real pass.
+
+    Raises:
+        DependsOnContent: If these values decide its work.
+        Exception: The model's own error, or NeedsValues, if it needs more than that.
+    """
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the model's own warnings are about inputs that the user never gave
-        try:
-            return _trace_shapes(model, size, shapes, may_extrapolate)
-        except NeedsValues:
-            trial = TrialDevice()
-            _record_pass(model, random_clip(model, _at_most(size, TRIAL)), trial)
-        trace = _trace_shapes(model, size, replace(shapes, answers=trial.answers), may_extrapolate)
-    note = "The model reads tensor values; its branches were followed as on a small random clip."
-    return trace.with_metadata(notes=(*trace.metadata.notes, note), reads_values=True)
+        with contextlib.suppress(NeedsValues):
+            return _trace_calls(model, size, shapes.record)
+        shapes = replace(shapes, answers=_checked_answers(model, size))
+        return _trace_calls(model, size, shapes.record).with_metadata(reads_values=True)
+
+
+def _checked_answers(model: Any, size: Size) -> Answers:
+    """Return what a model reads on a small clip of noise, if its work is then right for a larger, smooth one too."""
+    trial = TrialDevice()
+    call = _call_size(model, size)
+    _record_pass(model, random_clip(model, _at_most(call, TRIAL)), trial)
+    larger = _at_most(call, CHECK)
+    on_shapes = count_trace(_trace(model, [ShapeRecorder(answers=trial.answers).record(model, larger)]))
+    on_smooth = count_pass(model, smooth_clip(model, larger))
+    if on_shapes.total == on_smooth.total:
+        return trial.answers
+    if (on_noise := count_pass(model, random_clip(model, larger))).total != on_smooth.total:
+        raise DependsOnContent(on_noise, on_smooth, larger)
+    raise NeedsValues("it tests values that change with the size of the clip")
 
 
 def trace_pass(model: Any, clip: Tensor) -> Trace:
@@ -155,81 +175,36 @@ def _record_pass(model: Any, clip: Tensor, device: Device | None = None) -> Reco
         return record_call(recorder, copy_sharing_weights(model), [clip.to(model.device, model.dtype)])
 
 
-def _trace(model: Any, recordings: list[Recording], **fields: Any) -> Trace:
-    return Trace(Metadata(has_adapter=isinstance(model, CustomNetwork), **fields), recordings)
+def _trace(model: Any, recordings: list[Recording]) -> Trace:
+    return Trace(Metadata(has_adapter=isinstance(model, CustomNetwork)), recordings)
 
 
-def _trace_shapes(model: Any, size: Size, shapes: ShapeRecorder, may_extrapolate: bool) -> Trace:
-    if capabilities_of(model).gives_single_frames:
-        return _trace(model, [shapes.record(model, (1, size[1], size[2])).times(size[0])])
-    return (may_extrapolate and _extrapolated(model, size, shapes)) or _trace(model, [shapes.record(model, size)])
+def _call_size(model: Any, size: Size) -> Size:
+    """Return the part of a clip that must be recorded: one frame, if the model is called for each on its own."""
+    return (1, size[1], size[2]) if capabilities_of(model).gives_single_frames else size
 
 
-def _extrapolated(model: Any, size: Size, shapes: ShapeRecorder) -> Trace | None:
-    """Return the trace of a long clip from three short ones; None unless they lie exactly on a rising line."""
-
-    def padded(frames: int) -> int:
-        return int(model.padded((frames, *size[1:]))[0])
-
-    def record(frames: int) -> Recording:
-        return shapes.record(model, (frames, size[1], size[2]))
-
-    frames, short = padded(size[0]), padded(2)
-    if frames <= 4 * short:
-        return None
-    first = record(short)
-    affordable = short * OPERATOR_BUDGET // max(len(first.run.steps), 1)
-    middle = padded(short + max(1, affordable // 6))
-    long = padded(2 * middle - short)
-    if frames <= max(affordable, middle + long):
-        return None
-    second = record(middle)
-    if len(second.run.steps) == len(first.run.steps):  # the whole clip takes no longer to trace
-        return None
-    third = record(long)
-    flops = [sum(step.flops for step in recording.run.steps) for recording in (first, second, third)]
-    if not (flops[2] - flops[1]) * (middle - short) == (flops[1] - flops[0]) * (long - middle) > 0:
-        return None
-    steps = (frames - middle) / (long - middle)
-    note = f"Extrapolated from {short}, {middle} and {long} frames, over which FLOPs grow exactly linearly."
-    return _trace(model, [second.times(1 - steps), third.times(steps)], combination=EXTRAPOLATED, notes=(note,))
+def _trace_calls(model: Any, size: Size, record: Callable[[Any, Size], Recording]) -> Trace:
+    call = _call_size(model, size)
+    return _trace(model, [record(model, call).times(size[0] // call[0])])
 
 
 def _trace_on_values(model: Any, size: Size, reason: str) -> Trace:
-    """Record real passes on small clips, with the weights that scale them to `size`."""
-    small = _at_most(size, TRIAL)
-    if small[1:] == size[1:] and size[0] <= 8:
-        return trace_pass(model, random_clip(model, size))
-    padded = model.padded(size)
-    small = (model.padded(small)[0], small[1], small[2])
-    passes = {small: _record_pass(model, random_clip(model, small))}
-    has_attention = bool(scaling.work_of(passes[small].run).rows)
-    axes = [_weights_along(model, axis, small, size) for axis in range(3 if has_attention else 1)]
-    axes += [{small[axis]: padded[axis] / model.padded(small)[axis]} for axis in range(len(axes), 3)]
-    weights = {
-        (t, h, w): axes[0][t] * axes[1][h] * axes[2][w] for t, h, w in itertools.product(axes[0], axes[1], axes[2])
-    }
-    passes |= {shape: _record_pass(model, random_clip(model, shape)) for shape in weights if shape != small}
-    note = (
-        f"Estimated: the model cannot run on shapes alone ({reason}), so it was run on clips of up to "
-        f"{format_size(max(weights))}. Attention was scaled by its numbers of queries and keys, and the rest linearly."
-    )
-    recordings = [passes[shape].times(weight) for shape, weight in weights.items()]
-    return _trace(model, recordings, combination=SCALED, notes=(note,))
-
-
-def _weights_along(model: Any, axis: int, small: Size, size: Size) -> dict[int, float]:
-    """Return one or two lengths of an axis, with the weights that extrapolate a linear quantity to that of `size`."""
-
-    def padded(length: int) -> int:
-        return int(model.padded((*small[:axis], length, *small[axis + 1 :]))[axis])
-
-    first, wanted = padded(small[axis]), padded(size[axis])
-    second = min(padded(2 * first if axis else first + 1), wanted)
-    if second == wanted:
-        return {wanted: 1.0}
-    steps = (wanted - first) / (second - first)
-    return {small[axis]: 1 - steps, second: steps}
+    """Record a real pass on noise. Small clips first show whether the content matters, and how much memory it takes."""
+    call = _call_size(model, size)
+    small = _at_most(call, CHECK)
+    on_noise, on_smooth = (count_pass(model, clip_of(model, small)) for clip_of in (random_clip, smooth_clip))
+    if not math.isclose(on_noise.total, on_smooth.total, rel_tol=CONTENT_TOLERANCE):
+        raise DependsOnContent(on_noise, on_smooth, small)
+    activations = on_noise.peak_by_module.get("", 0) - sum(weight.nbytes for weight in model.parameters())
+    needed = max(activations / math.prod(small), 3 * model.scale**2 * model.dtype.itemsize) * math.prod(call)
+    if model.device.type == "cpu" and needed > (free := limits.available_memory()):
+        raise UserError(
+            f"the model cannot run on shapes alone ({reason}), and a real pass at {format_size(size)} needs about "
+            f"{needed / 1e9:,.1f} GB of memory, of which {free / 1e9:,.1f} GB are free; count a smaller --size"
+        )
+    trace = _trace_calls(model, size, lambda model, call: _record_pass(model, random_clip(model, call)))
+    return trace.with_metadata(notes=(f"The model cannot run on shapes alone ({reason}), so it ran on noise.",))
 
 
 def _at_most(size: Size, limit: Size) -> Size:

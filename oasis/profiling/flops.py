@@ -6,9 +6,7 @@ attention kernels of other packages are counted from their arguments, for the qu
 """
 
 import contextlib
-import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -18,14 +16,14 @@ from oasis.attention.capture.fused.interception import intercepting_kernels
 from oasis.attention.capture.hooks import eager_mode
 from oasis.attention.positions.state import reachable_tensors
 from oasis.errors import UserError
-from oasis.probe.patching import patched
 from oasis.profiling.recording.modes import recording_dlpack, recording_thread, recording_triton
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.recording.recorder import is_external as is_external
+from oasis.profiling.recording.threads import InThread, following_threads
 from oasis.profiling.trace.counts import FlopCount as FlopCount
 from oasis.profiling.trace.counts import count_run
 from oasis.profiling.trace.model import Recording
-from oasis.profiling.trace.records import STARTED_THREAD, Caller
+from oasis.profiling.trace.records import OTHER_THREAD, Caller
 
 
 def count_flops(model: nn.Module, *inputs: Any, **keywords: Any) -> FlopCount:
@@ -40,7 +38,7 @@ def count_flops(model: nn.Module, *inputs: Any, **keywords: Any) -> FlopCount:
         FLOPs and parameters, in total and by module; `print` shows them as a table.
 
     Raises:
-        UserError: If `model` is not a module.
+        UserError: If `model` is not a module, or if its modules run in a thread that was started before the call.
     """
     if not isinstance(model, nn.Module):
         raise UserError(f"a {type(model).__name__} cannot be counted; pass a torch module, or use oasis.profile_model")
@@ -53,47 +51,47 @@ def count_recorded(recorder: Recorder) -> FlopCount:
 
 
 def record_call(
-    recorder: Recorder, model: nn.Module, inputs: Sequence[Any], keywords: Mapping[str, Any] | None = None
+    recorder: Recorder,
+    model: nn.Module,
+    inputs: Sequence[Any],
+    keywords: Mapping[str, Any] | None = None,
+    in_thread: InThread = contextlib.nullcontext,
 ) -> Recording:
-    """Call a module once without gradients, and return the recording."""
+    """Call a module once without gradients, and return the recording. See `recording` for `in_thread`."""
     recorder.track(reachable_tensors([inputs, keywords], depth=2))
-    with torch.no_grad(), recording(recorder, model):
+    with torch.no_grad(), recording(recorder, model, in_thread):
         model(*inputs, **keywords or {})
+    if lines := recorder.assumed_at(OTHER_THREAD):
+        raise UserError(
+            f"modules of the model run in a thread that was started before its call ({lines[0]}), where they cannot "
+            "be counted; hand them to a ThreadPoolExecutor, or count the model as a script"
+        )
     with recorder.journal.lock:
         recorder.storages.record_freed()  # what is still alive then is the module's state
     return Recording(recorder.journal.records)
 
 
 @contextlib.contextmanager
-def recording(recorder: Recorder, model: nn.Module | None = None) -> Iterator[None]:
-    """Record what a block computes in this thread, as one call. Modules are named as in the `model`."""
+def recording(
+    recorder: Recorder, model: nn.Module | None = None, in_thread: InThread = contextlib.nullcontext
+) -> Iterator[None]:
+    """Record what a block computes, as one call. Modules are named as in the `model`.
+
+    Work that it hands to threads is recorded as further calls. Each of them enters the block that `in_thread` returns.
+    """
+
+    @contextlib.contextmanager
+    def as_call() -> Iterator[None]:
+        with in_thread(), recorder.call(Caller(), model), recording_thread(recorder):
+            yield
+
     with (
         eager_mode(),
         intercepting_kernels(),
         recording_triton(recorder),
         recording_dlpack(recorder),
-        _noting_threads(recorder),
+        following_threads(recorder, as_call),
         recorder.following_modules(),
-        recorder.call(Caller(), model),
-        recording_thread(recorder),
-    ):
-        yield
-
-
-@contextlib.contextmanager
-def _noting_threads(recorder: Recorder) -> Iterator[None]:
-    """Record where a call hands work to a thread. A daemon, such as the monitor of a progress bar, does not count."""
-
-    def noting(method: Callable[..., Any]) -> Callable[..., Any]:
-        def call(owner: Any, /, *args: Any, **kwargs: Any) -> Any:
-            if recorder.is_recording and not getattr(owner, "daemon", False):
-                recorder.assume(STARTED_THREAD)
-            return method(owner, *args, **kwargs)
-
-        return call
-
-    with (
-        patched(threading.Thread, {"start": noting(threading.Thread.start)}),
-        patched(ThreadPoolExecutor, {"submit": noting(ThreadPoolExecutor.submit)}),
+        as_call(),
     ):
         yield

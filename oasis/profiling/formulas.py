@@ -148,6 +148,17 @@ def _weighted_bags(inputs: Sequence[Any], outputs: Sequence[Tensor]) -> int:
     return 0 if per_sample_weights is None else 2 * indices.numel() * table.shape[1]
 
 
+def _bilinear(inputs: Sequence[Any], outputs: Sequence[Tensor]) -> int:
+    """Count `nn.Bilinear`: the product of the first input and the weight, and that of the result and the second."""
+    _, first_width, second_width = inputs[1].shape
+    return 2 * outputs[0].numel() * (first_width + 1) * second_width
+
+
+def _cudnn_rnn(inputs: Sequence[Any], outputs: Sequence[Tensor]) -> int:
+    sequence, weights = inputs[:2]
+    return 2 * sequence.shape[:-1].numel() * sum(weight.numel() for weight in weights if weight.ndim == 2)
+
+
 def _summed_products(inputs: Sequence[Any], outputs: Sequence[Tensor]) -> int:
     return len(inputs[1]) * _product_with_bias(inputs, outputs)
 
@@ -167,13 +178,16 @@ _OPERATORS: dict[Formula, str] = {
         mm bmm mv dot vdot mkldnn_linear _int_mm _scaled_mm _scaled_mm_v2 _weight_int8pack_mm _weight_int4pack_mm
         _weight_int4pack_mm_for_cpu quantized::linear quantized::linear_relu quantized::linear_dynamic
         quantized::linear_relu_dynamic quantized::linear_dynamic_fp16 bitsandbytes::gemm_4bit bitsandbytes::gemv_4bit
-        bitsandbytes::int8_linear_matmul bitsandbytes::int8_scaled_mm bitsandbytes::int8_mixed_scaled_mm""",
+        bitsandbytes::int8_linear_matmul bitsandbytes::int8_scaled_mm bitsandbytes::int8_mixed_scaled_mm
+        _cdist_forward _euclidean_dist""",
     _product_with_bias: "addmm baddbmm addmv _addmm_activation",
     _summed_products: "addbmm",
     attention_flops: """
         _scaled_dot_product_flash_attention_for_cpu _scaled_dot_product_flash_attention
         _scaled_dot_product_efficient_attention _scaled_dot_product_cudnn_attention""",
     _lstm: "mkldnn_rnn_layer",
+    _cudnn_rnn: "_cudnn_rnn",
+    _bilinear: "_trilinear",
     _weighted_bags: "_embedding_bag _embedding_bag_forward_only",
 }
 _FORMULAS = {name: formula for formula, names in _OPERATORS.items() for name in names.split()}

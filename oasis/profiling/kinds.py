@@ -106,7 +106,13 @@ def within_norm(kind: str) -> str:
 
 def expensive_operators(uncounted: Iterable[str]) -> list[str]:
     """Return the uncounted operators that may be a large part of the work."""
-    return [name for name in uncounted if _EXPENSIVE.search(name)]
+    return list(filter(is_expensive, uncounted))
+
+
+@functools.lru_cache(maxsize=4096)
+def is_expensive(name: str) -> bool:
+    """Return whether an operator may be a large part of the work."""
+    return _EXPENSIVE.search(name) is not None
 
 
 def seconds_by_kind(split: Mapping[str, Mapping[str, float]]) -> dict[str, dict[str, float]]:

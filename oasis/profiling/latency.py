@@ -71,14 +71,17 @@ class Latency:
         )
 
 
-def measure_latency(model: Any, size: Size, *, rounds: int | None = None, largest_bytes: int = 0) -> Latency:
-    """Time a model on a random clip.
+def measure_latency(
+    model: Any, size: Size, *, rounds: int | None = None, largest_bytes: int = 0, clip: Tensor | None = None
+) -> Latency:
+    """Time a model on a clip.
 
     Args:
         model: The `.model` of a `LoadedModel`.
         size: Frames, height and width of the input.
         rounds: Number of timed calls; by default as `ROUNDS` says.
         largest_bytes: The size of the model's largest tensor, if known, for the memory check.
+        clip: The input, of shape `(1, 3, *size)`; noise by default.
 
     Returns:
         The measurements.
@@ -92,9 +95,13 @@ def measure_latency(model: Any, size: Size, *, rounds: int | None = None, larges
     _check_memory(model, size, largest_bytes, problem)
     try:
         with torch.no_grad(), exact_float32():
-            return _measure(model, random_clip(model, size), rounds or ROUNDS)
+            return _measure(model, _input_of(model, size, clip), rounds or ROUNDS)
     except torch.OutOfMemoryError as error:
         raise UserError(f"{problem}: the device ran out of memory. Use a smaller --size") from error
+
+
+def _input_of(model: Any, size: Size, clip: Tensor | None) -> Tensor:
+    return random_clip(model, size) if clip is None else clip.to(model.device, model.dtype)
 
 
 def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
@@ -124,14 +131,14 @@ def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
     )
 
 
-def profile_call(model: Any, size: Size) -> list[breakdown.Event]:
+def profile_call(model: Any, size: Size, clip: Tensor | None = None) -> list[breakdown.Event]:
     """Return the profiler's events for one call of a model that `measure_latency` has warmed up."""
 
     def label_section(name: str) -> contextlib.AbstractContextManager[None]:
         is_decoder = name == "decoder" and hasattr(model, "vae")  # it is run through `decode`, and never called
         return breakdown.label("vae") if is_decoder else contextlib.nullcontext()
 
-    clip = random_clip(model, size)
+    clip = _input_of(model, size, clip)
     with torch.no_grad(), exact_float32(), report_sections_to(label_section):
         return breakdown.profile_module(lambda: model(clip), model)
 

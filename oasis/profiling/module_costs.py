@@ -12,7 +12,7 @@ from oasis.profiling.table import CostTable
 from oasis.profiling.trace import counts, scaling
 from oasis.profiling.trace.counts import Count, FlopCount
 from oasis.profiling.trace.model import SCALED, SUMMED, Metadata, Trace
-from oasis.profiling.trace.records import GPU
+from oasis.profiling.trace.records import EXPORT, GPU
 from oasis.profiling.trace.steps import Run, Step
 
 _ADAPTER = "oasis/networks/"
@@ -93,7 +93,18 @@ def table_of(trace: Trace, count: FlopCount, forecasts: Sequence[Forecast] = ())
     )
     if metadata.is_routed:
         table = table.as_routed(metadata.saved_flops)
+    if reason := _why_no_flops(trace, count):
+        table = table.without_flops(reason)
     return with_estimates(table, forecasts, metadata.prefix) if forecasts else table
+
+
+def _why_no_flops(trace: Trace, count: FlopCount) -> str:
+    steps = (step for run in trace.runs for step in run.steps)
+    if not count.total and any(
+        step.operator.name == EXPORT and step.operator.operands[0].holds_features for step in steps
+    ):
+        return "the model computes outside PyTorch"
+    return counts.why_incomplete(count.missing, trace.runs)
 
 
 def heading_of(scale: int, size: Sequence[int]) -> str:
@@ -114,5 +125,3 @@ def notes_on(metadata: Metadata, count: FlopCount) -> Iterator[str]:
             f"The model stores {count.stored_parameters:,} parameters. Unused ones are not counted, and training "
             "branches count as the convolutions into which they are folded."
         )
-    if not count.total:
-        yield "No convolution or matrix product ran in PyTorch; work in other libraries cannot be counted."

@@ -5,7 +5,7 @@ import torch
 from oasis.model.configs import OasisConfig
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
-from oasis.profiling.clips import ClipCount, ShapeRecorder, Size
+from oasis.profiling.clips import ShapeRecorder, Size
 from oasis.profiling.trace.model import Metadata, Trace
 from oasis.routing import RoutingTable
 
@@ -24,8 +24,3 @@ def trace_preset(model: Oasis, size: Size, tiling: Tiling | None = None, shapes:
     shapes = shapes or ShapeRecorder()
     calls = tiling.calls(size) if tiling else {size: 1}
     return Trace(Metadata(), [shapes.record(model, call).times(number) for call, number in calls.items()])
-
-
-def count_preset(model: Oasis, size: Size, tiling: Tiling | None = None) -> ClipCount:
-    """Count one call of such a network on a clip, or its calls on all tiles."""
-    return ClipCount.of(trace_preset(model, size, tiling))

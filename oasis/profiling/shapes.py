@@ -30,8 +30,8 @@ def record_on_shapes(
 ) -> Recording:
     """Record a call on meta tensors, and leave the model as it was. Raises NeedsValues if it reads their values."""
     recorder = Recorder(device or MetaDevice(), finds_holders=finds_holders)
-    with restoring_state(recorder), MixedDevices(), patched(torch, {"Generator": Generator}):
-        return record_call(recorder, model, inputs)
+    with restoring_state(recorder), patched(torch, {"Generator": Generator}):
+        return record_call(recorder, model, inputs, in_thread=MixedDevices)
 
 
 @contextlib.contextmanager

@@ -107,6 +107,7 @@ class CostTable:
         beside_the_model: The estimates for what a script does outside its model.
         routable_seconds: The estimated time of the attention that a routing can make cheaper, by part; "" has all.
         left_out: The FLOPs that ran but are not in the total, by the reason.
+        why_no_flops: Why the FLOPs are withheld, or "".
     """
 
     title: str = ""
@@ -129,6 +130,7 @@ class CostTable:
     beside_the_model: Sequence[CostRow] = ()
     routable_seconds: Mapping[str, float] = field(default_factory=dict)
     left_out: Mapping[str, int] = field(default_factory=dict)
+    why_no_flops: str = ""
 
     @classmethod
     def of_count(cls, count: "FlopCount", types: Mapping[str, str] | None = None, prefix: str = "") -> "CostTable":
@@ -179,10 +181,12 @@ class CostTable:
         return replace(self, conclusion=sentence)
 
     def without_flops(self, reason: str) -> "CostTable":
-        """Return the table of a model whose operators were not observed."""
+        """Return the table of a model whose operators were not all observed, or cannot all be counted."""
         total, *rows = (row._replace(flops=None, moved_bytes=None) for row in (self.total, *self.rows))
         total = total._replace(peak_bytes=total.peak_bytes or None)
-        return replace(self, rows=rows, total=total, conclusion=f"FLOPs were not counted, because {reason}.")
+        conclusion = f"FLOPs were not counted, because {reason}."
+        rows = [row for row in rows if row.type != ATTENTION]
+        return replace(self, rows=rows, total=total, conclusion=conclusion, why_no_flops=reason)
 
     def parts(self) -> list[CostRow]:
         """Return the rows that do not overlap."""
@@ -293,7 +297,7 @@ class CostTable:
 
     def _warnings(self) -> Iterator[str]:
         if self.total.flops is not None and (missing := ", ".join(kinds.expensive_operators(self.uncounted))):
-            yield f"Warning: the FLOPs lack {missing}, which may be a large part of the work; see --formulas."
+            yield f"The FLOPs do not include {missing}, which may be a large part of the work; see --formulas."
 
     def routing_bound(self) -> str:
         """Return a sentence on what routing could gain if it removed all attention that it can make cheaper."""

@@ -249,6 +249,8 @@ class ScriptCost:
         )
         if self.count.why_no_flops:
             return table.without_flops(self.count.why_no_flops)
+        if self.count.why_incomplete:
+            table = table.without_flops(self.count.why_incomplete)
         return with_estimates(table, self.forecasts) if self.forecasts else table
 
     def _details(self) -> Iterator[str]:

@@ -72,6 +72,7 @@ class ScriptCount:
         left_out: The parts that are not the model, each with its reason.
         plan: Tells a timed run what the model is.
         why_no_flops: Why only calls and parameters are known, or "".
+        why_incomplete: Why `flops` lacks some of the work that counts, or "".
         saved_flops: The FLOPs that a routing saved.
         left_out_flops: The FLOPs that ran but are not the model's, by the reason.
     """
@@ -83,6 +84,7 @@ class ScriptCount:
     left_out: tuple[str, ...] = ()
     plan: TimingPlan = field(default_factory=TimingPlan)
     why_no_flops: str = ""
+    why_incomplete: str = ""
     saved_flops: int = 0
     left_out_flops: Mapping[str, int] = field(default_factory=dict)
 
@@ -103,6 +105,7 @@ class ScriptCount:
         for part in parts.values():
             uncounted.update(part.count.uncounted)
             attention.update(part.count.attention_by_kind)
+        missing = dict.fromkeys(name for part in parts.values() for name in part.count.missing)
         text = _attention_without_frames(model)
         attention = attention - text + Counter(text=text.total())
         return cls(
@@ -114,6 +117,7 @@ class ScriptCount:
             left_out_flops=_flops_left_out(model),
             plan=TimingPlan.of(model),
             why_no_flops=model.trace.metadata.why_no_flops,
+            why_incomplete=counts.why_incomplete(missing, model.trace.runs),
             saved_flops=sum(x.repeats * x.saved_flops for run in model.trace.runs for x in model.calls_in(run)),
         )
 

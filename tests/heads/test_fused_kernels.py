@@ -381,9 +381,12 @@ class Net(torch.nn.Module):
 @pytest.mark.usefixtures("kernels")
 def test_the_loader_provides_stand_ins_and_counts_from_shapes(tmp_path: Path) -> None:
     (tmp_path / "net.py").write_text(UPSCALER)
+    model, convention = f"{tmp_path}/net.py:Net", {"layout": "bchw", "value_range": "0..1"}
     with pytest.warns(UserWarning, match="stand-in"):
-        profile = oasis.profile_model(f"{tmp_path}/net.py:Net", (1, 200, 300), layout="bchw", value_range="0..1")
-    pixels = 200 * 300
-    assert profile.flops == 2 * pixels * (3 * 8 + 8 * 12) + 32 * (pixels + pixels**2) and not profile.estimated
-    assert any("block_sparse_attn" in note and "dense" in note for note in profile.notes)
+        profile = oasis.profile_model(model, (1, 200, 300), gpu="a100", **convention)
+    assert profile.forecast.fits and profile.flops is None and "block_sparse_attn" in profile.costs.why_no_flops
+    (tmp_path / "net.py").write_text(UPSCALER.replace("(x[:, :blocks, 0, 0] > 0)", "x[:, :blocks, 0, 0].isfinite()"))
+    with pytest.warns(UserWarning, match="stand-in"):
+        profile = oasis.profile_model(model, (1, 20, 30), **convention)
+    assert profile.flops == 2 * 600 * (3 * 8 + 8 * 12) + 32 * (600 + 600**2)
     assert "flash_attn" not in sys.modules

@@ -210,7 +210,7 @@ def test_one_table_holds_all_resolutions_of_a_unet(tmp_path: Path) -> None:
 def test_a_unet_with_a_frozen_config_is_counted_from_shapes() -> None:
     model = UNet().eval()
     profile = oasis.profile_model(model, (1, 16, 24), layout="bchw", value_range="0..1", device="cpu")
-    assert profile.flops == count_flops(model, torch.rand(1, 3, 16, 24)).total and not profile.estimated
+    assert profile.flops == count_flops(model, torch.rand(1, 3, 16, 24)).total
 
 
 @pytest.mark.slow

@@ -93,7 +93,7 @@ def test_a_file_gives_the_output_and_flops_of_its_network(
     original = loader.load(net, window=net.window if net.window > 1 else None, **convention)
     torch.testing.assert_close(loaded.model(clip()), original.model(clip()), atol=1e-5, rtol=0)
     counted, expected = (oasis.profile_model(model, (7, 181, 322), device="cpu") for model in (loaded, original))
-    assert (counted.flops, counted.parameters, counted.estimated) == (expected.flops, expected.parameters, False)
+    assert (counted.flops, counted.parameters) == (expected.flops, expected.parameters)
 
 
 @pytest.mark.slow

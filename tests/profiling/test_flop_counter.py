@@ -41,6 +41,8 @@ MACS_BY_HAND = {
         20 * (4 * 64 + 2 * 8 * 16) + 2 * 2 * 100 * 8,
     ),
     "lstm": (lambda: nn.LSTM(8, 5), TOKENS, 20 * 4 * 5 * (8 + 5)),
+    "bilinear": (lambda: Call(lambda self, x: self.f(x, x), f=nn.Bilinear(8, 8, 3)), TOKENS, 20 * 3 * (64 + 8)),
+    "distances": (lambda: Call(lambda _, x: torch.cdist(x, x)), TOKENS, 2 * 100 * 8),
 }
 
 
@@ -53,6 +55,49 @@ def test_operators_match_a_count_by_hand(name, mode):
         count = count_flops(model, torch.rand(shape))
     assert (count.total, count.macs) == (2 * macs, macs)
     assert count.parameters == sum(item.numel() for item in model.parameters())
+
+
+def patches(x):
+    return F.unfold(x, 3, padding=1).view(1, 4, 9, 6, 8)
+
+
+def accumulated(step):
+    def filtered(x, k):
+        total = torch.zeros_like(x)
+        for n in range(9):
+            total = step(total, x.roll(n, 3), k[:, :, n])
+        return total
+
+    return filtered
+
+
+def pasted(x, k):
+    for n in range(4):
+        x[:, n] += x[:, n].sin() * k[:, 0, n]
+
+
+WRITTEN_OUT = {
+    "sum": (lambda x, k: (patches(x) * k).sum(2), 9),
+    "mean after a copy": (lambda x, k: (k * patches(x)).movedim(2, -1).contiguous().double().mean(-1), 9),
+    "in place": (lambda x, k: patches(x).mul_(k).sum(2), 9),
+    "stacked": (lambda x, k: torch.stack([x.roll(n, 3) * k[:, :, n] for n in range(9)]).sum(0), 9),
+    "added": (accumulated(lambda total, x, k: total + x * k), 9),
+    "added in place": (accumulated(lambda total, x, k: total.add_(x * k)), 9),
+    "addcmul": (accumulated(torch.Tensor.addcmul_), 9),
+    "correlation": (lambda x, k: torch.linalg.vecdot(x, x.roll(1, 3), dim=1), 1),
+    "gate that is also pooled": (lambda x, k: (y := x * k[:, :, 0]) - y.mean(1, keepdim=True), 0),
+    "square": (lambda x, k: (x * x).mean(1), 0),
+    "scaled": (lambda x, k: (x * 2).sum(1), 0),
+    "rotary": (lambda x, k: torch.stack([x * k[:, :, 0] + x * k[:, :, 1], x * k[:, :, 2] + x * k[:, :, 3]]) + x, 0),
+    "tiles": (pasted, 0),
+}
+
+
+@pytest.mark.parametrize("name", WRITTEN_OUT)
+def test_an_elementwise_product_counts_if_it_is_only_summed(name):
+    function, taps = WRITTEN_OUT[name]
+    count = count_flops(Call(lambda _, x, k: function(x, k)), torch.rand(IMAGE), torch.rand(1, 1, 9, 6, 8))
+    assert count.macs == taps * 4 * 6 * 8
 
 
 def test_modules_are_charged_however_they_are_called():

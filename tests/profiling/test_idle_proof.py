@@ -1,7 +1,6 @@
 """What is called idle really is: a second run on real tensors loses all of it, and gives the same bits."""
 
 import random
-import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 
@@ -23,10 +22,8 @@ from oasis.profiling.idle.spans import (
 )
 from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.meta_device import is_view
-from oasis.profiling.recording.modes import recording_thread
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.model import Metadata, Trace
-from oasis.profiling.trace.records import Caller
 
 
 class Watching(Recorder):
@@ -155,27 +152,17 @@ STATEMENTS = [
     "graph = torch.enable_grad()(lambda: self.second(x * 2).tanh().sin().mean())(); x = x + graph.detach()",
     "x = x + torch.from_numpy((x * 2).numpy()[:, ::-1].copy())",
 ]
-IN_A_THREAD = "other = x * 2; x = x.cos() + x.sin(); x = x + POOL.submit(lambda y: y.mean(), other).result()"
-POOL = ThreadPoolExecutor(1)
 
 
 def in_recorded_thread(function):
-    """Call a function in another thread, which is recorded as those of a script are."""
-    recorder, results = Watching.latest, []
-
-    def run():
-        with torch.no_grad(), recorder.call(Caller("thread", "function")), recording_thread(recorder):
-            results.append(function())
-
-    thread = threading.Thread(target=run, daemon=True)  # the recorder takes any other thread to be unseen
-    thread.start()
-    thread.join()
-    return results.pop()
+    """Call a function in another thread."""
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(torch.no_grad()(function)).result()
 
 
 def generated(statements):
     lines = ["kept, views, arrays = [], [], []", "x = x.clone()", *statements, "return x + 1"]
-    namespace = {"torch": torch, "POOL": POOL, "in_recorded_thread": in_recorded_thread}
+    namespace = {"torch": torch, "in_recorded_thread": in_recorded_thread}
     exec("def forward(self, x):\n    " + "\n    ".join(lines), namespace)
 
     class Program(nn.Module):
@@ -191,20 +178,12 @@ def generated(statements):
 
 def test_generated_programs_keep_their_bits_at_the_needed_peak():
     clip = torch.rand(1, 8, 16, 16, generator=torch.Generator().manual_seed(0))
-    found, readers, causes = set(), set(), set()
+    found, causes = set(), set()
     for seed in range(40):
         _, spans = prove(generated(random.Random(seed).choices(STATEMENTS, k=14)), clip)
         found |= {span.kind for span in spans}
         causes |= {span.cause for span in spans}
-        readers |= {span.last_read.call.caller.key for span in spans if span.last_read}
-    assert found == set(KINDS) - {CONVERTED} and "thread" in readers and SAVED_FOR_BACKWARD in causes
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_nothing_is_idle_in_a_module_whose_threads_are_not_seen(seed):
-    statements = random.Random(seed).choices(STATEMENTS, k=6)
-    memory, _ = prove(generated([*statements[:3], IN_A_THREAD, *statements[3:]]), torch.rand(1, 8, 16, 16))
-    assert memory.needed_bytes == memory.peak_bytes and not memory.findings and memory.warnings
+    assert found == set(KINDS) - {CONVERTED} and SAVED_FOR_BACKWARD in causes
 
 
 class Decoding(nn.Module):

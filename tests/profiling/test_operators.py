@@ -20,7 +20,7 @@ from oasis.profiling.breakdown import Event
 from oasis.profiling.flops import count_flops
 from oasis.profiling.kinds import expensive_operators
 from oasis.profiling.module_costs import count_trace
-from oasis.profiling.presets import count_preset, preset_without_values
+from oasis.profiling.presets import preset_without_values, trace_preset
 from oasis.profiling.trace.file import load_trace
 from oasis.routing.shares import THIRDS, read_or_build_table
 
@@ -140,7 +140,7 @@ def test_the_attention_of_an_autoencoder_is_not_in_the_bound_of_routing():
 @pytest.mark.slow
 def test_a_routed_model_states_what_it_saves_against_its_dense_count(tmp_path, capsys):
     size, trace = (5, 32, 48), str(tmp_path / "routed.trace")
-    dense = count_preset(preset_without_values(TINY, None, torch.float32), size).count
+    dense = count_trace(trace_preset(preset_without_values(TINY, None, torch.float32), size))
     options = ["--size", "5x32x48", "--rule", "uniform:pattern=frame", "--save-trace", trace]
     assert main(["flops", "--model", "tiny", *options]) == 0
     saved = dense.total - count_trace(load_trace(trace)).total
@@ -155,7 +155,7 @@ def test_a_routed_model_states_what_it_saves_against_its_dense_count(tmp_path, c
 @pytest.mark.parametrize(("shares", "tiling"), [(None, Tiling.of(5, 32, 32)), (THIRDS, None)])
 def test_the_formulas_of_oasis_equal_the_record(shares, tiling):
     table = shares and read_or_build_table(shares, TINY.name, TINY.dit.layers, TINY.dit.heads)
-    count = count_preset(preset_without_values(TINY, table, torch.float32), (5, 32, 48), tiling).count
+    count = count_trace(trace_preset(preset_without_values(TINY, table, torch.float32), (5, 32, 48), tiling))
     formula = cost.sums_by_level(cost.operations(TINY, (5, 32, 48), table, tiling=tiling))
     assert count.total == formula[cost.SumLevel("total")].executed
     assert count.by_module["dit"] == formula[cost.SumLevel("dit")].executed

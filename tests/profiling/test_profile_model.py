@@ -2,7 +2,10 @@
 
 import csv
 import functools
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 import numpy as np
@@ -10,8 +13,9 @@ import pytest
 import torch
 import torch.nn.functional as F
 from torch import nn
+from torch.utils.flop_counter import FlopCounterMode
 
-from oasis import forecast, networks
+from oasis import forecast, networks, video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.model import cost
@@ -21,6 +25,7 @@ from oasis.networks.base import SingleImage
 from oasis.profiling import breakdown, clips
 from oasis.profiling.api import profile_model
 from oasis.profiling.flops import count_flops
+from oasis.profiling.formulas import register_formula
 
 HUGE = (40, 4320, 7680)
 """Its output alone would take 255 GB."""
@@ -63,11 +68,11 @@ MACS_BY_HAND = {
 def test_published_networks_match_a_count_by_hand(name):
     size, macs = MACS_BY_HAND[name]
     counted = clips.count_clip(networks.build(name).eval(), size)
-    assert counted.count.macs == macs and not counted.estimated
+    assert counted.macs == macs
 
 
 def test_rlfn_matches_the_ntire_2024_baseline():
-    count = clips.count_clip(networks.build("rlfn").eval(), (1, 256, 256)).count
+    count = clips.count_clip(networks.build("rlfn").eval(), (1, 256, 256))
     assert (count.macs, count.parameters) == pytest.approx((19.70e9, 0.317e6), rel=0.005)
 
 
@@ -78,7 +83,7 @@ def test_shapes_give_the_count_of_a_real_pass_with_window_attention():
     model = SingleImage("swin", 2, swin).eval()
     traced = clips.count_clip(model, (2, 14, 20))
     real = count_flops(model, torch.zeros(1, 3, 2, 14, 20))
-    assert traced.count.by_module == real.by_module and not traced.notes
+    assert traced.by_module == real.by_module
     assert real.by_operator["bmm"] == 2 * 2 * (16 * 20) * 4 * 16 * 12  # frames, blocks, tokens, FLOPs per token
 
 
@@ -86,7 +91,7 @@ def test_shapes_give_the_count_of_a_real_pass_with_window_attention():
 def test_the_general_counter_agrees_with_the_one_for_oasis():
     profile = profile_model("tiny", (9, 48, 80), device="cpu")
     total = cost.sums_by_level(cost.operations(TINY, (9, 48, 80)))[cost.SumLevel("total")]
-    assert (profile.flops, profile.parameters) == (total.executed, total.parameters) and not profile.estimated
+    assert (profile.flops, profile.parameters) == (total.executed, total.parameters)
 
 
 GRIDS = {}
@@ -118,7 +123,7 @@ def test_a_size_beyond_memory_is_counted_exactly_and_leaves_nothing_behind():
     loaded = loader.load(Video(), layout="btchw")
     ones.cache_clear()
     profile = profile_model(loaded, HUGE, device="cpu")
-    assert profile.macs == np.prod(HUGE) * UPSAMPLER and not profile.estimated
+    assert profile.macs == np.prod(HUGE) * UPSAMPLER
     assert (profile.parameters, profile.stored_parameters) == (1344, 1374)
     assert [(row.module, row.type) for row in profile.modules] == [("up", "Sequential"), ("up.0", "Conv2d")]
     assert not any(item.is_meta for item in (*GRIDS.values(), ones(16), loaded.model.network.mean))
@@ -126,25 +131,132 @@ def test_a_size_beyond_memory_is_counted_exactly_and_leaves_nothing_behind():
         profile_model(loaded, HUGE, time=True, device="cpu")
 
 
-def test_a_long_clip_is_extrapolated_only_if_its_cost_is_linear(monkeypatch):
-    class Growing(Video):
-        def forward(self, x):
-            return torch.stack([self.up(x[0, : n + 1])[-1:] for n in range(x.shape[1])], 1)
+class Chunked(Video):
+    """From 21 frames on it works in overlapping chunks, and from 200 columns on in overlapping tiles."""
 
-    monkeypatch.setattr(clips, "OPERATOR_BUDGET", 100)
-    linear, growing = (profile_model(kind(), (30, 32, 32), layout="btchw") for kind in (Video, Growing))
-    assert linear.macs == 30 * 1024 * UPSAMPLER and any("Extrapolated" in note for note in linear.notes)
-    assert growing.macs == 30 * 31 // 2 * 1024 * UPSAMPLER
+    def __init__(self, prepare):
+        super().__init__()
+        self.prepare = prepare
+
+    def forward(self, x):
+        x = self.prepare(x)
+        for start in range(10, x.shape[1] - 10, 10):
+            self.up(x[0, start : start + 10])
+        if x.shape[-1] >= 200:
+            self.up(x[0, ..., :32])
+        return torch.stack([self.up(frame) for frame in x.unbind(1)], 1)
 
 
-def test_functions_are_counted_and_those_that_leave_torch_are_marked_as_estimates():
+@pytest.mark.parametrize(
+    "prepare", [torch.clone, lambda x: torch.from_numpy(x.numpy()), lambda x: x + 0 * x[x > 0].sum()]
+)
+@pytest.mark.parametrize("size", [(50, 8, 8), (3, 8, 200)])
+def test_chunks_and_tiles_that_short_clips_do_not_show_are_counted(size, prepare):
+    model = Chunked(prepare)
+    with torch.no_grad(), FlopCounterMode(display=False) as counter:
+        model(torch.rand(1, size[0], 3, *size[1:]))
+    assert profile_model(model, size, layout="btchw", value_range="0..1").flops == counter.get_total_flops()
+
+
+def test_a_function_that_leaves_torch_needs_a_size_that_fits_into_memory():
+    network, convention = upsampler(), {"layout": "tchw", "value_range": "0..1", "device": "cpu"}
+    assert profile_model(lambda frames: network(frames), HUGE, **convention).macs == np.prod(HUGE) * UPSAMPLER
+    with pytest.raises(UserError, match="smaller --size"):
+        profile_model(lambda frames: network(torch.from_numpy(frames.numpy())), (4, 10**5, 10**5), **convention)
+
+
+ADAPTIVE = """
+from torch import nn
+
+class Net(nn.Conv2d):
+    def __init__(self):
+        super().__init__(3, 3, 1)
+
+    def forward(self, x):
+        for _ in range(STEPS):
+            x = x + 0.01 * super().forward(x)
+        return nn.functional.interpolate(x, scale_factor=4)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "steps", ["5 if x.diff().abs().mean() < 0.1 else 1", "1 + 4 * int(x.diff().numpy().std() < 0.1)"]
+)
+def test_work_that_depends_on_the_content_is_counted_only_on_the_users_frames(steps, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("net.py").write_text(ADAPTIVE.replace("STEPS", steps))
+    model = ["--model", "net.py:Net", "--layout", "bchw", "--value-range", "0..1"]
+    assert main(["flops", *model]) == 2 and "--data" in capsys.readouterr().err
+    assert main(["memory", *model, "--gpu", "a100"]) == 2 and "fits" not in capsys.readouterr().out
+    video.write_clip(Path("clip"), torch.full((3, 3, 20, 24), 99, dtype=torch.uint8), video.FPS)
+    assert main(["flops", *model, "--data", "clip", "--csv", "cost.csv", "--time", "--rounds", "1"]) == 0
+    assert int(next(csv.DictReader(Path("cost.csv").read_text().splitlines()))["macs"]) == 5 * 9 * 3 * 20 * 24
+
+
+def test_a_value_that_grows_with_the_size_is_not_taken_from_a_small_clip():
     network = upsampler()
-    plain = profile_model(lambda frames: network(frames), HUGE, layout="tchw", value_range="0..1", device="cpu")
-    detour = profile_model(
-        lambda frames: network(torch.from_numpy(frames.numpy())), HUGE, layout="tchw", value_range="0..1", device="cpu"
-    )
-    assert plain.macs == detour.macs == np.prod(HUGE) * UPSAMPLER and plain.parameters == detour.parameters == 1344
-    assert (plain.estimated, detour.estimated) == (False, True)
+
+    def upscale(frames):
+        return network(frames) + (network(frames) if (frames >= 0).float().sum() > 3 * 80 * 80 else 0)
+
+    profile = profile_model(upscale, (1, 128, 128), layout="bchw", value_range="0..1", device="cpu")
+    assert profile.macs == 2 * 128 * 128 * UPSAMPLER
+
+
+class Threaded(nn.Module):
+    def __init__(self, run):
+        super().__init__()
+        self.up, self.side, self.run = upsampler(), nn.Conv2d(3, 5, 1), run
+
+    def forward(self, x):
+        output = self.up(x)
+        self.run(lambda: (self.side(x), x @ x.mT))
+        return output
+
+
+def in_new_thread(task):
+    thread = threading.Thread(target=task, daemon=True)
+    thread.start()
+    thread.join()
+
+
+def in_thread_pool(task):
+    with ThreadPool(2) as pool:
+        pool.apply(task)
+
+
+POOL = ThreadPoolExecutor(1)
+
+
+@pytest.mark.parametrize("run", [in_new_thread, in_thread_pool, lambda task: POOL.submit(task).result()])
+@pytest.mark.parametrize("gpu", [None, "a100"])
+def test_work_in_threads_is_counted(run, gpu):
+    profile = profile_model(Threaded(run), (2, 16, 16), layout="bchw", value_range="0..1", gpu=gpu, device="cpu")
+    assert (profile.macs, profile.parameters) == (2 * 256 * (UPSAMPLER + 15 + 3 * 16), 1344 + 20)
+    assert {row.module: row.macs for row in profile.modules}["side"] == 2 * 256 * 15
+    assert count_flops(Threaded(run), torch.rand(2, 3, 16, 16)).macs == profile.macs
+    assert not POOL.submit(torch._C._len_torch_dispatch_stack).result()
+
+
+def test_modules_in_a_thread_that_cannot_be_followed_are_refused():
+    with ThreadPool(1) as pool, pytest.raises(UserError, match="ThreadPoolExecutor"):
+        count_flops(Threaded(pool.apply), torch.rand(1, 3, 8, 8))
+
+
+def test_flops_are_withheld_until_a_custom_layer_has_a_formula():
+    @torch.library.custom_op("withheld::layer", mutates_args=())
+    def layer(x: torch.Tensor, weight: torch.Tensor) -> torch.Tensor:
+        return F.conv2d(x, weight)
+
+    class Net(nn.Conv2d):
+        def forward(self, x):
+            return F.interpolate(x + 0.01 * layer(super().forward(x), self.weight), scale_factor=2)
+
+    profile = profile_model(Net(3, 3, 1), (1, 8, 8), layout="bchw", device="cpu")
+    assert (profile.flops, profile.macs, profile.parameters) == (None, None, 12) and "withheld::layer" in str(profile)
+    register_formula("withheld::layer", lambda inputs, outputs: 6 * outputs[0].numel())
+    assert profile_model(Net(3, 3, 1), (1, 8, 8), layout="bchw", device="cpu").macs == 2 * 9 * 64
 
 
 def test_an_expensive_operator_without_a_formula_is_named():

@@ -1,4 +1,4 @@
-"""Diffusion samplers are counted exactly, and counts from small clips scale attention by its own law."""
+"""Diffusion samplers and models that need values are counted exactly."""
 
 import pytest
 import torch
@@ -67,7 +67,7 @@ def test_every_step_of_a_scheduler_is_counted(name: str, calls: int) -> None:
     import diffusers
 
     profile = profile_model(Sampler(getattr(diffusers, f"{name}Scheduler")()), SIZE, device="cpu", **CONVENTION)
-    assert (profile.macs, profile.estimated, profile.reads_values) == (calls * macs_of(1), False, False)
+    assert (profile.macs, profile.reads_values) == (calls * macs_of(1), False)
 
 
 def test_a_hand_written_schedule_keeps_its_values() -> None:
@@ -81,7 +81,7 @@ def test_a_hand_written_schedule_keeps_its_values() -> None:
         return x
 
     profile = profile_model(sample, SIZE, device="cpu", **CONVENTION)
-    assert (profile.macs, profile.estimated) == (3 * macs_of(1), False)
+    assert (profile.macs, profile.reads_values) == (3 * macs_of(1), False)
 
 
 def test_a_value_that_the_input_overwrites_is_no_longer_known() -> None:
@@ -104,7 +104,7 @@ def test_a_value_that_the_input_overwrites_is_no_longer_known() -> None:
         ("(t h) w", TOKENS[0] * TOKENS[1], TEXT, True),
     ],
 )
-def test_an_estimate_scales_attention_by_its_queries_and_keys(groups, count, text, written_out) -> None:
+def test_attention_behind_numpy_code_is_counted_in_a_real_pass(groups, count, text, written_out) -> None:
     denoiser = Denoiser(groups, text, written_out=written_out)
     profile = profile_model(lambda x: denoiser(torch.from_numpy(x.numpy())), SIZE, device="cpu", **CONVENTION)
-    assert profile.estimated and profile.macs == pytest.approx(macs_of(count, text), rel=1e-6)
+    assert profile.reads_values and profile.macs == macs_of(count, text)

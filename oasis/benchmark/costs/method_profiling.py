@@ -32,7 +32,7 @@ from oasis.model.configs import WAN_1_3B
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import Size, format_size
+from oasis.profiling.clips import DependsOnContent, Size, format_size
 from oasis.results import code_version
 from oasis.results.records import CostRecord, TimingRecord
 from oasis.results.store import ResultStore
@@ -56,7 +56,6 @@ class MethodCosts:
 
     Attributes:
         parameters: Those that inference uses.
-        reads_values: Whether the model's work may depend on the content.
         remark: What limits the count.
         failures: Why it could not be counted or timed.
         seconds: The time per 320x180 input frame, if it was timed.
@@ -65,7 +64,6 @@ class MethodCosts:
     """
 
     parameters: int | None = None
-    reads_values: bool = False
     remark: str = ""
     failures: list[str] = field(default_factory=list)
     seconds: float | None = None
@@ -78,8 +76,6 @@ class MethodCosts:
         if dataset in self.flops_by_dataset:
             sample = f"up to {content_flops.MAX_FRAMES} frames of these clips"
             yield f"The FLOPs of {title} depend on the content, and were counted on {sample}"
-        elif self.reads_values:
-            yield f"{title} reads tensor values, so its FLOPs and time may depend on the content"
         if self.remark:
             yield f"The FLOPs of {title} {self.remark}"
 
@@ -148,12 +144,14 @@ class CostProfiler:
         with self._noting_failure(model, "counted"):
             record = self._cost_record(model)
         costs.parameters = record.parameters
-        costs.reads_values = record.reads_values
         costs.remark = record.remark
         if record.peak_bytes:
             costs.peak_bytes[timing.SIZE] = record.peak_bytes
         if record.reads_values:
-            costs.flops_by_dataset = content_flops.count_on_datasets(model, datasets)
+            for prepared in (prepared for prepared in datasets if model.applies_to(prepared.original)):
+                with self._noting_failure(model, f"counted on {prepared.original.name}"):
+                    if flops := content_flops.count_on_dataset(model, prepared, always=not record.rows):
+                        costs.flops_by_dataset[prepared.original.name] = flops
         return [tables.Cost(**{**row, "subject": model.name}) for row in record.rows]
 
     def _count_peaks_on_datasets(self, model: ModelMethod, datasets: Sequence[PreparedDataset]) -> None:
@@ -231,21 +229,25 @@ def _time_alone(
 
 
 def _count(loaded: LoadedModel, protocol: InferenceProtocol, size: Size) -> CostRecord:
-    profiles = [(profile_loaded(loaded, call), number) for call, number in protocol.calls(size).items()]
-    flops = sum(profile.flops * number for profile, number in profiles)
+    """Count a model on noise. A record that `reads_values` has no rows if each dataset needs a count of its own."""
+    try:
+        profiles = [(profile_loaded(loaded, call), number) for call, number in protocol.calls(size).items()]
+    except UserError as error:
+        if not isinstance(error.__cause__, DependsOnContent):
+            raise
+        return CostRecord(parameters=error.__cause__.parameters, reads_values=True)
     first = profiles[0][0]
-    traces = {profile.size: profile.recorded for profile, _ in profiles}
-    if first.estimated and not flops:
-        return CostRecord()  # it computes outside PyTorch
-    remarks = ["are estimated from a smaller input"] if first.estimated else []
-    if first.missing_operators:
-        remarks.append(f"do not include {', '.join(first.missing_operators)}")
+    peak_bytes = peak_memory.count_peak(loaded, protocol, size, {x.size: x.recorded for x, _ in profiles})
+    if reason := next(filter(None, (profile.costs and profile.costs.why_no_flops for profile, _ in profiles)), ""):
+        remark = f"were not counted, because {reason}"
+        return CostRecord(parameters=first.parameters or None, peak_bytes=peak_bytes, remark=remark)
+    flops = sum((profile.flops or 0) * number for profile, number in profiles)
     return CostRecord(
         rows=_summary([_total_row(size, "executed", flops, first.parameters)]),
         parameters=first.parameters,
-        peak_bytes=peak_memory.count_peak(loaded, protocol, size, traces),
+        peak_bytes=peak_bytes,
         reads_values=first.reads_values,
-        remark=" and ".join(remarks),
+        remark=f"do not include {', '.join(first.missing_operators)}" if first.missing_operators else "",
     )
 
 

@@ -10,7 +10,7 @@ from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
-from oasis.profiling.clips import ClipCount, ShapeRecorder, Size, trace_clip, trace_on_shapes
+from oasis.profiling.clips import Size, trace_clip
 from oasis.profiling.flops import is_external
 from oasis.profiling.module_costs import count_trace
 from oasis.profiling.trace.model import Trace
@@ -18,9 +18,6 @@ from oasis.results import code_version
 from oasis.results.records import CostRecord
 from oasis.results.store import ResultStore
 from oasis.runs.user_code import reporting_errors
-
-MAX_STEPS = 60_000
-"""The most operators that are traced for the memory alone, which takes about a minute."""
 
 
 def largest_clip(prepared: PreparedDataset) -> Size:
@@ -54,18 +51,6 @@ def count_peak(
         return None
     call = max(protocol.calls(size), key=math.prod)
     with contextlib.suppress(UserError), reporting_errors(loaded.name):
-        return _peak_in((traces or {}).get(call) or trace_clip(loaded.model, call), loaded, call)
+        count = count_trace((traces or {}).get(call) or trace_clip(loaded.model, call))
+        return count.peak_by_module[""] if count.parameters else None
     return None
-
-
-def _peak_in(trace: Trace, loaded: LoadedModel, call: Size) -> int | None:
-    counted = ClipCount.of(trace)
-    if counted.estimated or not counted.count.parameters:
-        return None
-    if len(trace.recordings) == 1:
-        return counted.count.peak_by_module[""]
-    # The trace extrapolates short clips. That does not hold for the peak, which may move to another layer.
-    if sum(recording.weight * len(recording.run.steps) for recording in trace.recordings) > MAX_STEPS:
-        return None
-    whole = trace_on_shapes(loaded.model, call, ShapeRecorder(), may_extrapolate=False)
-    return count_trace(whole).peak_by_module[""]

@@ -107,10 +107,11 @@ def pieces(network: Network, protocol: InferenceProtocol, size: Size) -> Mapping
 
 
 def _grows_linearly(network: Network, piece: Size, count: float, size: Size) -> bool:
+    """Return whether the FLOPs show that a piece stands for the clip. Without a count, they show nothing."""
     with contextlib.suppress(UserError), reporting_errors("counting"):  # the FLOP count reports its failures
-        flops = count_clip(network, size).count.total
-        return abs(count * count_clip(network, piece).count.total - flops) <= _TOLERANCE * flops
-    return True
+        flops = count_clip(network, size).total
+        return abs(count * count_clip(network, piece).total - flops) < _TOLERANCE * flops
+    return False
 
 
 def model_calls(name: str, loaded: LoadedModel, protocol: InferenceProtocol, size: Size) -> Calls:

@@ -53,15 +53,15 @@ class SizeCount:
         if not count.parts:
             return cls.failed(f"it ran only {', '.join(count.left_out)}")
         remarks = [f"has the parameters, FLOPs and time of {count.describe_parts()}"]
-        if count.why_no_flops:
+        if why_no_flops := count.why_no_flops or count.why_incomplete:
             remarks = [f"has the parameters and time of {count.describe_parts()}"]
-            remarks.append(f"has no FLOPs, because {count.why_no_flops}")
-        if missing := ", ".join(expensive_operators(count.uncounted)):
+            remarks.append(f"has no FLOPs, because {why_no_flops}")
+        elif missing := ", ".join(expensive_operators(count.uncounted)):
             remarks.append(f"has FLOPs that do not include {missing}")
         if reports.saves_nothing:
             remarks.append(f"saves nothing by its routing, because {reports.saves_nothing}")
         return cls(
-            flops=None if count.why_no_flops else count.flops,
+            flops=None if why_no_flops else count.flops,
             parameters=count.parameters,
             peak_bytes=_peak_bytes(model, count),
             parts=count.working_parts,

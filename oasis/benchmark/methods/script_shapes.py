@@ -5,11 +5,10 @@ import itertools
 import math
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
 from tqdm import tqdm
 
 from oasis import video
@@ -17,12 +16,12 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_program import ScriptOnClip
+from oasis.benchmark.methods.table_frames import TABLE_FRAME, at_table_size
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.scripts.jobs import Job
 from oasis.scripts.value_trials import check_invented_values
 
-TABLE_FRAME = (180, 320)
 TOLERANCE = 1e-3
 """Shapes must give the real count at the real size to within this share."""
 CHEAP_FLOPS = 1e10
@@ -47,26 +46,17 @@ def flops_at_table_size(
     growth = math.prod(TABLE_FRAME) / (clip.size.height * clip.size.width)
     may_be_slow = growth > 1 and counted.flops * growth**2 > CHEAP_FLOPS
     with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder:
-        at_table_size = replace(clip, lq=Path(folder, "frames"), size=wanted)
-        frames = map(_at_table_size, _frames_of(clip))
-        video.write_clip(at_table_size.lq, map(video.frames_to_tensor, frames), video.FPS)
+        table_clip = replace(clip, lq=Path(folder, "frames"), size=wanted)
+        frames = itertools.islice(video.frame_tensors(clip.lq), clip.size.frames)
+        video.write_clip(table_clip.lq, (at_table_size(frame[None])[0] for frame in frames), video.FPS)
         if may_be_slow:
             tqdm.write(f"running {script.title} on shapes, for its FLOPs at 320x180", file=sys.stderr)
             with contextlib.suppress(UserError):
                 control = _flops_on_shapes(script, job, clip, is_control=True)
                 if math.isclose(control, counted.flops, rel_tol=TOLERANCE):
-                    return _flops_on_shapes(script, job, at_table_size)
+                    return _flops_on_shapes(script, job, table_clip)
         tqdm.write(f"running {script.title} on frames of 320x180, for its FLOPs at that size", file=sys.stderr)
-        return count(at_table_size).flops
-
-
-def _frames_of(clip: BenchClip) -> Iterator[np.ndarray]:
-    return itertools.islice(video.frame_arrays(clip.lq), clip.size.frames)
-
-
-def _at_table_size(frame: np.ndarray) -> np.ndarray:
-    margins = [(0, max(wanted - side, 0)) for wanted, side in zip(TABLE_FRAME, frame.shape, strict=False)]
-    return np.pad(frame[: TABLE_FRAME[0], : TABLE_FRAME[1]], [*margins, (0, 0)], mode="symmetric")
+        return count(table_clip).flops
 
 
 def _flops_on_shapes(script: Script, job: Job, clip: BenchClip, *, is_control: bool = False) -> int:

@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import functools
+import threading
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -88,13 +89,16 @@ def record_on_gpu(
     if any(map(_is_compiled, model.modules())):
         recorder.assume(COMPILED)
     simulation = Simulation(device, recorder)
-    with (
-        restoring_state(recorder),
-        simulation.installed(),
-        simulation.in_thread(),
-        torch.autocast("cuda", autocast or torch.float16, enabled=autocast is not None),
-    ):
-        return record_call(recorder, moved, inputs, keywords)
+    caller = threading.current_thread()
+
+    @contextlib.contextmanager
+    def in_thread() -> Iterator[None]:
+        is_cast = autocast is not None and threading.current_thread() is caller  # other threads do not inherit that
+        with simulation.in_thread(), torch.autocast("cuda", autocast or torch.float16, enabled=is_cast):
+            yield
+
+    with restoring_state(recorder), simulation.installed():
+        return record_call(recorder, moved, inputs, keywords, in_thread)
 
 
 def _copy_on_gpu(model: nn.Module, device: SimulatedGpu) -> nn.Module:

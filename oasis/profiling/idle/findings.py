@@ -347,7 +347,7 @@ def _warnings(trace: Trace, usages: Usages, in_use: np.ndarray, *, has_unseen_th
     for line in trace.assumed_at(records.INCOMPLETE_SEARCH)[:1]:
         yield f"At {line}, the variables hold too many objects to search them all, so some holders may be missing."
     if has_unseen_threads:
-        yield "The module uses threads whose reads are not recorded, so nothing is called idle. Run it as a script."
+        yield "This older trace lacks what the module's threads read, so nothing is called idle; record it again."
     if run.opaque_steps:
         last = run.opaque_steps[-1]
         kernel = (
@@ -360,5 +360,5 @@ def _warnings(trace: Trace, usages: Usages, in_use: np.ndarray, *, has_unseen_th
         held = (x for x, usage in usages.of.items() if usage.is_loaded and unit in usages.stages.holders_of(x))
         if sum(storage.bytes for storage in held) >= SMALLEST_SHARE * _peak(in_use):
             yield f"The weights of {unit} are not called idle, because other code uses one of them at {step.line}."
-    if trace.metadata.reads_values:
+    if trace.metadata.reads_values and not trace.metadata.is_checked:
         yield "The model's branches depend on values. Another branch may read more."

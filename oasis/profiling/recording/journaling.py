@@ -104,6 +104,10 @@ class CallRecorder:
             self.journal.add(records.Assumption(kind, self.journal.number_of(line)))
             self.journal.flush()
 
+    def assumed_at(self, kind: str) -> list[records.Line]:
+        """Return the lines at which an assumption was recorded."""
+        return sorted(line for other, line in self._assumed if other == kind)
+
     def is_known(self, module: nn.Module) -> bool:
         """Return whether a module lies below one that was called."""
         return any(module in tree.names for tree in list(self._trees.values()))

@@ -85,6 +85,7 @@ class Recorder(CallRecorder):
         steps: The number of operators so far.
         max_steps: The number at which a run that may never end is stopped by a UserError.
         snapshots: With `finds_holders`, records the variables that hold each storage.
+        is_closed: Whether the recorded call has returned. Threads that outlive it are then left alone.
         allows_other_operators: See `oasis.model.memory.is_plain_inference`.
     """
 
@@ -102,6 +103,7 @@ class Recorder(CallRecorder):
         self.thread = _ThreadState()
         self.allows_other_operators = False
         self.max_steps = math.inf
+        self.is_closed = False
         self._original = original
         self._finds_holders = finds_holders
         super().__init__(folder, describe)
@@ -128,7 +130,7 @@ class Recorder(CallRecorder):
     @property
     def is_recording(self) -> bool:
         """Whether the operators that run now are the program's own, within a call."""
-        return bool(self._frames.stack) and self.is_in_program
+        return bool(self._frames.stack) and not self.is_closed and self.is_in_program
 
     @property
     def is_in_program(self) -> bool:

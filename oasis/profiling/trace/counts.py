@@ -16,7 +16,7 @@ from oasis.profiling.trace.steps import Call, Run, Step, Weights
 
 MASK_RULES = {
     "followed": "counted for the {share:.0%} of query-key pairs that its masks keep",
-    "unknown": "counted as dense, because its sparse mask is not known from shapes alone",
+    "unknown": "estimated as dense, because its sparse mask is not known from shapes alone",
     "selected": "assumed to compute {share:.0%} of the query-key pairs, which the top-k before it selects",
     "dense": "a mask tensor saves no FLOPs, because the kernel is dense; the masks keep {share:.0%} of the pairs",
     "dense, unknown": "a mask tensor saves no FLOPs, because the kernel is dense",
@@ -38,18 +38,19 @@ class FlopCount:
         parameters: Number of parameters that the pass used.
         parameters_by_module: Used parameters by module name, children included.
         stored_parameters: Number of all parameters, used or not.
-        notes: How attention with masks was counted, and whether modules ran in other threads.
+        notes: How attention with masks was counted, if there was any.
         calls_by_module: How often each module was called.
         bytes_by_module: The bytes that the operators of each module read and wrote, children included.
         peak_by_module: The most bytes of tensors that were alive while each module ran, weights and inputs included.
         attention_by_module: The FLOPs of attention without its projections, children included.
         attention_by_kind: The FLOPs of attention by `oasis.profiling.kinds.AttentionKind`.
         left_out: The FLOPs that ran but are not in `total`, by the reason.
+        missing: The calls of those `uncounted` that are convolutions, products or attention, which `total` lacks.
     """
 
     SUMMED: ClassVar[tuple[str, ...]] = (
         *("by_module", "by_operator", "uncounted", "calls_by_module", "bytes_by_module"),
-        *("attention_by_module", "attention_by_kind", "left_out"),
+        *("attention_by_module", "attention_by_kind", "left_out", "missing"),
     )
     """The fields that add up over several passes."""
     PEAKS: ClassVar[tuple[str, ...]] = ("peak_by_module",)
@@ -69,6 +70,7 @@ class FlopCount:
     attention_by_module: dict[str, int] = field(default_factory=dict)
     attention_by_kind: dict[str, int] = field(default_factory=dict)
     left_out: dict[str, int] = field(default_factory=dict)
+    missing: dict[str, int] = field(default_factory=dict)
 
     @property
     def macs(self) -> int:
@@ -79,7 +81,8 @@ class FlopCount:
         """Return the parameters and FLOPs of the modules down to `depth` levels as text, with what was not counted."""
         from oasis.profiling.table import CostTable
 
-        return CostTable.of_count(self).text(depth)
+        table = CostTable.of_count(self)
+        return (table.without_flops(why_incomplete(self.missing)) if self.missing else table).text(depth)
 
     def __str__(self) -> str:
         return self.table()
@@ -107,7 +110,8 @@ def count_run(run: Run, live_bytes: Sequence[int] | None = None) -> FlopCount:
 def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
     """Return the count of some calls, without their parameters. `live_bytes` has the memory at each step."""
     flops, attention = Counter[tuple[str, ...]](), Counter[tuple[str, ...]]()
-    by_operator, uncounted, by_kind = Counter[str](), Counter[str](), Counter[str]()
+    by_operator, by_kind = Counter[str](), Counter[str]()
+    uncounted, missing = Counter[str](), Counter[str]()
     module_calls, moved, peaks = Counter[str](), Counter[str](), Counter[str]()
     moved_by_operator: dict[int, int] = {}
     steps: list[Iterable[tuple[Step, int]]] = []
@@ -129,6 +133,7 @@ def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
             by_operator[operator.name] += repeats * step.flops
         elif is_uncounted(step):
             uncounted[operator.name] += repeats
+            missing[operator.name] += repeats * _lacks_formula(step)
     by_module = dict.fromkeys([name for own in (*module_calls, *moved) for name in lineage(own)[::-1]], 0)
     by_module |= _with_ancestors(flops)
     return FlopCount(
@@ -136,6 +141,7 @@ def count_calls(calls: Iterable[Call], live_bytes: Sequence[int]) -> FlopCount:
         by_module=by_module,
         by_operator=dict(by_operator.most_common()),
         uncounted=dict(uncounted.most_common()),
+        missing=dict(+missing),
         calls_by_module=dict(module_calls),
         bytes_by_module=_with_ancestors({(name,): size for name, size in moved.items()}),
         peak_by_module=peaks_with_ancestors(peaks.items()),
@@ -154,9 +160,30 @@ def flops_for_weights(calls: Iterable[Call]) -> dict[str, int]:
 def is_uncounted(step: Step) -> bool:
     """Return whether a step computes something that has no FLOP formula."""
     name = step.operator.name
-    if step.operator.flops is not None or name == EXPORT or step.computes_weights:
+    if step.operator.flops is not None or step.is_multiply_add or name == EXPORT or step.computes_weights:
         return False
     return kinds.kind_of(name) != kinds.COPIES
+
+
+def _lacks_formula(step: Step) -> bool:
+    """Return whether an uncounted step is of a kind that counts: by its name, or because it applies a weight matrix."""
+    if not kinds.is_expensive(step.operator.name):
+        return False
+    if "kernel" in step.operator.name and "::" not in step.operator.name:  # it has the name of a Python function
+        return OPAQUE in step.operator.traits
+    layouts = zip(step.operator.operands, step.weights, strict=True)
+    has_matrix = any(weights and sum(side > 1 for side in layout.shape) > 1 for layout, weights in layouts)
+    is_layer = has_matrix and "::" in step.operator.name
+    return is_layer or kinds.kind_of(step.operator.name) in (kinds.CONVOLUTION, kinds.PRODUCT, kinds.ATTENTION)
+
+
+def why_incomplete(missing: Iterable[str], runs: Iterable[Run] = ()) -> str:
+    """Return why the FLOPs of some runs cannot be stated, as the end of a sentence, or "" if they can."""
+    if names := ", ".join(missing):
+        return f"there is no formula for {names}; add one with --formulas"
+    if names := ", ".join(dict.fromkeys(kernel for run in runs for kernel in run.unknown_masks)):
+        return f"the sparse mask of {names} depends on values; count them without --gpu"
+    return ""
 
 
 def charged_modules(names: Iterable[str]) -> set[str]:
@@ -261,7 +288,7 @@ def notes_on(runs: Sequence[Run]) -> Iterator[str]:
     for (kernel, rule), number in kept.items():
         yield f"{kernel}: {MASK_RULES[rule].format(share=number / max(pairs[kernel, rule], 1))}."
     if any(OTHER_THREAD in run.assumptions for run in runs):
-        yield "Modules of the model also ran in another thread, where nothing is counted."
+        yield "This older trace lacks the modules that ran in other threads; record it again."
 
 
 def repeated(counts: Sequence[tuple[float, Count]]) -> Count:

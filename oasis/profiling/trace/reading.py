@@ -10,6 +10,7 @@ from typing import Any
 from oasis.profiling.names import joined, lineage
 from oasis.profiling.trace import records
 from oasis.profiling.trace.collector import paused_collector
+from oasis.profiling.trace.multiply_adds import summed_products
 from oasis.profiling.trace.records import EXPORT, NONE, Caller, Line, Operator
 from oasis.profiling.trace.steps import (
     NO_WEIGHTS,
@@ -36,6 +37,9 @@ def read_run(journal: Iterable[records.Record]) -> Run:
         for record in journal:
             _READERS[type(record)](reader, record)
         _find_computed_weights(reader.run)
+        for step in summed_products(reader.run):
+            step.is_multiply_add = True
+            step.module = _charged_module(step)
     reader.run.opaque_steps.sort(key=lambda step: step.index)
     return reader.run
 

@@ -118,6 +118,7 @@ class Step:
         overwrites_weight: Whether it writes to a weight outside the call of a module, as loading does.
         is_repeatable: Whether running it again, with no other step in between, is sure to give the same values.
         attention_flops: The FLOPs of the attention that it completes, without the projections.
+        is_multiply_add: Whether it is an elementwise product that is only summed.
     """
 
     index: int
@@ -139,6 +140,7 @@ class Step:
     overwrites_weight: bool = False
     is_repeatable: bool = False
     attention_flops: int = 0
+    is_multiply_add: bool = False
 
     @property
     def reads(self) -> tuple[Storage, ...]:
@@ -153,7 +155,9 @@ class Step:
     @property
     def flops(self) -> int:
         """The FLOPs that count. Those that compute weights do not, because deployment does that once."""
-        return 0 if self.computes_weights else self.operator.flops or 0
+        if self.computes_weights:
+            return 0
+        return 2 * self.operator.results[0].elements if self.is_multiply_add else self.operator.flops or 0
 
     @property
     def attention_kind(self) -> str:
@@ -231,6 +235,11 @@ class Run:
     def moment_of(self, index: int) -> int:
         """Return the position of a step among the `moments`."""
         return bisect.bisect_right(self.moments, index) - 1
+
+    @property
+    def unknown_masks(self) -> list[str]:
+        """The attention kernels whose sparse masks had no values, so that their FLOPs are not known."""
+        return [kernel for kernel, rule in self.kept_pairs if rule == "unknown"]
 
     @property
     def has_input(self) -> bool:
