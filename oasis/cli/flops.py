@@ -84,7 +84,7 @@ def add(commands: Commands) -> None:
     """)
     parser.add_usage(f"""
         {scripts.OPTIONS}
-        --frames N          frames that a command after -- processes (default: those of the first clip that it names)
+        --frames N          frames of a command without {{input}} (default after --: those of the first clip it names)
         {scripts.COUNTING_OPTIONS}
     """)
     add_model_options(parser)

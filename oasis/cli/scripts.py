@@ -102,8 +102,7 @@ def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["J
             "with --gpu, a command after -- would write meaningless frames over its outputs; pass it with "
             "placeholders, as in --model 'python infer.py {input} {output}'"
         )
-    always = (*options, "--writable") if args.script is None else (*options, "--writable", "--frames")
-    _check_options(args, always, ["--size", "--gpu"])
+    _check_options(args, (*options, "--writable", "--frames"), ["--size", "--gpu"])
     protects_files = _needs_protection(args)
     if args.writable and not (args.gpu or protects_files):
         raise UserError(f"--writable {args.writable[0]} has no effect, because this script may write anywhere")
@@ -148,7 +147,9 @@ def _needs_protection(args: argparse.Namespace) -> bool:
 def program_to_count(args: argparse.Namespace) -> Iterator["Program"]:
     """Yield the script on the clip that the arguments name."""
     with _programs(args, clip_to_count(args), needs_output=False) as (program,):
-        program.length = program.length or args.frames or _frames_of_command(args)
+        if program.length and args.frames:
+            raise UserError("--frames does not apply to a script that gets its clip from OASIS; use --size or --data")
+        program.length = program.length or args.frames or (args.script and _frames_of_command(args)) or None
         yield program
 
 
@@ -297,5 +298,8 @@ def _on_clips(
         program = ScriptOnClip(script, name, path)
         program.keep_padded_frames(folder / f"{number}-padded")
         size = "x".join(map(str, program.padded[:3]))
-        print(f"input {name}: {size} (frames x height x width), padding included", file=sys.stderr)
+        if program.has_input:
+            print(f"input {name}: {size} (frames x height x width), padding included", file=sys.stderr)
+        elif args.data or ("--size" in args.typed_options and not script.values(program.padded)):
+            raise UserError("--size and --data have no effect on a command without {input}; add it, or leave them out")
         yield program

@@ -16,6 +16,7 @@ from oasis import files
 from oasis.cli import traces, vary
 from oasis.cli.options import check_result_folder, parse_sizes
 from oasis.errors import UserError, one_line
+from oasis.files.manifest import ALL, keeping_edits
 from oasis.profiling.gpu.devices import Gpu, load_gpus
 from oasis.runs.default_folders import default_folder
 
@@ -47,6 +48,8 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
         print(f"setting {number} of {len(planned)}: {setting.label}", file=sys.stderr)
         try:
             trace = record(arguments, gpus)
+            if len(sizes) > 1 and not trace.metadata.size:
+                raise UserError("it reads no input, so --size decides nothing; vary its own options with --vary")
             done.append(_keep(setting, trace, gpus, out))
             comparison = replace(comparison, title=trace.metadata.title.partition(" (")[0])
             del trace
@@ -54,10 +57,11 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
             print(f"it failed: {error}", file=sys.stderr)
             done.append(replace(setting, error=one_line(error, 400)))
         if comparison.recorded:
-            write_table(comparison, out)
+            with keeping_edits(out, ALL):
+                write_table(comparison, out)
+                write_page(comparison, out)
     if not comparison.recorded:
         raise UserError(f"no setting could be recorded. The first, {done[0].label}, failed: {done[0].error}")
-    write_page(comparison, out)
     print(comparison)
     print(f"For one setting in detail, pass its file in {out / 'traces'} as --model.")
     print(out / "index.html")

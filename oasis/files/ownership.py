@@ -9,6 +9,8 @@ from oasis.files import cells
 WORK = "work"
 """The default work folder inside a result folder."""
 _RECORDS = ("run.json", "chapter.json")
+_OWN_COLUMNS = {"settings.csv": "host_bytes_without_weights", "memory.csv": "peak_after_bytes"}
+"""A column that identifies each table that may have no fingerprint."""
 
 
 def holds_results(folder: Path, markers: Collection[str]) -> bool:
@@ -33,8 +35,9 @@ def _is_marker(path: Path) -> bool:
 
 
 def _has_fingerprint(table: Path) -> bool:
-    header = first_lines(table)
-    return header.startswith("# {") or header.rstrip().endswith(f",{cells.FINGERPRINT}")
+    header = first_lines(table).rstrip()
+    has_own_column = _OWN_COLUMNS.get(table.name) in header.split(",")
+    return has_own_column or header.startswith("# {") or header.endswith(f",{cells.FINGERPRINT}")
 
 
 def first_lines(path: Path, count: int = 1) -> str:

@@ -18,6 +18,7 @@ from oasis.profiling.idle.text import ExactRedundancy
 from oasis.profiling.kinds import KINDS, NO_KERNELS
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, with_attention
 from oasis.profiling.trace.model import Trace
+from oasis.runs.formatting import list_names
 from oasis.scripts.costs import PartCount, ScriptCount, forecast_script
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.model_rule import ScriptModel
@@ -51,7 +52,7 @@ def trace_script(program: Program, job: Job, gpus: Sequence[Gpu] = ()) -> tuple[
         size=(program.length,) if program.length else (),
         gpus=tuple(gpus or filter(None, [job.gpu])),
         is_routed=bool(job.routing),
-        notes=tuple(_notes_of_run(reports)),
+        notes=tuple(_notes_of_run(program, reports)),
         exclude=tuple(job.parts.exclude or ()),
         include=tuple(job.parts.include or ()),
         is_checked=True,
@@ -59,9 +60,13 @@ def trace_script(program: Program, job: Job, gpus: Sequence[Gpu] = ()) -> tuple[
     return trace, reports
 
 
-def _notes_of_run(reports: Reports) -> Iterator[str]:
+def _notes_of_run(program: Program, reports: Reports) -> Iterator[str]:
+    if program.is_input_unread:
+        yield "The script never read its input, so these figures do not depend on --size or --data."
     if reports.saves_nothing:
         yield f"The routing saves nothing, because {reports.saves_nothing}."
+    if missing := reports.missing_kernels(only_imported=True):
+        yield f"The script ran without {list_names(missing)}, which it would use if installed."
     if reports.extensions:
         yield f"Warning: the script went on without {reports.extensions}. With it, its costs may differ."
 

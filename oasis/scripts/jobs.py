@@ -40,7 +40,8 @@ class Job:
 
     Attributes:
         name: The task, which a module of `oasis.scripts.inside` does. A "count" records a trace.
-        on_cpu: Whether CUDA is hidden and redirected, and missing attention kernels get stand-ins.
+        on_cpu: Whether CUDA is hidden and redirected.
+        stand_ins: The packages of attention kernels that get a stand-in, if they are missing and there is no real GPU.
         routing: The routing to apply.
         positions: The token positions that a "count" with this routing has traced.
         options: Further settings of the task.
@@ -56,6 +57,7 @@ class Job:
 
     name: Literal["time", "count", "kinds", "statistics", "summaries"] = "time"
     on_cpu: bool = False
+    stand_ins: Sequence[str] = ()
     routing: RoutingTable | None = None
     positions: Mapping[str, Any] = field(default_factory=dict)
     options: Mapping[str, Any] = field(default_factory=dict)
@@ -81,6 +83,7 @@ class Job:
             "job": self.name,
             "on_cpu": self.on_cpu and not self.gpu,
             "gpu": self.gpu and vars(self.gpu),
+            "stand_ins": list(self.stand_ins),
             "routing": bool(self.routing),
             "is_control": self.is_control,
             "replays": bool(self.positions),
@@ -260,6 +263,11 @@ class Reports:
         """The CUDA extensions that the script tried to build without a GPU, or ""."""
         names = (f"the compiled extension {entry['name']} ({entry['line']})" for entry in self.of("extension"))
         return " and ".join(dict.fromkeys(names))
+
+    def missing_kernels(self, *, only_imported: bool = False) -> list[str]:
+        """Return the packages of attention kernels that the script looked for in vain, or that it tried to import."""
+        entries = (entry for entry in self.of("missing kernels") if entry["is_import"] or not only_imported)
+        return list(dict.fromkeys(entry["package"] for entry in entries))
 
     @property
     def saves_nothing(self) -> str:

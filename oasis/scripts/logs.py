@@ -17,6 +17,12 @@ def lines_in_log(log: Path, pattern: str) -> Iterator[str]:
         yield from (line.strip()[:_LINE_LENGTH] for line in lines if pattern and re.search(pattern, line))
 
 
+def last_error(log: Path) -> str:
+    """Return the error of `describe_log`, without the paths of files."""
+    parts = describe_log(log).rpartition(" (full log: ")[0].split(" | ")
+    return " | ".join(part for part in parts if not part.startswith('File "'))
+
+
 def describe_log(log: Path) -> str:
     """Return a script's error, its last lines, and the path of its log.
 

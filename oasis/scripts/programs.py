@@ -11,6 +11,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -20,7 +21,8 @@ from oasis.errors import UserError
 from oasis.profiling.trace.records import ZERO_NUMBER
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.linked_folders import linked_folder
-from oasis.scripts.logs import describe_log, lines_in_log
+from oasis.scripts.logs import describe_log, last_error, lines_in_log
+from oasis.scripts.missing_kernels import MissingKernels
 from oasis.scripts.processes import run_to_end
 
 UNCHANGED_CLONE = {"PYTHONDONTWRITEBYTECODE": "1"}
@@ -33,6 +35,10 @@ _IN_OUR_CODE = rf'File "{re.escape(str(Path(__file__).parents[1]))}.*, in (?!__t
 """Matches the frames of a traceback in which our code does more than pass a call on."""
 _LACKS_VALUES = r"(?i)\b(meta|cuda|nvidia|cudnn|gpu)\b"
 _LACKS_EXTENSION = r"No module named .[\w.]*(_ext|_cuda|\._C)\b|undefined symbol|libcud\w+\.so|CUDA_HOME"
+_INSISTS_ON_CUDA = (
+    ". With --device cpu, its tensors say that they are on the CPU. Remove that check in a copy of the script; or use "
+    "--gpu of `oasis flops` and `oasis memory`, under which they say that they are on a GPU"
+)
 _WITHOUT_EXTENSION = (
     "Compiled CUDA extensions are not supported without a GPU. Replace its calls by plain torch, or by a "
     "torch.library.custom_op with a fake implementation; or measure the script on a GPU, without --gpu and --device cpu"
@@ -57,6 +63,8 @@ class Program(ABC):
         frames: The file or folder of that input, if known.
         length: The number of its frames, if known.
         takes_many_clips: Whether it can be given a warm-up clip.
+        is_input_unread: Whether a run has shown that it ignores the input that it gets.
+        kernels: The stand-ins that it needs, which `start` adds to each job.
     """
 
     title: str
@@ -64,6 +72,8 @@ class Program(ABC):
     frames: Path | None = None
     length: int | None = None
     takes_many_clips = False
+    is_input_unread = False
+    kernels: MissingKernels
 
     @abstractmethod
     def start(self, job: Job, scratch: Path, log: Path) -> int:
@@ -101,6 +111,9 @@ class Program(ABC):
             if not status:
                 log.unlink()
         reports.raise_errors(self.title)
+        if status and (package := self.kernels.add_after_failure(reports, log)):
+            log.unlink()
+            return self.run(job, f"again with a stand-in for {package}, which it needs and is not installed", keep)
         if status and not reports.is_unsupported:
             advice = _explain_failure(job, reports, log, status)
             message = f"{self.title} exited with status {status}. It printed: {describe_log(log)}{advice}"
@@ -131,10 +144,11 @@ def _explain_failure(job: Job, reports: Reports, log: Path, status: int) -> str:
         )
     if job.is_confined and re.search(_CANNOT_DOWNLOAD, error):
         return ". In this run, it cannot download; fetch its weights first, or with --gpu give it hollow ones"
-    if not job.gpu:
-        needs_cuda = not job.on_cpu and any(lines_in_log(log, _NEEDS_CUDA))
-        return ". To run it without a GPU, pass --device cpu" if needs_cuda else ""
-    return _explain_failure_on_shapes(reports, log, status, error)
+    if job.gpu:
+        return _explain_failure_on_shapes(reports, log, status, error)
+    if not job.on_cpu:
+        return ". To run it without a GPU, pass --device cpu" if any(lines_in_log(log, _NEEDS_CUDA)) else ""
+    return _INSISTS_ON_CUDA if re.search("(?i)cuda|gpu", last_error(log)) else ""
 
 
 def _explain_failure_on_shapes(reports: Reports, log: Path, status: int, error: str) -> str:
@@ -178,6 +192,7 @@ class CommandLine(Program):
             )
         self.arguments = list(arguments)
         self.title = title_of(arguments)
+        self.kernels = MissingKernels()
         self._created: set[str] = set()
 
     def __str__(self) -> str:
@@ -186,6 +201,7 @@ class CommandLine(Program):
 
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the command. A terminal shows what it prints."""
+        job = replace(job, stand_ins=self.kernels.stand_ins)
         environment = job.environment(os.environ | self.variables | UNCHANGED_CLONE, scratch / "probe")
         with self._folder_for(job, scratch) as folder:
             writable = [scratch, *job.writable] if job.is_confined else ()
@@ -193,7 +209,7 @@ class CommandLine(Program):
 
     @contextlib.contextmanager
     def _folder_for(self, job: Job, scratch: Path) -> Iterator[Path]:
-        """Yield the working folder. If files are protected, it is one of links, whose new entries the user then gets."""
+        """Yield the working folder. If files are protected, it has links, and the user gets its new entries."""
         if not job.protects_files:
             yield Path.cwd()
             return

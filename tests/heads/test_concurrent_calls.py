@@ -159,12 +159,17 @@ def test_a_part_of_a_routed_model_cannot_be_changed_again(routed):
         call(WIDE)
 
 
-def test_a_count_leaves_out_other_threads_and_says_so():
+def test_a_count_leaves_out_the_other_work_of_a_program():
     model = Network()
     alone, other = count_flops(model, WIDE), copy.deepcopy(model)
+    start, done = threading.Event(), threading.Event()
+
+    def let_the_other_run():
+        start.set()
+        done.wait(60)
+
     with ThreadPoolExecutor(1) as pool:
-        for module in (other, model):
-            once_before(model.blocks[1], lambda module=module: pool.submit(module, TALL).result())
-            count = count_flops(model, WIDE)
-            assert count.by_module == alone.by_module
-            assert any("thread" in note for note in count.notes) == (module is model)
+        pool.submit(lambda: (start.wait(60), other(TALL), done.set()))
+        once_before(model.blocks[1], let_the_other_run)
+        assert count_flops(model, WIDE).by_module == alone.by_module
+    assert done.is_set()

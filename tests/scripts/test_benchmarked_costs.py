@@ -153,6 +153,15 @@ def test_flops_are_counted_at_the_size_of_the_table_or_left_out(kind, monkeypatc
         assert 1e9 * shown == pytest.approx(18 * PIXELS + flops, rel=5e-3)
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn", "warm_processes")
+def test_on_the_cpu_a_script_gets_the_kernel_that_it_needs_and_not_one_that_it_only_tries():
+    imports = "import xformers\ntry:\n    import flash_attn_interface\n    exit(1)\nexcept ImportError:\n    pass\n"
+    Path("infer.py").write_text(imports + SCRIPT)
+    assert main([*BENCH, "--clips", "1", "--device", "cpu", "--method", "mine=infer.py {input} {output}"]) == 0
+    assert pd.read_csv("out/table.csv")["flops_g"][0] > 0
+
+
 RECIPE = {"command": "infer.py {input} {output}", "weights": "a.pth", "copies": {"copy": "infer.py"}}
 ROUTING = RoutingTable(model="Net", weights_sha256="0", patterns={"F": FRAME}, layers=("F",))
 OTHER_VALUES = {

@@ -191,3 +191,64 @@ def test_a_checkpoint_is_not_taken_for_frames():
     net(y + torch.nn.functional.scaled_dot_product_attention(prompt, prompt, prompt).mean()).cpu().numpy()
     """
     assert measure_cost(script(code), ON_SHAPES, time=False).count.attention == {"text": 4 * 77 * 77 * 64}
+
+
+OPTIONAL = """
+    try:
+        import {}
+        y = y[0][0][0][0][0]
+    except ImportError:
+        y = net(y)
+"""
+
+
+@BOTH
+@pytest.mark.parametrize("package", ["flash_attn_interface", "flash_attn", "xformers.ops", "sageattention"])
+def test_a_kernel_that_a_script_only_tries_gets_no_stand_in(package, job):
+    table = measure_cost(script(OPTIONAL.format(package)), job, time=False).costs
+    assert table.total.flops == 2 * FLOPS
+    assert f"without {package.partition('.')[0]}" in str(table)
+
+
+LIKE_WAN = """
+    try:
+        import flash_attn_interface
+        HAS_3 = True
+    except ModuleNotFoundError:
+        HAS_3 = False
+    try:
+        import flash_attn
+        HAS_2 = True
+    except ModuleNotFoundError:
+        HAS_2 = False
+    class Attention(nn.Module):
+        def forward(self, q):
+            assert q.device.type == "cuda" and q.size(-1) <= 256
+            if not q.is_cuda:
+                raise NotImplementedError
+            if HAS_3:
+                return flash_attn_interface.flash_attn_func(q, q, q)[0].view(q.shape[0], 3, 16, 16)
+            assert HAS_2
+            assert q.device == net.weight.device and not q.cpu().is_cuda
+            return flash_attn.flash_attn_func(q, q, q)
+    Attention()(y.repeat(2, 1, 1, 1).bfloat16())
+"""
+
+
+@BOTH
+def test_a_script_that_insists_on_cuda_and_on_one_of_two_kernels_runs(job):
+    program = script(LIKE_WAN)
+    assert measure_cost(program, job, time=False).count.flops == FLOPS + 2 * 16 * 4 * 3 * 3 * 16
+    assert program.kernels.stand_ins == ("flash_attn",)
+
+
+def test_each_required_kernel_gets_its_stand_in_and_other_errors_are_not_tried_again():
+    program = script(OPTIONAL.format("flash_attn") + "    import sageattention, block_sparse_attn\n    open('absent')")
+    with raises_about("absent"):
+        trace_script(program, ON_CPU)
+    assert program.kernels.stand_ins == ("sageattention", "block_sparse_attn")
+
+
+def test_another_check_for_cuda_gets_a_hint_on_the_cpu():
+    with raises_about("--device cpu --gpu"):
+        trace_script(script('assert "cuda" in str(y.device)'), ON_CPU)

@@ -218,9 +218,12 @@ class CommandMethod(Method):
             with self._files.observing(scratch):
                 stopwatch = Stopwatch()
                 status = self.script.run(scratch, self._values(clip), log, job, variables={TF32_OVERRIDE: "0"})
-                return status, stopwatch.elapsed()
+                elapsed = stopwatch.elapsed()
         finally:
             vars(self).pop("version", None)
+        if status and self.script.kernels.add_after_failure(self.script.reports(scratch), log):
+            return self._call(named, scratch, log, job)
+        return status, elapsed
 
     def _run(self, batch: Sequence[BenchClip], *, warm_up: bool = False) -> Iterator[tuple[BenchClip, Written]]:
         """Call the command once, and yield its outputs. The clips share its time in proportion to their pixels."""

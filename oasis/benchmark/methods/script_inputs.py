@@ -1,6 +1,7 @@
-"""Write the input of a command in the form that its placeholder stands for."""
+"""Write the input of a command in the form that its placeholder stands for, and see whether it is read."""
 
 import itertools
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,3 +32,21 @@ def write_input(source: Path, original: InputSize, size: InputSize, path: Path) 
     options = f"-f rawvideo -pix_fmt rgb24 -s {size.width}x{size.height} -r {video.FPS} -i -"
     with ffmpeg.ffmpeg_with_pipe(path, [*options.split(), "-c:v", "libx264rgb", "-qp", "0", str(path)]) as pipe:
         pipe.writelines(frame.tobytes() for frame in frames())
+
+
+class ReadWatch:
+    """Tells whether any program reads some files, by their times of access."""
+
+    def __init__(self, inputs: Path, control: Path) -> None:
+        """`inputs` is a file or a folder. The new file `control` shows whether such times are kept there."""
+        self._paths = [path for path in (inputs, *inputs.rglob("*")) if path.is_file()]
+        self._control = control
+        control.write_text("control")
+        for path in (*self._paths, control):
+            os.utime(path, ns=(0, path.stat().st_mtime_ns))
+
+    def is_unread(self) -> bool:
+        """Return whether it is certain that none of the files was read."""
+        self._control.read_bytes()
+        is_untouched = all(path.exists() and not path.stat().st_atime_ns for path in self._paths)
+        return is_untouched and bool(self._control.stat().st_atime_ns)

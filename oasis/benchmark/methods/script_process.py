@@ -8,6 +8,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from oasis.probe import file_access, launch
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.linked_folders import expand_link, linked_folder, vacate
 from oasis.scripts.logs import describe_log
+from oasis.scripts.missing_kernels import MissingKernels
 from oasis.scripts.part_names import PartChoice
 from oasis.scripts.processes import run_to_end
 from oasis.video import ffmpeg
@@ -76,6 +78,7 @@ class Script:
             self._check_clone()
         self.weights = self._find_weights(spec.weights)
         self.padding = self._padding(spec)
+        self.kernels = MissingKernels()
 
     def _padding(self, spec: ScriptSpec) -> Convention:
         rule = spec.frame_multiple or self.recipe.frame_multiple or None
@@ -206,11 +209,11 @@ class Script:
 
         The default `job` times it. With `echo`, stderr also gets what it prints. `variables` join its environment.
         """
-        is_confined = bool(job and job.is_confined)
+        job = replace(job or Job(), stand_ins=self.kernels.stand_ins)
         folder = self.folder
         if self.has_recipe:
             folder = self._linked_clone(scratch / "clone")
-        elif is_confined:
+        elif job.is_confined:
             folder = linked_folder(self.folder, scratch / "root", self.arguments)
         workdir = folder / self.recipe.workdir
         # Relative, because published scripts give paths to a shell without quotes.
@@ -230,8 +233,8 @@ class Script:
         if self.clone:
             environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(folder), environment.get("PYTHONPATH"))))
         frames = [os.path.realpath(scratch / name) for name in ("input", "output")]
-        environment = (job or Job()).environment(environment, scratch / "probe", "file_access", ignored=frames)
-        writable = [scratch, *job.writable] if job and is_confined else []
+        environment = job.environment(environment, scratch / "probe", "file_access", ignored=frames)
+        writable = [scratch, *job.writable] if job.is_confined else []
         return run_to_end(arguments, workdir, environment, log, echo=echo, writable=writable)
 
     def is_harmless(self, log: Path) -> bool:

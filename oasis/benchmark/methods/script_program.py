@@ -12,7 +12,7 @@ import torch
 
 from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
-from oasis.benchmark.methods.script_inputs import write_input
+from oasis.benchmark.methods.script_inputs import ReadWatch, write_input
 from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
 from oasis.data.clips import SCALE
 from oasis.errors import UserError
@@ -31,11 +31,14 @@ class ScriptOnClip(Program):
         """With a `length`, the script gets only that many of the frames."""
         self.script = script
         self.title = script.title if script.has_recipe else title_of(script.arguments)
-        self.clip = clip
+        self.kernels = script.kernels
+        self.has_input = not script.placeholders.isdisjoint(INPUTS)
+        self.clip = clip if self.has_input else ""
         self._source = frames
         info = video.clip_info(frames)
         self.takes_many_clips = script.takes_many_clips
-        self.length = length = length or sum(1 for _ in video.frame_arrays(frames))
+        length = length or sum(1 for _ in video.frame_arrays(frames))
+        self.length = length if self.has_input else None
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
         self.padded = script.padded(self.size, script.padding)
         self.frames = frames if self.padded == self.size else None
@@ -56,7 +59,10 @@ class ScriptOnClip(Program):
         for name in names:
             write_input(self._source, self.size, self.padded, scratch / INPUTS[self.script.input].format(name))
         values = self.script.values(self.padded)
+        watch = ReadWatch(scratch / INPUTS[self.script.input].format(CLIP), scratch / "control")
         status = self.script.run(scratch, values, log, job, echo=sys.stderr.isatty(), variables=UNCHANGED_CLONE)
+        if self.has_input and not status and watch.is_unread():
+            self.is_input_unread, self.length, self.clip = True, None, ""
         if error := next(lines_in_log(log, self.script.recipe.swallowed_error), None):
             raise UserError(f"{self.title} went on after an error: {error}")
         return 0 if self.script.is_harmless(log) else status

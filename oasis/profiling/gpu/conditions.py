@@ -31,6 +31,25 @@ def answer_that_passes() -> bool | None:
     return None
 
 
+def is_check_for_cuda() -> bool:
+    """Return whether the running code reads a tensor's `is_cuda` or `device.type` only to stop unless that is CUDA."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and line_of(frame, 0) is None:
+        frame = frame.f_back
+    return frame is not None and _requires_cuda(frame.f_code, frame.f_lasti)
+
+
+@functools.lru_cache(maxsize=4096)
+def _requires_cuda(code: CodeType, offset: int) -> bool:
+    instructions = [x for x in dis.get_instructions(code) if x.opname != "EXTENDED_ARG"]
+    start = max((index for index, x in enumerate(instructions) if x.offset <= offset), default=0)
+    words = [x.argval for x in instructions[start : start + 4]]
+    if words[0] == "is_cuda":
+        return _passing_answer(code, offset) is True
+    is_comparison = words[:3] == ["device", "type", "cuda"] and words[3] in ("==", "!=")
+    return is_comparison and _passing_answer(code, instructions[start + 3].offset) is (words[3] == "==")
+
+
 @functools.lru_cache(maxsize=1024)
 def _passing_answer(code: CodeType, offset: int) -> bool | None:
     """Look at the branch that the running instruction is, or is followed by."""

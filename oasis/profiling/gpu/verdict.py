@@ -115,6 +115,7 @@ class Forecast:
                 "the frames into chunks or tiles"
                 for place, size in too_large.items()
             ),
+            *(f"tensors on the CPU meet tensors on the GPU at {line}; move them" for line in self.count.mixed_devices),
         ]
 
     @property
@@ -302,16 +303,9 @@ def warnings_on(forecasts: Sequence[Forecast], peaks: Sequence[int] = ()) -> Ite
     """Yield all that qualifies the verdicts for some GPUs. `peaks` are those that an edit would leave on each."""
     first = forecasts[0]
     yield from _warnings_on_refusals(forecasts)
-    pairs = zip(forecasts, peaks or [forecast.peak_bytes for forecast in forecasts], strict=True)
-    if full := [x.gpu.title for x, peak in pairs if x.gpu.is_nearly_full(peak, x.count.processes)]:
-        yield (
-            f"The peak is near the limit of the {' and the '.join(full)}, where fragmentation can exhaust the memory. "
-            "It may need PYTORCH_CUDA_ALLOC_CONF=expandable_segments:True."
-        )
+    yield from _warnings_on_limits(forecasts, peaks or [forecast.peak_bytes for forecast in forecasts])
     if names := [f"{name} ({line})" for name, line in first.count.without_rule.items()]:
         yield f"Warning: the estimate has no rule for {_some(names)}, so it may lack some time and memory."
-    if mixed := first.count.mixed_devices:
-        yield f"Warning: tensors on the CPU meet tensors on the GPU at {_some(mixed)}, which CUDA would refuse."
     if trace := first.trace:
         for kind, sentence in _ASSUMPTIONS.items():
             if lines := trace.assumed_at(kind):
@@ -324,6 +318,26 @@ def warnings_on(forecasts: Sequence[Forecast], peaks: Sequence[int] = ()) -> Ite
         )
     if unlike := dict.fromkeys(text for forecast in forecasts for text in forecast.unlike_the_validation()):
         yield f"The error may exceed the range, because no estimate was validated {' or '.join(unlike)}."
+
+
+def on_range(forecast: Forecast) -> str:
+    """Return the range of the estimates, for a text that shows them without it."""
+    accuracy = accuracy_of(forecast._group)
+    memory, seconds = ("{:.0%} to {:.0%}".format(*factors) for factors in (accuracy.memory, accuracy.seconds))
+    return f"From the errors on other models, the range is {memory} of an estimated peak, and {seconds} of a time."
+
+
+def _warnings_on_limits(forecasts: Sequence[Forecast], peaks: Sequence[int]) -> Iterator[str]:
+    full = defaultdict[str, list[str]](list)
+    for forecast, peak in zip(forecasts, peaks, strict=True):
+        if forecast.gpu.is_nearly_full(peak, forecast.count.processes):
+            subject = "The peak" if peak >= forecast.peak_bytes else "The peak that remains after those edits"
+            full[subject].append(forecast.gpu.title)
+    for subject, titles in full.items():
+        yield (
+            f"{subject} is near the limit of the {' and the '.join(titles)}, where fragmentation can exhaust the "
+            "memory. It may need PYTORCH_CUDA_ALLOC_CONF=expandable_segments:True."
+        )
 
 
 def _warnings_on_refusals(forecasts: Sequence[Forecast]) -> Iterator[str]:

@@ -70,7 +70,7 @@ def advice_on(span: Span, part: str, holders: Sequence[Holder], *, is_on_gpu: bo
 
 
 def holders_of(spans: Sequence[Span], at: int, run: Run) -> list[Holder]:
-    """Return the holders of the storages that are idle at a step, the largest first.
+    """Return the holders of the storages that are idle at a step, those with the most bytes first.
 
     If no snapshot saw them idle, the other spans of their finding stand in, which are the same line at other times.
     """
@@ -84,9 +84,11 @@ def holders_of(spans: Sequence[Span], at: int, run: Run) -> list[Holder]:
         nearest = min(within, key=lambda position: abs(steps[position] - at))
         return span.storage.holders_at(run.snapshots[nearest].moment) or ()
 
-    holders = [holder for span in largest_first if at in span.steps for holder in while_idle(span)]
-    if holders:
-        return list(dict.fromkeys(holders))
+    sizes = Counter[Holder]()
+    for span in (span for span in largest_first if at in span.steps):
+        sizes.update(dict.fromkeys(while_idle(span), span.bytes))
+    if sizes:
+        return [holder for holder, _ in sizes.most_common()]
     return next((list(found) for found in map(while_idle, largest_first) if found), [])
 
 

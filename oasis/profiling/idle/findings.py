@@ -341,7 +341,7 @@ def _transfer_seconds(idle: np.ndarray) -> float:
 def _warnings(trace: Trace, usages: Usages, in_use: np.ndarray, *, has_unseen_threads: bool) -> Iterator[str]:
     """Yield what is not known, and what rules some advice out."""
     run = usages.scope.run
-    yield from (note for note in trace.metadata.notes if note.startswith("Warning"))
+    yield from (note for note in trace.metadata.notes if trace.metadata.is_script or note.startswith("Warning"))
     if not run.snapshots and _peak(in_use) >= 2**20:
         yield "This trace has neither holders nor the host's RAM. To see them, record it again with `oasis memory`."
     for line in trace.assumed_at(records.INCOMPLETE_SEARCH)[:1]:

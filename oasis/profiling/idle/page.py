@@ -13,9 +13,9 @@ from oasis import files
 from oasis.errors import errors_as_warnings
 from oasis.files import cells
 from oasis.profiling.idle.findings import Finding, IdleMemory
-from oasis.profiling.idle.peak import PeakRow, short_line
+from oasis.profiling.idle.peak import PeakRow, format_bytes, short_line
 from oasis.profiling.idle.spans import KINDS
-from oasis.profiling.idle.text import REMEDY_HEADINGS, ExactRedundancy, format_bytes
+from oasis.profiling.idle.text import REMEDY_HEADINGS, ExactRedundancy
 from oasis.profiling.trace.records import Line
 from oasis.report import plotting
 from oasis.report.html import render_template

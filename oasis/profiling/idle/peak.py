@@ -148,6 +148,13 @@ def describe_holder(holders: Sequence[Holder]) -> str:
     return f"only {holders[0]}" if holders[0].is_call else str(holders[0])
 
 
+def format_bytes(size: float, largest: float = 0) -> str:
+    """Return a size in MiB or GiB, whichever suits it and the `largest` size beside it."""
+    if max(size, largest) >= 2**30:
+        return f"{size / 2**30:,.1f} GiB" if size >= 2**30 else f"{size / 2**30:.2f} GiB"
+    return f"{size / 2**20:,.1f} MiB"
+
+
 def short_line(line: Line) -> str:
     """Return a line without the folders of its file, which the page has."""
     return f"{line.file.rpartition('/')[2]}:{line.number}"

@@ -6,10 +6,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from oasis.profiling.gpu.estimate import WORKSPACE
-from oasis.profiling.idle.peak import ARRAYS, IMAGES, TENSORS, WEIGHTS, Peak, PeakRow, short_line
+from oasis.profiling.idle.peak import ARRAYS, IMAGES, TENSORS, WEIGHTS, Peak, PeakRow, format_bytes, short_line
 from oasis.profiling.idle.spans import Usages
 from oasis.profiling.trace.records import ATTENTION, GPU, Line
 from oasis.profiling.trace.steps import Run, Step, Storage
+from oasis.runs.formatting import list_names
 
 SCORES, PILE, WAITING, ACTIVATIONS = "attention scores", "piles up", "waits for a late read", "activations"
 SMALLEST_SHARE = 0.1
@@ -20,6 +21,8 @@ SMALLEST_PILE = 4
 """So many tensors from one line of one module are a pile."""
 LATE_STEPS = 100
 """A tensor waits if no operator touches it for this many steps."""
+MAX_HOLDERS = 3
+"""How many holders a remedy names, each with its bytes."""
 
 
 class Remedy(NamedTuple):
@@ -107,10 +110,8 @@ class _Rules:
 
     def piles(self) -> Iterator[Remedy]:
         """The same line has made many of the tensors, as in a loop over the frames."""
-        by_holder = defaultdict[str, list[Storage]](list)
-        for storage in itertools.chain(*_piles_among(self._left)):
-            by_holder[self._left[storage].holder].append(storage)
-        for piled in (storages for storages in by_holder.values() if self._is_large(_size(storages))):
+        by_holder = self._by_holder(itertools.chain(*_piles_among(self._left)))
+        for piled in (storages for storages in by_holder if self._is_large(_size(storages))):
             size, line, holder = self._claim(piled)
             advice = f"{len(piled)} tensors from {short_line(line)} pile up ({holder}). {self._parking()}"
             yield Remedy(PILE, size, line, advice, is_exact=True)
@@ -118,10 +119,18 @@ class _Rules:
     def waiting(self) -> Iterator[Remedy]:
         """No operator touches some tensors for a long time around the peak."""
         waiting = [storage for storage in self._left if self._wait_of(storage) >= LATE_STEPS]
-        if self._is_large(_size(waiting)):
-            size, line, holder = self._claim(waiting)
-            advice = f"Tensors from {short_line(line)} wait for a late read ({holder}). {self._parking()}"
-            yield Remedy(WAITING, size, line, advice, is_exact=True)
+        if not self._is_large(_size(waiting)):
+            return
+        claims = sorted(map(self._claim, self._by_holder(waiting)), key=lambda claim: -claim[0])
+        shares = [f"{format_bytes(size)} in {holder} (from {short_line(line)})" for size, line, holder in claims]
+        advice = f"Tensors wait for a late read: {list_names(shares, MAX_HOLDERS)}. {self._parking()}"
+        yield Remedy(WAITING, _size(waiting), claims[0][1], advice, is_exact=True)
+
+    def _by_holder(self, storages: Iterable[Storage]) -> list[list[Storage]]:
+        groups = defaultdict[str, list[Storage]](list)
+        for storage in storages:
+            groups[self._left[storage].holder].append(storage)
+        return list(groups.values())
 
     def _wait_of(self, storage: Storage) -> int:
         """Return the steps between the last touch before the peak and the next one, or 0 if there is none."""

@@ -13,9 +13,9 @@ from oasis import files
 from oasis.errors import errors_as_warnings
 from oasis.files import cells, tables
 from oasis.profiling.gpu.data_sheet import RESERVED_BYTES, Gpu
-from oasis.profiling.gpu.verdict import warnings_on
-from oasis.profiling.idle.peak import Peak
-from oasis.profiling.idle.text import ExactRedundancy, format_bytes
+from oasis.profiling.gpu.verdict import on_range, warnings_on
+from oasis.profiling.idle.peak import Peak, format_bytes
+from oasis.profiling.idle.text import ExactRedundancy
 from oasis.report import plotting
 from oasis.report.html import render_template
 
@@ -63,7 +63,7 @@ class SettingCosts:
         """Return the setting with the figures of its recording."""
         memory, forecasts = result.memory, [forecast for forecast, _ in result.estimates]
         return SettingCosts(
-            size=self.size or tuple(result.size),
+            size=(self.size or tuple(result.size)) if result.size else (),
             values=self.values,
             label=self.label,
             trace=trace,
@@ -75,7 +75,7 @@ class SettingCosts:
             seconds={x.gpu: x.seconds + x.transfer_seconds for x in forecasts},
             verdicts={x.gpu: x.verdict for x in forecasts},
             fitting=[x.gpu for x in forecasts if x.fits],
-            warnings=list(warnings_on(forecasts)) if forecasts else [],
+            warnings=[on_range(forecasts[0]), *warnings_on(forecasts)] if forecasts else [],
         )
 
 

@@ -28,6 +28,8 @@ class Stages:
         """`prefix` is what our wrappers add to the names of a module's children."""
         self._scope = scope
         self._prefix = prefix
+        # Weights that never run are described when they move, before the script may have put their model anywhere.
+        self._variables = {x.model: x.variable for x in scope.run.weights.values() if x.is_used and x.model != NONE}
         steps = scope.run.steps
         names = [self.part_of(step) for step in steps]
         applying = (
@@ -73,7 +75,7 @@ class Stages:
         number = min(weights_in(storage))
         if self._scope.is_script:
             weight = self._scope.run.weights[number]
-            return weight.variable or weight.type
+            return self._variables.get(weight.model) or weight.variable or weight.type
         return self.child_of(self._module_with(number))
 
     def _module_with(self, weight: int) -> str:

@@ -1,16 +1,18 @@
 """The exact redundancy of a model, and its answer in sentences."""
 
+import functools
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from oasis.files import tables
 from oasis.profiling.gpu.estimate import Scope
 from oasis.profiling.gpu.support import AMPERE
-from oasis.profiling.gpu.verdict import Forecast, warnings_on
+from oasis.profiling.gpu.verdict import Forecast, on_range, warnings_on
 from oasis.profiling.idle.findings import Finding, IdleMemory, find_idle_memory
-from oasis.profiling.idle.peak import Peak, PeakRow, short_line
-from oasis.profiling.idle.work import SMALLEST_SHARE, Work, find_work
+from oasis.profiling.idle.peak import Peak, PeakRow, format_bytes, short_line
+from oasis.profiling.idle.work import SMALLEST_SHARE, Share, Work, find_work
 from oasis.profiling.trace.model import Trace
 from oasis.profiling.trace.records import Line
 from oasis.runs.formatting import counted
@@ -18,7 +20,7 @@ from oasis.runs.formatting import counted
 SHOWN_ROWS = 5
 """How many holders of the peak a terminal shows."""
 SHOWN_FINDINGS = 5
-"""How many findings a terminal shows."""
+"""How many findings a terminal shows, unless a verdict names later ones."""
 SHOWN_LINES = 3
 REMEDY_HEADINGS = {
     True: "Memory in use, which an edit can lower with the same output",
@@ -59,8 +61,20 @@ class ExactRedundancy:
         """What qualifies the findings, and the verdicts as in `oasis flops`."""
         if not self.estimates:
             return list(self.memory.warnings)
-        peaks = [_edits_to_fit(forecast, memory)[1] for forecast, memory in self.estimates]
-        return [*self.memory.warnings, *warnings_on([forecast for forecast, _ in self.estimates], peaks)]
+        forecasts = [forecast for forecast, _ in self.estimates]
+        peaks = [edits.peak_bytes for edits in self._edits]
+        return [*self.memory.warnings, on_range(forecasts[0]), *warnings_on(forecasts, peaks)]
+
+    @functools.cached_property
+    def _edits(self) -> list["_Edits"]:
+        """What each GPU needs. One with other kernels has other findings, which are not shown."""
+        return [
+            _edits_to_fit(forecast, memory) if self._has_same_findings(memory) else _Edits("", memory.peak_bytes)
+            for forecast, memory in self.estimates
+        ]
+
+    def _has_same_findings(self, memory: IdleMemory) -> bool:
+        return memory.peak_bytes == self.memory.peak_bytes and memory.findings == self.memory.findings
 
     def format_bytes(self, size: float) -> str:
         """Return a size in the unit that suits the peak."""
@@ -81,16 +95,16 @@ class ExactRedundancy:
             yield "No single line holds idle memory that is worth an edit."
         elif (resident := self.format_bytes(memory.resident_bytes)) != needed:
             yield f"It needs {resident} if the weights and caches that the next clip uses stay where they are."
-        yield from itertools.starmap(self._verdict, self.estimates)
+        for (forecast, _), edits in zip(self.estimates, self._edits, strict=True):
+            yield self._verdict(forecast, edits)
 
-    def _verdict(self, forecast: Forecast, memory: IdleMemory) -> str:
+    def _verdict(self, forecast: Forecast, edits: "_Edits") -> str:
         name = f"{forecast.gpu.title} ({forecast.gpu.capacity_gib:.3g} GiB)"
         if forecast.refusals:
             return f"{name}: fails, because torch refuses an operator."
-        edits, peak = _edits_to_fit(forecast, memory)
-        if memory.peak_bytes == self.memory.peak_bytes and memory.findings == self.memory.findings:
-            return f"{name}: {forecast.verdict_at(peak)} {edits}."
-        own_peak = f"its own kernels give a peak of {self.format_bytes(memory.peak_bytes)}"
+        if edits.words:
+            return f"{name}: {forecast.verdict_at(edits.peak_bytes)} {edits.words}."
+        own_peak = f"its own kernels give a peak of {self.format_bytes(edits.peak_bytes)}"
         return f"{name}: {forecast.verdict}; {own_peak}. Name it first in --gpu to see its findings."
 
     def on_peak(self) -> str:
@@ -143,18 +157,22 @@ class ExactRedundancy:
     def on_time(self) -> Iterator[str]:
         """Yield where the time goes, and how much of it is redundant."""
         work = self.work
-        largest = [entry for entry in work.lines[:SHOWN_LINES] if entry.share >= SMALLEST_SHARE]
-        if lines := ", ".join(f"{short_line(entry.line)} ({entry.share:.0%})" for entry in largest):
-            yield f"The largest shares of the {work.unit} are at {lines}."
+        own, innermost = _largest_shares(work.user_lines), _largest_shares(work.lines)
+        if own:
+            yield f"The largest shares of the {work.unit} are at {own}."
+        if innermost != own:
+            yield f"With the lines of libraries, they are at {innermost}."
         for entry in work.redundant:
-            yield f"{entry.share:.1%} of the {work.unit} is {entry.kind}, most of all at {short_line(entry.line)}."
+            line = _with_user_line(entry.line, entry.user_line)
+            yield f"{entry.share:.1%} of the {work.unit} is {entry.kind}, most of all at {line}."
         if not work.redundant:
             yield f"Unused, repeated and input-independent work are each at most {SMALLEST_SHARE:.0%} of it."
 
     def _findings(self) -> Iterator[str]:
         findings = self.memory.findings
+        shown = max([SHOWN_FINDINGS, *(number for edits in self._edits for number in edits.numbers)])
         rows = [["", "idle", "peak after", "kind", "part and holder"]]
-        for number, (finding, after) in enumerate(zip(findings[:SHOWN_FINDINGS], self.peaks_after(), strict=False), 1):
+        for number, (finding, after) in enumerate(zip(findings[:shown], self.peaks_after(), strict=False), 1):
             name = f"{finding.part}: {finding.holder}" if finding.holder else finding.part
             rows.append([f"{number}.", self.format_bytes(finding.bytes), after, finding.kind, name])
         heading, *lines = tables.align_columns(rows)
@@ -164,7 +182,7 @@ class ExactRedundancy:
             if sources := _describe_lines(finding):
                 yield f"    {sources}"
             yield f"    {self.describe_remedy(finding)}"
-        if more := findings[SHOWN_FINDINGS:]:
+        if more := findings[shown:]:
             largest = max(more, key=lambda finding: finding.bytes)
             remaining = self.format_bytes(more[-1].peak_after)
             yield (
@@ -178,21 +196,44 @@ class ExactRedundancy:
         return "\n\n".join(filter(None, map("\n".join, blocks)))
 
 
-def _edits_to_fit(forecast: Forecast, memory: IdleMemory) -> tuple[str, int]:
-    """Return the least change after which a GPU holds a model, or the largest, and the peak that it leaves."""
-    edits = [("as it is", memory.peak_bytes)]
-    for number, finding in enumerate(memory.findings, 1):
-        edits.append(("after finding 1" if number == 1 else f"after findings 1 to {number}", finding.peak_after))
-    edits.append(("only if all idle memory is freed, however small", memory.needed_bytes))
-    fitting = (edit for edit in edits if forecast.gpu.holds(edit[1], forecast.count.processes))
-    return next(fitting, ("even without idle memory", memory.needed_bytes))
+class _Edits(NamedTuple):
+    """What a GPU needs: in words, the peak that this leaves, and the numbers of the findings, which start at 1."""
+
+    words: str
+    peak_bytes: int
+    numbers: Sequence[int] = ()
 
 
-def format_bytes(size: float, largest: float = 0) -> str:
-    """Return a size in MiB or GiB, whichever suits it and the `largest` size beside it."""
-    if max(size, largest) >= 2**30:
-        return f"{size / 2**30:,.1f} GiB" if size >= 2**30 else f"{size / 2**30:.2f} GiB"
-    return f"{size / 2**20:,.1f} MiB"
+def _edits_to_fit(forecast: Forecast, memory: IdleMemory) -> _Edits:
+    """Return findings after which a GPU holds a model, none of which can be left out."""
+
+    def peak_after(numbers: Iterable[int]) -> int:
+        return memory.peak_without(memory.findings[number - 1] for number in numbers)
+
+    def holds(peak: int) -> bool:
+        return forecast.gpu.holds(peak, forecast.count.processes)
+
+    if holds(memory.peak_bytes):
+        return _Edits("as it is", memory.peak_bytes)
+    numbers = range(1, len(memory.findings) + 1)
+    candidates = (*([number] for number in numbers), *(list(numbers[:count]) for count in numbers))
+    chosen = next((candidate for candidate in candidates if holds(peak_after(candidate))), None)
+    if chosen is None:
+        is_enough = holds(memory.needed_bytes)
+        words = "only if all idle memory is freed, however small" if is_enough else "even without idle memory"
+        return _Edits(words, memory.needed_bytes)
+    for number in sorted(chosen, key=lambda number: memory.findings[number - 1].bytes):
+        others = [other for other in chosen if other != number]
+        chosen = others if holds(peak_after(others)) else chosen
+    *first, last = map(str, chosen)
+    named = f"findings {', '.join(first)} and {last}" if first else f"finding {last}"
+    peak = peak_after(chosen)
+    return _Edits(f"after {named}, with a peak of {format_bytes(peak, memory.peak_bytes)}", peak, chosen)
+
+
+def _largest_shares(shares: Sequence[Share]) -> str:
+    largest = (entry for entry in shares[:SHOWN_LINES] if entry.share >= SMALLEST_SHARE)
+    return ", ".join(f"{short_line(entry.line)} ({entry.share:.0%})" for entry in largest)
 
 
 def _describe_row(row: PeakRow) -> str:

@@ -19,11 +19,15 @@ LINES = 5
 
 
 class Share(NamedTuple):
-    """A share of the work, with the line that has most of it. `kind` is "" for all the work of that line."""
+    """A share of the work, with the line that has most of it. `kind` is "" for all the work of that line.
+
+    Redundant work also has the user's own line that leads there.
+    """
 
     share: float
     line: Line
     kind: str = ""
+    user_line: Line | None = None
 
 
 class Work(NamedTuple):
@@ -34,38 +38,50 @@ class Work(NamedTuple):
         lines: The most expensive lines.
         redundant: Each kind of redundant work that exceeds `SMALLEST_SHARE`.
         redundant_share: The share of all redundant work.
+        user_lines: The most expensive of the user's own lines, each with all that it calls in libraries.
     """
 
     unit: str
     lines: Sequence[Share]
     redundant: Sequence[Share]
     redundant_share: float
+    user_lines: Sequence[Share] = ()
 
 
 def find_work(scopes: Sequence[Scope], gpu: Gpu | None = None) -> Work:
     """Divide the estimated time of the model's kernels on a GPU, or else its FLOPs."""
-    by_line = Counter[Line]()
-    by_kind = {kind: Counter[Line]() for kind in (UNUSED, REPEATED, INDEPENDENT)}
+    by_line, by_user_line = Counter[Line](), Counter[Line]()
+    by_kind = {kind: Counter[tuple[Line, Line]]() for kind in (UNUSED, REPEATED, INDEPENDENT)}
     for scope in scopes:
         run = scope.run
         unused, repeated = set(unused_steps(run)), set(_repeated_steps(run))
         has_input = run.has_input
         for step, cost in _costs(scope, gpu):
             by_line[step.line] += cost
+            by_user_line[step.user_line] += cost
             if step in unused:
-                by_kind[UNUSED][step.line] += cost
+                by_kind[UNUSED][step.line, step.user_line] += cost
             elif step in repeated:
-                by_kind[REPEATED][step.line] += cost
+                by_kind[REPEATED][step.line, step.user_line] += cost
             elif has_input and not step.depends_on_input:
-                by_kind[INDEPENDENT][step.line] += cost
+                by_kind[INDEPENDENT][step.line, step.user_line] += cost
     total = by_line.total() or 1
-    redundant = [Share(x.total() / total, x.most_common(1)[0][0], kind) for kind, x in by_kind.items() if x]
+    redundant = [
+        Share(costs.total() / total, line, kind, user_line)
+        for kind, costs in by_kind.items()
+        for (line, user_line), _ in costs.most_common(1)
+    ]
     return Work(
         unit="estimated time" if gpu else "FLOPs",
-        lines=[Share(cost / total, line) for line, cost in by_line.most_common(LINES) if cost],
+        lines=_most_expensive(by_line),
         redundant=[entry for entry in redundant if entry.share > SMALLEST_SHARE],
         redundant_share=sum(entry.share for entry in redundant),
+        user_lines=_most_expensive(by_user_line),
     )
+
+
+def _most_expensive(costs: Counter[Line]) -> list[Share]:
+    return [Share(cost / costs.total(), line) for line, cost in costs.most_common(LINES) if cost]
 
 
 def _costs(scope: Scope, gpu: Gpu | None) -> Iterator[tuple[Step, int]]:

@@ -93,7 +93,7 @@ class WeightIndex:
                 self._bind(tensor, weight)
 
     def _held_by(self, module: nn.Module, name: str, weight: Weight) -> Weight:
-        if weight.module is None:
+        if weight.module is None or weight.module() is None:  # a wrapper may replace the layer that had it
             weight.name = name
             weight.module = weakref.ref(module)
         return weight

@@ -177,12 +177,14 @@ def _lacks_formula(step: Step) -> bool:
     return is_layer or kinds.kind_of(step.operator.name) in (kinds.CONVOLUTION, kinds.PRODUCT, kinds.ATTENTION)
 
 
-def why_incomplete(missing: Iterable[str], runs: Iterable[Run] = ()) -> str:
+def why_incomplete(missing: Iterable[str], runs: Sequence[Run] = ()) -> str:
     """Return why the FLOPs of some runs cannot be stated, as the end of a sentence, or "" if they can."""
     if names := ", ".join(missing):
         return f"there is no formula for {names}; add one with --formulas"
     if names := ", ".join(dict.fromkeys(kernel for run in runs for kernel in run.unknown_masks)):
         return f"the sparse mask of {names} depends on values; count them without --gpu"
+    if any(OTHER_THREAD in run.assumptions for run in runs):
+        return "this older trace lacks the modules that ran in other threads; record it again"
     return ""
 
 
@@ -280,15 +282,13 @@ def with_parameters(count: FlopCount, sizes: Iterable[tuple[str, int]]) -> FlopC
 
 
 def notes_on(runs: Sequence[Run]) -> Iterator[str]:
-    """Yield a sentence for each way in which a masked attention kernel was counted, and for work that was not seen."""
+    """Yield a sentence for each way in which a masked attention kernel was counted."""
     kept, pairs = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     for run in runs:
         kept.update(run.kept_pairs)
         pairs.update(run.masked_pairs)
     for (kernel, rule), number in kept.items():
         yield f"{kernel}: {MASK_RULES[rule].format(share=number / max(pairs[kernel, rule], 1))}."
-    if any(OTHER_THREAD in run.assumptions for run in runs):
-        yield "This older trace lacks the modules that ran in other threads; record it again."
 
 
 def repeated(counts: Sequence[tuple[float, Count]]) -> Count:

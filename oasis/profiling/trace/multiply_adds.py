@@ -61,11 +61,11 @@ def _adds_all_of(reader: Step, step: Step) -> bool:
 
 
 def _is_product(step: Step) -> bool:
-    """Return whether a step multiplies two tensors. A square belongs to a norm, and a single number only scales."""
+    """Return whether a step multiplies two tensors. A square belongs to a norm, a number scales, and a mask selects."""
     operator = step.operator
     if operator.name not in _PRODUCTS or len(step.operands) < 2 or step.is_in_norm or operator.flops is not None:
         return False
     first, second = zip(step.operands[-2:], step.offsets[-2:], operator.operands[-2:], strict=True)
     factors = zip(operator.operands[-2:], step.weights[-2:], strict=True)
     are_many = all(layout.elements > 1 or weights for layout, weights in factors)
-    return are_many and first != second and operator.results[0].dtype != "bool"
+    return are_many and first != second and all(layout.dtype != "bool" for layout in operator.operands[-2:])

@@ -19,12 +19,14 @@ from ...probe.cuda_answers import is_asked_by_program, one_gpu, pretending
 from ...probe.cuda_calls import Redirection, is_cuda
 from ...probe.imports import after_import
 from ...probe.patching import patched
+from ...profiling.gpu.conditions import is_check_for_cuda
 from ...profiling.recording.lines import running_line
 from ...versions.pytorch import HAS_HALF_ON_CPU, SEES_OPERATORS, function_mode
 from .parts import is_setup
 from .reporting import Settings, report
 
 _CPU = torch.device("cpu")
+_ON_CUDA: dict[object, object] = {Tensor.is_cuda: True, Tensor.device: torch.device("cuda", 0)}
 _READ_BYTES = ("view", "frombuffer", "from_file", "asarray")
 """The torch functions whose dtype says how stored bytes are read."""
 
@@ -58,7 +60,7 @@ def without_cuda(settings: Settings) -> Iterator[None]:
 
 @contextlib.contextmanager
 def without_libraries(settings: Settings) -> Iterator[None]:
-    """Redirect NCCL to Gloo, provide stand-ins for missing attention kernels, and refuse to build CUDA extensions."""
+    """Redirect NCCL to Gloo, provide the job's stand-ins for attention kernels, and refuse to build CUDA extensions."""
     with contextlib.ExitStack() as stack:
 
         def refuse_extensions(module: Any) -> None:
@@ -69,9 +71,9 @@ def without_libraries(settings: Settings) -> Iterator[None]:
         if dist.is_available():
             stack.enter_context(patched(dist, {"init_process_group": _with_cpu_arguments(dist.init_process_group)}))
         if SEES_OPERATORS:
-            from ...attention.capture.fused.stand_ins import StandInFinder
+            from .kernels import JobStandIns
 
-            stack.enter_context(StandInFinder(has_metadata=True).installed())
+            stack.enter_context(JobStandIns(settings).installed())
         yield
 
 
@@ -101,12 +103,14 @@ def _available_to_setup() -> Callable[[], bool]:
 
 
 class _ToCpu(Redirection):
-    """Also gives a script that has asked for CUDA the contiguous group norms of CUDA, on which its views may rely."""
+    """Also passes checks that a tensor is on CUDA, and gives the contiguous group norms on which views may rely."""
 
     has_asked_for_cuda = False
 
     def call(self, func: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         name = getattr(func, "__name__", "")
+        if name == "__get__" and (answer := _ON_CUDA.get(func.__self__)) and is_check_for_cuda():
+            return answer
         self.has_asked_for_cuda = self.has_asked_for_cuda or any(map(is_cuda, (*args, *kwargs.values())))
         result = super().call(func, args, kwargs)
         if func is torch.device and result.type == "cpu":  # safetensors does not know "cpu:0"

@@ -21,13 +21,15 @@ from typing import TYPE_CHECKING, Any
 from torch import nn
 
 from ...attention.capture.wrappers import unwrap
-from ...profiling.recording.variables import locals_of, members_of
+from ...profiling.recording.variables import find_below, locals_of, members_of
 from ...versions.pytorch import WeakIdKeyDictionary, on_submodule
 from ..part_names import is_metric
 
 NOT_THE_SCRIPT = ("torch.", "_oasis.", "contextlib", "importlib")
 STARTS_WORKERS = ("threading", "multiprocessing.process")
 _CONTAINERS = (nn.ModuleList, nn.ModuleDict, nn.Sequential)
+_HOLDER_DEPTH = 3
+"""The most attributes between a variable and a root, as in `app.pipeline.vae.model`."""
 _FEW_ROOTS = 4
 """More living roots of one class are the blocks of a model, and a collection for each would take too long."""
 if TYPE_CHECKING:
@@ -177,7 +179,8 @@ class PartFinder:
                 return known
             if not (root._modules or root._parameters or root._buffers):  # a script may make any number of transforms
                 return kind
-            stem = next(_variables_of(root), kind)
+            variable = next(_variables_of(root), None)
+            stem = kind if variable is None else _told_apart(variable, root)
             numbered = (f"{stem}#{number}" if number > 1 else stem for number in itertools.count(1))
             return next(name for name in numbered if name not in self._roots and self._classes.get(name, kind) == kind)
 
@@ -230,3 +233,22 @@ def _variables_of(module: nn.Module) -> Iterator[str]:
             held = (name for name, value in modules if unwrap(value) is module and isinstance(name, str))
             yield from (name for name in held if name.isidentifier() and name not in ("self", "module"))
         taken.update(variables)
+
+
+def _told_apart(name: str, module: nn.Module) -> str:
+    """Return the name of an attribute, with its holders if other modules have it too: `text_encoder.model`.
+
+    The module that is nearest to the script's variables keeps the bare name.
+    """
+    paths: dict[int, list[str]] = {}
+    seen: set[int] = set()
+    for frame in reversed(list(script_frames())):
+        for path, other in find_below({**frame.f_globals, **locals_of(frame)}, (nn.Module,), seen, _HOLDER_DEPTH):
+            paths.setdefault(id(unwrap(other)), path.split("."))
+    own = paths.pop(id(module), [name])
+    rivals = [path for path in paths.values() if path[-1] == name]
+    if len(own) == 1 or own[-1] != name or all(len(path) > len(own) for path in rivals):
+        return name
+    endings = (own[-length:] for length in range(2, len(own) + 1) if own[-length] not in ("self", "*"))
+    unique = (ending for ending in endings if all(path[-len(ending) :] != ending for path in rivals))
+    return ".".join(next(unique, [type(module).__name__]))

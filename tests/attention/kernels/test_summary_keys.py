@@ -167,7 +167,8 @@ def test_the_price_is_what_the_flop_counter_sees(name: str, device: str) -> None
             return attend(*qkv, [pattern] * 3, GRID)
 
     counted = count_flops(Layer(), draw(GRID.tokens + pattern.text).float().to(device)).total
-    assert counted / (2 * 3 * 4 * 8) == pytest.approx(attended_pairs(pattern, GRID), abs=0.5)
+    price = pytest.approx(attended_pairs(pattern, GRID), rel=0.002)  # it lacks the seeds' offsets
+    assert counted / (2 * 3 * 4 * 8) == price
     assert executed_pairs(pattern, GRID, "folded") == attended_pairs(pattern, GRID)
 
 

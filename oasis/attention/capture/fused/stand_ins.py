@@ -14,7 +14,6 @@ import warnings
 from collections.abc import Callable, Collection, Iterator, Sequence
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
-from importlib.metadata import Distribution
 from types import ModuleType
 from typing import Any
 
@@ -74,21 +73,11 @@ _SIGNATURES = {
 _MODULES = {module: kernels for modules, kernels in _SIGNATURES.items() for module in modules.split()}
 
 
-class _XformersMetadata(Distribution):
-    def read_text(self, filename: str) -> str | None:
-        version = helpers.BY_MODULE["xformers"]["__version__"]
-        return f"Name: xformers\nVersion: {version}\n" if filename == "METADATA" else None
-
-    def locate_file(self, path: Any) -> Any:
-        return path
-
-
 class StandInFinder(MetaPathFinder, Loader):
-    """Provides the stand-ins of some packages. With `has_metadata`, xformers also counts as installed for diffusers."""
+    """Provides the stand-ins of some packages."""
 
-    def __init__(self, packages: Collection[str] = PACKAGES, *, has_metadata: bool = False) -> None:
+    def __init__(self, packages: Collection[str] = PACKAGES) -> None:
         self.packages = packages
-        self.has_metadata = has_metadata
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
@@ -101,10 +90,6 @@ class StandInFinder(MetaPathFinder, Loader):
             for name in _MODULES:  # other code must not take them for the real packages
                 if getattr(sys.modules.get(name), "__loader__", None) is self:
                     del sys.modules[name]
-
-    def find_distributions(self, context: Any = None) -> list[Distribution]:
-        """Answer `importlib.metadata` if it asks for xformers by name."""
-        return [_XformersMetadata()] if self.has_metadata and getattr(context, "name", "") == "xformers" else []
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Return the stand-in of a module, unless its package is a real one."""
