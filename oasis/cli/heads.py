@@ -6,6 +6,7 @@ import sys
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from oasis.cli.options import (
     model_name,
     parse_sizes,
 )
+from oasis.cli.profiled import Profiled
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.files.manifest import ALL, keeping_edits
@@ -107,8 +109,8 @@ def _profile(args: argparse.Namespace) -> None:
 
     A script runs as it is: oasis profile -- python infer.py input output
     """
-    table, out = scripts.profile_script(args) if scripts.is_requested(args) else _profile_model(args)
-    _print_answer(out)
+    table, out, next_command = scripts.profile_script(args) if scripts.is_requested(args) else _profile_model(args)
+    _print_answer(out, next_command)
     route.print_routing(table)
     if args.summaries:
         from oasis.routing.candidates import ROUTING_FILE
@@ -118,7 +120,7 @@ def _profile(args: argparse.Namespace) -> None:
     _print_findings(out)
 
 
-def _profile_model(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
+def _profile_model(args: argparse.Namespace) -> Profiled:
     print(f"measuring the heads of {args.model} on {args.data}", file=sys.stderr)  # before the slow imports
     allocator.keep_freed_memory()  # as in `oasis bench`, and before torch makes its first tensor
     with ExitStack() as stack:
@@ -127,8 +129,7 @@ def _profile_model(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
         return _run_profile(args, rendered)
 
 
-def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> tuple[RoutingTable, Path]:
-    """Profile the model, and return its routing and the output folder."""
+def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> Profiled:
     with startup.importing():
         from oasis.heads import PREFIX, default_patterns
         from oasis.heads.profile import measure as profiling
@@ -156,7 +157,8 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
     is_parallel = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
-        return profiling.profile(profile_request, out, pool, rendered), out
+        table = profiling.profile(profile_request, out, pool, rendered)
+    return Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
 
 
 def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:
@@ -170,10 +172,11 @@ def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:
     return ("oasis", "bench", *dense, "--method", f"routed={args.model}", *options, "--routing")
 
 
-def _print_answer(out: Path) -> None:
+def _print_answer(out: Path, next_command: str) -> None:
     from oasis.heads.profile.answer import read_answer
 
-    print(*read_answer(out).lines(TEXT_WIDTH), "", sep="\n")
+    answer = read_answer(out)
+    print(*replace(answer, command=answer.command and next_command).lines(TEXT_WIDTH), "", sep="\n")
 
 
 def _print_findings(out: Path) -> None:

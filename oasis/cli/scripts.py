@@ -15,6 +15,7 @@ from oasis import files
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
 from oasis.cli.options import check_result_folder, choose_device, parse_sizes
+from oasis.cli.profiled import Profiled
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import Gpu, load_gpus
 from oasis.routing import RoutingTable
@@ -182,8 +183,8 @@ def clip_to_count(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
     yield "noise", torch.randint(0, 256, (frames, 3, height, width), dtype=torch.uint8, generator=generator)
 
 
-def profile_script(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
-    """Run `oasis profile` on a script, and return its routing and the output folder."""
+def profile_script(args: argparse.Namespace) -> Profiled:
+    """Run `oasis profile` on a script."""
     _check_options(args, _PROFILE, ["--frames", "--crop", "--rounds"])
     from oasis.routing.heads import PATTERNS
     from oasis.scripts import head_profile
@@ -210,11 +211,13 @@ def profile_script(args: argparse.Namespace) -> tuple[RoutingTable, Path]:
         check_folder_command(out, "profile")
         check_result_folder(out, "profiles.csv")
         if args.script is None:
-            return head_profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup)), out
+            table = head_profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup))
+            return Profiled.with_bench_command(table, out, request.bench, has_summaries=args.summaries)
         typed = _typed_command(args)
         programs[0].clip, programs[0].frames = typed.clip_names, typed.clip
         comparing = functools.partial(_comparing_command, args, typed)
-        return head_profile.profile_script(programs, request, out, comparing_command=comparing), out
+        table = head_profile.profile_script(programs, request, out, comparing_command=comparing)
+        return Profiled(table, out, comparing())
 
 
 def _selection(args: argparse.Namespace) -> "ClipSelection":

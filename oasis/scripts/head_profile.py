@@ -1,6 +1,5 @@
 """Run a script for the steps of `oasis.heads.profile.pipeline`."""
 
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,6 +10,7 @@ import pandas as pd
 import oasis
 from oasis.errors import UserError
 from oasis.explorer.storage import Recording
+from oasis.files.redaction import clean_command
 from oasis.heads.probe import HeadTables
 from oasis.heads.profile.comparison import Sample
 from oasis.heads.profile.pipeline import write_profile
@@ -127,8 +127,8 @@ class _ScriptProfiler:
             "device": reports.of("layer")[0]["device"],
             "seconds": round(sum(reports.ended - reports.started for _, reports in runs), 1),
             "versions": {"oasis": oasis.__version__, "torch": reports.of("watched")[0]["torch"]},
-            **({"bench": shlex.join([*self.request.bench, str(best)])} if self.request.bench else {}),
-            **({"compare": command} if (command := self.comparing_command()) else {}),
+            **({"bench": clean_command([*self.request.bench, str(best)])} if self.request.bench else {}),
+            **({"compare": clean_command(command)} if (command := self.comparing_command()) else {}),
         }
 
 

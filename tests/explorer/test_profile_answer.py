@@ -1,5 +1,6 @@
 """The answer and the explorer of `oasis profile`, as typed."""
 
+import contextlib
 import json
 import shlex
 import shutil
@@ -34,7 +35,8 @@ def root(tmp_path_factory, undrawn) -> Path:
     folder = tmp_path_factory.mktemp("answer")
     checkpoint(folder / "my model", heads=4)
     video.write_clip(folder / f"{NAME}.mkv", CLIP, 25)
-    assert profile(folder, folder / "run", "--steps 900 --statistic out_err") == 0
+    with contextlib.chdir(folder):
+        assert profile(folder, folder / "run", "--steps 900 --statistic out_err") == 0
     return folder
 
 
@@ -50,7 +52,8 @@ def test_psnr_is_that_of_the_loaded_models_on_the_following_frames(root, tmp_pat
         assert row[1] == f"{RoutingTable.load(routed).ratio:.0%}"
 
 
-def test_the_printed_command_scores_both_models(root, tmp_path, capsys) -> None:
+def test_the_printed_command_scores_both_models(root, tmp_path, capsys, monkeypatch) -> None:
+    monkeypatch.chdir(root)
     (tmp_path / "gt").mkdir()
     video.write_clip(tmp_path / "gt/clip.mkv", moving(5, 64, 96), 25)
     _, *words = shlex.split(read_answer(root / "run").command)

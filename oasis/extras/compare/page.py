@@ -12,6 +12,7 @@ from oasis import files, runs, video
 from oasis.data.weights import WEIGHTS
 from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
+from oasis.files.redaction import clean_command
 from oasis.report.board import tables
 from oasis.report.board.tables import BoardTable, Column, Line, TableCell
 from oasis.report.html import TEMPLATES, link_address, render_template
@@ -66,7 +67,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
             (
                 output.name,
                 WEIGHTS[output.name].what if output.name in WEIGHTS else "",
-                upscale_command(source.path, output.name),
+                clean_command(upscale_command(source.path, output.name)),
             )
             for output in outputs
             if not output.origin

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,6 +21,7 @@ import oasis
 from oasis import files, runs
 from oasis.attention.calls import CombinedObserver, Observer
 from oasis.explorer import storage
+from oasis.files.redaction import clean_command
 from oasis.heads import probe
 from oasis.heads.adapters import ModelAdapter
 from oasis.heads.adapters.dit import OasisAdapter
@@ -155,7 +155,7 @@ class _ModelProfiler:
     def describe(self, table: RoutingTable, best: Path) -> dict[str, Any]:
         record = savings.record_of_savings(self._plan.adapter, self._frames, table, counted=self.request.time)
         if self.request.bench and _can_upscale(self._plan.adapter):
-            record["bench"] = shlex.join([*self.request.bench, str(best)])
+            record["bench"] = clean_command([*self.request.bench, str(best)])
         if self._recorders:
             record["explorer"] = {"clip": self._plan.explored.name}
         return _run_record(self._plan) | record
