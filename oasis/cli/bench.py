@@ -5,6 +5,7 @@ import importlib
 import re
 import sys
 import time
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from oasis.cli import vary
@@ -190,7 +191,7 @@ def _expand_settings(args: argparse.Namespace) -> None:
     expanded: list[tuple[int, str]] = []
     for number, text in enumerate(args.method):
         own = {name: values for name, values in lists.items() if f"{{{name}}}" in text}
-        expanded += [(number, _with_setting(text, setting) if own else text) for setting in vary.settings_of(own)]
+        expanded += [(number, _with_setting(text, setting, own) if own else text) for setting in vary.settings_of(own)]
     args.method = [text for _, text in expanded]
     copies: dict[object, list[object]] = {"": [""]}
     for index, (number, _) in enumerate(expanded):
@@ -202,12 +203,13 @@ def _expand_settings(args: argparse.Namespace) -> None:
         args.model_options = {index: options for key, options in args.model_options.items() for index in copies[key]}
 
 
-def _with_setting(text: str, setting: vary.Setting) -> str:
+def _with_setting(text: str, setting: vary.Setting, lists: Mapping[str, Sequence[str]]) -> str:
     """Return a --method whose name and command have the values of a setting."""
     name, source = _name_and_method(text)
     if not name:
         raise UserError(f"with --vary, --method {text!r:.80} needs a name; write it as --method 'mine=...'")
-    words = {key: " ".join(re.findall(r"\w[\w.-]*", value)) for key, value in setting.items()}  # what a name may have
+    shown = vary.shown(setting, lists)
+    words = {key: " ".join(re.findall(r"\w[\w.-]*", value)) for key, value in shown.items()}  # what a name may have
     described = ", ".join(f"{key} {value or 'off'}" for key, value in words.items())
     return f"{name} ({described})={vary.filled(source, setting)}"
 

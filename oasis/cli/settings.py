@@ -17,6 +17,7 @@ from oasis.cli import traces, vary
 from oasis.cli.options import check_result_folder, parse_sizes
 from oasis.errors import UserError, one_line
 from oasis.files.manifest import ALL, keeping_edits
+from oasis.files.redaction import clean_text
 from oasis.profiling.gpu.devices import Gpu, load_gpus
 from oasis.runs.default_folders import default_folder
 
@@ -55,7 +56,7 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
             del trace
         except UserError as error:
             print(f"it failed: {error}", file=sys.stderr)
-            done.append(replace(setting, error=one_line(error, 400)))
+            done.append(replace(setting, error=clean_text(one_line(error, 400))))
         if comparison.recorded:
             with keeping_edits(out, ALL):
                 write_table(comparison, out)
@@ -86,8 +87,9 @@ def _planned(args: argparse.Namespace, sizes: Sequence[str]) -> Iterator[tuple["
         arguments.model = vary.filled(args.model, values)
         arguments.script = args.script and [word for text in args.script for word in _filled_word(text, values)]
         arguments.typed_options = [option for option in args.typed_options if not _is_vary(option)]
-        label = ", ".join(filter(None, [size if len(parsed) > 1 else "", vary.describe(values)]))
-        yield SettingCosts(size=() if args.script else parsed[size], values=values, label=label), arguments
+        shown = vary.shown(values, lists)
+        label = ", ".join(filter(None, [size if len(parsed) > 1 else "", vary.describe(shown)]))
+        yield SettingCosts(size=() if args.script else parsed[size], values=shown, label=label), arguments
 
 
 def _is_vary(option: str) -> bool:

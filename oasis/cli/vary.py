@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from oasis.cli.values import suggest_word
 from oasis.errors import UserError
+from oasis.files.redaction import clean_text
 
 OPTION = """
     --vary LIST...  NAME=A,B runs the command with each value in place of {NAME}; repeat it for all combinations. An
@@ -52,6 +53,15 @@ def settings_of(lists: Mapping[str, Sequence[str]], repeats: int = 1) -> list[Se
 def filled(command: str, setting: Setting) -> str:
     """Return a command with the values of a setting in place of their names. Other placeholders stay."""
     return re.sub(r"\{(\w+)\}", lambda match: setting.get(match[1], match[0]), command).strip()
+
+
+def shown(setting: Setting, lists: Mapping[str, Sequence[str]]) -> Setting:
+    """Return a setting without secrets and outside paths. Values that then look alike get their place in the list."""
+    cleaned = {name: clean_text(value) for name, value in setting.items()}
+    for name, text in cleaned.items():
+        if list(map(clean_text, lists[name])).count(text) > 1:
+            cleaned[name] = f"{text} {lists[name].index(setting[name]) + 1}"
+    return cleaned
 
 
 def describe(setting: Setting) -> str:

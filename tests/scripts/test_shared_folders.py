@@ -52,7 +52,7 @@ COMMANDS = {
     "flops": "flops --csv {here}/shared/cost.csv --save-trace shared/run.trace -- {plain}",
     "memory": "memory --out {here}/shared --save-trace shared/run.trace -- {plain}",
     "memory on a GPU": "memory --gpu a100 --size 4x32x32 --out shared --save-trace shared/run.trace --model {quoted}",
-    "memory of settings": "memory --gpu a100 --size 4x32x32,8x32x32 --out shared --model {quoted}",
+    "memory of settings": "memory --vary FILE={outside}/a/x,{outside}/b/x --out shared -- {plain} --file {{FILE}}",
 }
 
 
@@ -96,7 +96,7 @@ def test_planted_secrets_and_paths_stay_in_the_cache(name, tmp_path, monkeypatch
     start, end = f"ACCESS={plant()} {sys.executable} {elsewhere}/infer.py", " ".join(options)
     template = f"{start} {{input}} {{output}} {end}"
     plain = f"{start} {here}/lq/a out {end}"
-    command = COMMANDS[name].format(here=here, plain=plain, quoted=shlex.quote(template))
+    command = COMMANDS[name].format(here=here, outside=elsewhere, plain=plain, quoted=shlex.quote(template))
     arguments = [warm_python, "-m", "oasis", *shlex.split(command)]
     done = subprocess.run(arguments, env=os.environ | variables, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
