@@ -209,7 +209,7 @@ def test_dove_needs_less_than_half_of_its_peak(capsys):
     assert main(["memory", "--model", trace, "--gpu", "a100,l40s", "--out", "out"]) == 0
     answer = capsys.readouterr().out
     assert_mentions(answer, "61.8 26.5 L40S")
-    assert len(answer.splitlines()) <= 48
+    assert len(answer.splitlines()) <= 50
     found = {(row["kind"], row["part"], row["needed_again"] == LONGER_CLIP) for row in rows_of("out")}
     assert found >= {
         (NEVER_READ, "vae.decoder", False),

@@ -1,5 +1,6 @@
 """Group the idle spans of a trace into findings, and give the peak memory that remains after each."""
 
+import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -103,8 +104,11 @@ class IdleMemory:
 
     def peak_without(self, findings: Iterable[Finding]) -> int:
         """Return the peak that remains if only some findings are followed."""
-        spans = (span for finding in findings for span in finding.spans)
-        return _peak(self.in_use - _bytes_by_step(spans, len(self.in_use)))
+        return _peak(self.in_use - sum(self._idle_by_finding[self.findings.index(finding)] for finding in findings))
+
+    @functools.cached_property
+    def _idle_by_finding(self) -> list[np.ndarray]:
+        return [_bytes_by_step(finding.spans, len(self.in_use)) for finding in self.findings]
 
 
 class _Group(NamedTuple):

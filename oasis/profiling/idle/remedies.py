@@ -122,7 +122,7 @@ class _Rules:
         if not self._is_large(_size(waiting)):
             return
         claims = sorted(map(self._claim, self._by_holder(waiting)), key=lambda claim: -claim[0])
-        shares = [f"{format_bytes(size)} in {holder} (from {short_line(line)})" for size, line, holder in claims]
+        shares = [f"{format_bytes(size)} in {_with_line(holder, line)}" for size, line, holder in claims]
         advice = f"Tensors wait for a late read: {list_names(shares, MAX_HOLDERS)}. {self._parking()}"
         yield Remedy(WAITING, _size(waiting), claims[0][1], advice, is_exact=True)
 
@@ -155,6 +155,10 @@ class _Rules:
         how = f"Call {switch}" if switch else "Give it tiles, or fewer frames at once"
         advice = f"The activations of {stages.part_of(step) or 'the model'} dominate. {how}."
         yield Remedy(ACTIVATIONS, size, step.line, advice, is_exact=False)
+
+
+def _with_line(holder: str, line: Line) -> str:
+    return holder if holder.endswith(short_line(line)) else f"{holder} (from {short_line(line)})"
 
 
 def _size(storages: Iterable[Storage]) -> int:

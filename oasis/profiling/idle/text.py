@@ -20,8 +20,10 @@ from oasis.runs.formatting import counted
 SHOWN_ROWS = 5
 """How many holders of the peak a terminal shows."""
 SHOWN_FINDINGS = 5
-"""How many findings a terminal shows, unless a verdict names later ones."""
+"""How many findings a terminal shows, besides those that a verdict names."""
 SHOWN_LINES = 3
+FEW_EDITS = 3
+"""A verdict tries every set of up to so many findings, and then the findings in their order."""
 REMEDY_HEADINGS = {
     True: "Memory in use, which an edit can lower with the same output",
     False: "Memory in use, whose remedy changes the output",
@@ -169,22 +171,23 @@ class ExactRedundancy:
             yield f"Unused, repeated and input-independent work are each at most {SMALLEST_SHARE:.0%} of it."
 
     def _findings(self) -> Iterator[str]:
-        findings = self.memory.findings
-        shown = max([SHOWN_FINDINGS, *(number for edits in self._edits for number in edits.numbers)])
+        findings, peaks = self.memory.findings, self.peaks_after()
+        named = {number for edits in self._edits for number in edits.numbers}
+        shown = {number: x for number, x in enumerate(findings, 1) if number <= SHOWN_FINDINGS or number in named}
         rows = [["", "idle", "peak after", "kind", "part and holder"]]
-        for number, (finding, after) in enumerate(zip(findings[:shown], self.peaks_after(), strict=False), 1):
+        for number, finding in shown.items():
             name = f"{finding.part}: {finding.holder}" if finding.holder else finding.part
-            rows.append([f"{number}.", self.format_bytes(finding.bytes), after, finding.kind, name])
+            rows.append([f"{number}.", self.format_bytes(finding.bytes), peaks[number - 1], finding.kind, name])
         heading, *lines = tables.align_columns(rows)
         yield heading
-        for line, finding in zip(lines, findings, strict=False):
+        for line, finding in zip(lines, shown.values(), strict=True):
             yield line
             if sources := _describe_lines(finding):
                 yield f"    {sources}"
             yield f"    {self.describe_remedy(finding)}"
-        if more := findings[shown:]:
+        if more := [finding for number, finding in enumerate(findings, 1) if number not in shown]:
             largest = max(more, key=lambda finding: finding.bytes)
-            remaining = self.format_bytes(more[-1].peak_after)
+            remaining = self.format_bytes(findings[-1].peak_after)
             yield (
                 f"The page has {counted(len(more), 'further finding')}, after which {remaining} remain. "
                 f"The largest: {self.format_bytes(largest.bytes)} in {largest.part} ({largest.kind})."
@@ -216,8 +219,9 @@ def _edits_to_fit(forecast: Forecast, memory: IdleMemory) -> _Edits:
     if holds(memory.peak_bytes):
         return _Edits("as it is", memory.peak_bytes)
     numbers = range(1, len(memory.findings) + 1)
-    candidates = (*([number] for number in numbers), *(list(numbers[:count]) for count in numbers))
-    chosen = next((candidate for candidate in candidates if holds(peak_after(candidate))), None)
+    few = (subset for size in range(1, FEW_EDITS + 1) for subset in itertools.combinations(numbers, size))
+    candidates = itertools.chain(few, (numbers[:count] for count in numbers)) if holds(memory.needed_bytes) else ()
+    chosen = next((list(candidate) for candidate in candidates if holds(peak_after(candidate))), None)
     if chosen is None:
         is_enough = holds(memory.needed_bytes)
         words = "only if all idle memory is freed, however small" if is_enough else "even without idle memory"
