@@ -288,7 +288,7 @@ def locked_folder(folder: Path) -> Iterator[bool]:
     this warns and continues. The context yields whether the folder is really locked.
     """
     folder.mkdir(parents=True, exist_ok=True)
-    with (folder / ".lock").open("a") as file:
+    with (folder / ".lock").open("a") as file:  # filelock, in its versions for Python 3.10, would empty a user's file
         is_locked = False
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

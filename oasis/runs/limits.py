@@ -21,7 +21,10 @@ OWN_GROUPS = Path("/proc/self/cgroup")
 
 
 def available_cpus() -> int:
-    """Return the number of usable CPUs, given the process's affinity and the quotas of its cgroup and Slurm job."""
+    """Return the number of usable CPUs, given the process's affinity and the quotas of its cgroup and Slurm job.
+
+    `joblib.cpu_count` reads only the root cgroup, whereas systemd and batch systems set the quota of a nested one.
+    """
     limits = [len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1]
     for group in _control_groups():
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):  # cgroup v2 and v1

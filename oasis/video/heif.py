@@ -1,6 +1,7 @@
 """Decode the primary image of HEIC and AVIF files: join its tiles, crop and rotate it (ISO/IEC 23008-12).
 
-PyAV decodes single tiles, so the boxes that describe the whole image are read here.
+PyAV decodes single tiles, so the boxes that describe the whole image are read here. pillow-heif and Pillow upsample
+chroma in another way than `colour` does for videos, and Pillow reduces AVIF to 8 bits.
 """
 
 import io
