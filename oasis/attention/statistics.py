@@ -94,38 +94,110 @@ def head_statistics(
             f"{call.module or 'the model'} takes its queries in slices, and one cannot stand for the layer; measure it "
             "with a HeadTable, or profile its script"
         )
-    calls, text = [call, *call.rest], call.query.shape[2] - call.grid.tokens
+    calls = [call, *call.rest]
     with torch.autocast(call.query.device.type, enabled=False):  # it would round the scores
         parts = [_measure(part, patterns, queries, fast) for part in calls]
-    kl = torch.cat([part.kl for part in parts], dim=2).clamp(min=0).cpu()
-    uniform = torch.stack([part.uniform_kl * part.kl.shape[2] for part in parts]).sum(dim=0) / kl.shape[2]
+    return LayerStatistics(
+        heads=_head_rows(call, patterns, parts),
+        profiles=_profile_rows(calls, parts),
+        text=_text_rows(call, parts),
+        output=None if call.rest else parts[0].output,
+    )
+
+
+def _text_tokens(call: AttentionCall) -> int:
+    return call.query.shape[2] - call.grid.tokens
+
+
+def _head_rows(call: AttentionCall, patterns: Sequence[Pattern], parts: Sequence[_Measured]) -> list[Row]:
+    kl = _kl_of_queries(parts)
+    uniform = _mean_uniform_kl(parts).tolist()
+    output_error = _relative_output_error(parts).tolist()
+    diagnostic_columns = _diagnostic_columns(parts)
+    return [
+        {
+            "layer": call.layer,
+            "dtype": str(call.query.dtype).removeprefix("torch."),
+            "pattern": replace(pattern, text=_text_tokens(call)).name,
+            "head": head,
+            **_kl_columns(kl[index, head], uniform[index]),
+            "out_err": output_error[index][head],
+            **diagnostic_columns[head],
+        }
+        for index, pattern in enumerate(patterns)
+        for head in range(kl.shape[1])
+    ]
+
+
+def _kl_of_queries(parts: Sequence[_Measured]) -> Float[Tensor, "patterns heads n"]:
+    """Return the KL divergence at every query, without the negative values that rounding gives."""
+    return torch.cat([part.kl for part in parts], dim=2).clamp(min=0).cpu()
+
+
+def _mean_uniform_kl(parts: Sequence[_Measured]) -> Float[Tensor, "patterns"]:
+    """Return the KL divergence of a head that attends uniformly, as a mean over all queries."""
+    total = torch.stack([part.uniform_kl * part.kl.shape[2] for part in parts]).sum(dim=0)
+    return total / sum(part.kl.shape[2] for part in parts)
+
+
+def _relative_output_error(parts: Sequence[_Measured]) -> Float[Tensor, "patterns heads"]:
+    """Return the norm of the output's change over that of the dense output. If the latter is 0, any change counts 1."""
     squared_error = torch.stack([part.squared_error for part in parts]).sum(dim=0)
     squared_norm = torch.stack([part.squared_norm for part in parts]).sum(dim=0)
-    errors = (squared_error / torch.where(squared_norm > 0, squared_norm, squared_error)).nan_to_num(0).sqrt()
-    sampled = {
-        name: torch.cat([getattr(part.diagnostics, name).transpose(0, 1).flatten(1) for part in parts], dim=1).double()
-        for name in ("entropy", "dist_t", "dist_xy", "self_mass", "density", "text_mass")
+    return (squared_error / torch.where(squared_norm > 0, squared_norm, squared_error)).nan_to_num(0).sqrt()
+
+
+def _kl_columns(kl: Float[Tensor, "n"], uniform: float) -> Row:
+    """Return the columns that summarise the KL divergences of one head under one pattern."""
+    mean = kl.mean().item()
+    rising = kl.sort().values
+    return {
+        "kl_mean": mean,
+        "kl_rel": mean / uniform if uniform else 0.0,
+        "mass_mean": (-kl).exp().mean().item(),
+        "kl_p50": _quantile(rising, 0.5),
+        "kl_p95": _quantile(rising, 0.95),
     }
-    means = {name.replace("entropy", "entropy_mean"): values.mean(dim=1).tolist() for name, values in sampled.items()}
-    text_rows = [{"layer": call.layer, "head": n, "text_mass": mass} for n, mass in enumerate(means.pop("text_mass"))]
-    shared = {"layer": call.layer, "dtype": str(call.query.dtype).removeprefix("torch.")}
-    rows = []
-    for pattern, by_head, reference, error in zip_strict(patterns, kl, uniform.tolist(), errors.tolist()):
-        for head, values in enumerate(by_head):
-            row = {**shared, "pattern": replace(pattern, text=text).name, "head": head, **_summary(values, reference)}
-            row |= {"out_err": error[head], "queries": sampled["entropy"].shape[1]}
-            rows.append(row | {name: column[head] for name, column in means.items()})
-    output = None if call.rest else parts[0].output
-    return LayerStatistics(rows, _profile_rows(calls, parts), text_rows if text else [], output)
 
 
-def _summary(kl: Float[Tensor, "n"], uniform: float) -> Row:
-    rising, mean = kl.sort().values, kl.mean().item()
-    row = {"kl_mean": mean, "kl_rel": mean / uniform if uniform else 0.0, "mass_mean": (-kl).exp().mean().item()}
-    for percent in (50, 95):  # `torch.quantile` rejects more than 16 million values
-        index, weight = divmod(percent / 100 * (len(kl) - 1), 1)
-        row[f"kl_p{percent}"] = rising[int(index)].lerp(rising[min(int(index) + 1, len(kl) - 1)], weight).item()
-    return row
+def _quantile(rising: Float[Tensor, "n"], share: float) -> float:
+    """Return a quantile of sorted values. `torch.quantile` rejects more than 16 million of them."""
+    last = len(rising) - 1
+    index, weight = divmod(share * last, 1)
+    return rising[int(index)].lerp(rising[min(int(index) + 1, last)], weight).item()
+
+
+def _diagnostic_columns(parts: Sequence[_Measured]) -> list[Row]:
+    """Return for each head the columns that no pattern changes, which are means over the sampled queries."""
+    sampled = [part.diagnostics for part in parts]
+    entropy = _mean_by_head([part.entropy for part in sampled])
+    dist_t = _mean_by_head([part.dist_t for part in sampled])
+    dist_xy = _mean_by_head([part.dist_xy for part in sampled])
+    self_mass = _mean_by_head([part.self_mass for part in sampled])
+    density = _mean_by_head([part.density for part in sampled])
+    return [
+        {
+            "queries": sum(part.entropy[:, head].numel() for part in sampled),
+            "entropy_mean": entropy[head],
+            "dist_t": dist_t[head],
+            "dist_xy": dist_xy[head],
+            "self_mass": self_mass[head],
+            "density": density[head],
+        }
+        for head in range(len(entropy))
+    ]
+
+
+def _mean_by_head(parts: Sequence[Float[Tensor, "b heads m"]]) -> list[float]:
+    return torch.cat([part.transpose(0, 1).flatten(1) for part in parts], dim=1).double().mean(dim=1).tolist()
+
+
+def _text_rows(call: AttentionCall, parts: Sequence[_Measured]) -> list[Row]:
+    """Return the mean attention mass on the tokens outside the grid, if there are any."""
+    if not _text_tokens(call):
+        return []
+    masses = _mean_by_head([part.diagnostics.text_mass for part in parts])
+    return [{"layer": call.layer, "head": head, "text_mass": mass} for head, mass in enumerate(masses)]
 
 
 def _profile_rows(calls: Sequence[AttentionCall], parts: Sequence[_Measured]) -> list[Row]:
@@ -148,14 +220,14 @@ def _measure(call: AttentionCall, patterns: Sequence[Pattern], queries: int | No
                 f"the {name} of layer {call.layer} contains NaN or infinity; check the input and weights, or run the "
                 "model in float32"
             )
-    patterns = [replace(pattern, text=call.query.shape[2] - call.grid.tokens) for pattern in patterns]
+    patterns = [replace(pattern, text=_text_tokens(call)) for pattern in patterns]
     if call.has_other_keys or call.has_own_scores:
         return _measure_rows(call, patterns, queries)
     return _measure_fused(call, patterns, queries, fast)
 
 
 def _measure_fused(call: AttentionCall, patterns: Sequence[Pattern], queries: int | None, fast: bool) -> _Measured:
-    grid, video = call.grid, slice(call.query.shape[2] - call.grid.tokens, None)
+    grid, video = call.grid, slice(_text_tokens(call), None)
     query, key, value, bias = call.for_kernels()
     can_reuse_output = bias is None and _can_reuse_output(call, query, value)
     query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
