@@ -30,9 +30,9 @@ class LoadedModel:
         assumed: Lines for the user about what was detected or assumed, and about output that looks wrong.
         code_sha256: Identifies user code with its arguments and calling convention; empty for built-in models. It
             is random for objects in memory, which may have changed in any way.
+        scope: The imported files of code that was named by its path.
         dependencies_sha256: Identifies the files, variables and packages that loading user code has used. Only
             `load_observed` sets it.
-        scope: The imported files of code that was named by its path.
     """
 
     model: Oasis | PublishedNetwork
@@ -42,8 +42,8 @@ class LoadedModel:
     spec: ModelSpec | None = None
     assumed: tuple[str, ...] = ()
     code_sha256: str = ""
-    dependencies_sha256: str = ""
     scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
+    dependencies_sha256: str = ""
 
     @property
     def capabilities(self) -> Capabilities:

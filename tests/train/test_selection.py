@@ -95,7 +95,7 @@ def test_clips_that_were_trained_on_are_not_scored(source, tmp_path):
     (tmp_path / "run.json").write_text(f'{{"settings": {{"crops": {(shards / INDEX).read_text()}}}}}')
     sources = {"videos": videos, "shards": shards, "start": str(tmp_path / "model")}
     settings = TrainingSettings(preset="tiny", **{source: sources[source]})
-    with raises_about("trained all --check"):
+    with raises_about(f"{check} trained all other videos"):
         find_held_out(check, settings)
     unseen = write_clip(check / "GT/unseen", 2)
     write_clip(check / "LQ/unseen", 2, 24)

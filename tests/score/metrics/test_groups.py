@@ -29,7 +29,9 @@ def scored(names, frames):
         try:
             for rgb in frames:
                 group.meter.add(Frame(rgb), Frame(rgb))
-            values |= {name: result.value for name, result in group.meter.result().items()}
+            results = group.meter.result()
+            values |= {name: result.value for name, result in results.items() if result.status == "ok"}
+            reasons |= {name: result.reason for name, result in results.items() if result.status != "ok"}
         except ValueError as error:
             reasons |= dict.fromkeys(group.names, str(error))
     return values, reasons
@@ -222,8 +224,9 @@ def test_every_pair_is_scored_once_in_order():
 
 
 def test_what_is_no_number_is_rejected():
-    with raises_about("a@b frame 1 undefined"):
-        filled({"a@b": lambda number, before, now: math.nan}, 2).result()
+    result = filled({"a@b": lambda number, before, now: math.nan}, 2).result()["a@b"]
+    assert result.status == "failed" and math.isnan(result.value)
+    assert_mentions(result.reason, "a@b frame 1")
 
 
 def test_clips_without_a_pair_that_counts_are_rejected():
