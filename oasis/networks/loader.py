@@ -92,6 +92,10 @@ def load(
     return with_key_frames(loaded, key_frames)
 
 
+_dependency_states: dict[tuple[Path, str], dict[str, str]] = {}
+"""What each source has used in this process. A library is imported once, so only the first load shows what it reads."""
+
+
 def load_observed(model: Model, **options: Any) -> LoadedModel:
     """Call `load` for a run that stores results, and set `dependencies_sha256` if the model is code named by path."""
     source = model.source if isinstance(model, ModelSpec) else model
@@ -101,8 +105,9 @@ def load_observed(model: Model, **options: Any) -> LoadedModel:
         loaded = load(model, **options)
     # The run itself may write into a listed folder, and `code_sha256` has the code. Names would tie it to a place.
     names = (name for name in used.states.keys() - used.listed if not name.endswith(".py"))
-    states = sorted(filter(None, map(used.states.get, names)))
-    return replace(loaded, dependencies_sha256=runs.hash_of_values(states=states))
+    states = _dependency_states.setdefault((Path.cwd(), str(source)), {})
+    states |= {name: used.states[name] for name in names}
+    return replace(loaded, dependencies_sha256=runs.hash_of_values(states=sorted(filter(None, states.values()))))
 
 
 def _dtype_name(dtype: str | torch.dtype) -> str:

@@ -4,9 +4,11 @@ import builtins
 import contextlib
 import functools
 import os
+import re
 import sys
 import sysconfig
 from collections.abc import Iterator
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any
@@ -18,13 +20,14 @@ from oasis.results import code_version, dependencies
 _TRACKED = ("torch", "numpy")
 """Packages whose versions every stored result records, and whose own variables are no settings of the user's code."""
 _STANDARD = (sysconfig.get_path("stdlib") + os.sep, "<")
+_METADATA = re.compile(r"/(importlib[/_]metadata|pkg_resources)/")
 _OURS = f"{code_version.ROOT}{os.sep}"
 _PROBE = f"{_OURS}probe{os.sep}"
 
 
 @dataclass(eq=False)
 class Observation:
-    """What user code has used so far. Reads by OASIS itself do not count.
+    """What user code has used so far. What OASIS itself reads or imports does not count.
 
     Attributes:
         states: The state of each dependency, as of the end of the block that first used it.
@@ -53,6 +56,7 @@ class Observation:
 _active: list[Observation] = []
 _plain_import = builtins.__import__
 _imported: dict[str, str] = {}
+_in_our_import = ContextVar("in_our_import", default=False)
 
 
 def _state_in_use(name: str) -> str:
@@ -130,9 +134,12 @@ def _note_all_variables() -> None:
 
 def _import(name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0) -> Any:
     """Import a module, and note its package even if it was imported before, or is not installed."""
+    is_ours = isinstance(globals, dict) and str(globals.get("__file__")).startswith(_OURS)
+    token = _in_our_import.set(is_ours or _in_our_import.get())
     try:
         return _plain_import(name, globals, locals, fromlist, level)
     finally:
+        _in_our_import.reset(token)
         top = name.partition(".")[0]
         if not level and top not in sys.stdlib_module_names and _reader(through_tracked=False):
             if top not in sys.modules:
@@ -157,8 +164,13 @@ def _reader(*, through_tracked: bool) -> str:
     """Return the file of the user's or third-party code that has led to a hook, or "" if there is none.
 
     Calls through the standard library count, and with `through_tracked` also those through torch and NumPy.
+    A search for plugins does not, because it reads the metadata of every installed package.
     """
+    if _in_our_import.get():
+        return ""
     for name in _calling_files():
+        if _METADATA.search(name):
+            return ""
         package = file_access.package_of(name)
         if os.path.basename(package) in _TRACKED:
             if not through_tracked:

@@ -191,3 +191,43 @@ def test_an_upscaled_clip_is_not_taken_for_finished_after_a_dependency_changed(t
         before = video.read_clip("up.mkv").frames.float().mean()
         assert upscale().returncode == 0
         assert video.read_clip("up.mkv").frames.float().mean() > before, name
+
+
+LIBRARY = """
+import importlib.metadata, os
+import fancy
+PLUGINS = importlib.metadata.entry_points(group="plugins")
+MODE = os.environ.get("LIBRARY_MODE")
+"""
+LOAD_AGAIN = """
+import os
+from oasis.networks.loader import load_observed
+for gain in ("0", "0", "1"):
+    os.environ["MY_GAIN"] = gain
+    print(load_observed("net.py:upscale").dependencies_sha256)
+"""
+
+
+@pytest.mark.slow
+def test_a_model_keeps_its_identity_in_one_process_and_beside_unrelated_packages(tmp_path, monkeypatch, warm_python):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    site = tmp_path / "site-packages"
+    variables = {"PYTHONPATH": str(site), "PYTHONDONTWRITEBYTECODE": "1"}
+    write(site / "library.py", LIBRARY)
+    write("settings.py", 'import os, library\nGAIN = int(os.environ["MY_GAIN"])\ndef offset(): return GAIN')
+    write("net.py", "import oasis.data.clips" + MODEL.replace("frames.shape[-2:] == (8, 8)", "True"))
+    change("package", 0, variables)
+
+    def identities(**more):
+        environment = os.environ | variables | more
+        return subprocess.check_output([warm_python, "-c", LOAD_AGAIN], env=environment, text=True).split()
+
+    first, second, with_gain = identities()
+    assert first == second != with_gain
+    write(site / "unrelated-1.0.dist-info/METADATA", "Name: unrelated")
+    write(site / "unrelated-1.0.dist-info/entry_points.txt", "[console_scripts]\nunrelated = unrelated:main")
+    assert identities(SCIPY_DEVICE="cpu")[0] == first  # only OASIS imports SciPy
+    assert identities(LIBRARY_MODE="fast")[0] != first
+    change("package", 1, variables)
+    assert identities()[0] != first
