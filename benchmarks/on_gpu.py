@@ -75,7 +75,7 @@ class Step(NamedTuple):
             # Without the options of pyproject.toml, which refuse to run where pytest-timeout is missing.
             return [sys.executable, "-m", *self.command, "-o", "addopts=", f"--junit-xml={path}"]
         if name == "train":
-            return [sys.executable, "-m", "oasis", name, str(path.parents[1]), "--device", "cuda", *options]
+            return [sys.executable, "-m", "oasis", name, "--out", str(path.parents[1]), "--device", "cuda", *options]
         if name == "redundancy":
             return [sys.executable, "-m", "oasis", name, "--out", str(path.parent), "--device", "cuda", *options]
         if name == "flops":

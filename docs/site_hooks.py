@@ -1,4 +1,4 @@
-"""MkDocs hooks: lay the site out like the repository, generate the CLI reference and tutorial, and add redirects.
+"""MkDocs hooks: lay the site out like the repository, and generate the CLI reference and the tutorial.
 
 Because the site mirrors the repository, the same relative links work on the site and in plain Markdown.
 """
@@ -22,30 +22,6 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).parents[1]
 LINK = re.compile(r"\[([^\]\n]*)\]\(([^)#:\s]+)(#[^)\s]*)?\)")
 CLI_MARK = "<!-- generated: the help of every command -->"
-MOVED = {
-    "equivalence-tests": "metrics.html#equivalence-tests",
-    "extending": "architecture.html#extending-oasis",
-    "published-methods": "supported-models.html#recipes",
-    "quick-start": "../index.html#1-profile",
-    "reduced-models": "redundancy.html#reduced-models",
-    "regression-tests": "extras.html#regression-tests",
-    "repair": "extras.html#video-repair",
-    "results": "../reports/index.html#findings",
-    "script-costs": "scripts.html#how-a-script-is-counted-and-timed",
-    "sparse-attention": "extras.html#sparse-attention",
-    "stored-results": "benchmark-reference.html#stored-results",
-    "token-positions": "heads-reference.html#token-positions",
-}
-"""The section that replaces each former page of docs/."""
-REDIRECT = """<!doctype html>
-<html lang="en">
-<meta charset="utf-8">
-<title>This page has moved</title>
-<script>location.replace("{page}" + ({anchors}.includes(location.hash) ? location.hash : "#{section}"))</script>
-<noscript><meta http-equiv="refresh" content="0; url={page}#{section}"></noscript>
-<a href="{page}#{section}">This page has moved.</a>
-</html>
-"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -73,19 +49,6 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
     if CLI_MARK in markdown:
         markdown = markdown.replace(CLI_MARK, _cli_reference())
     return LINK.sub(adapt, markdown)
-
-
-def on_post_build(config: MkDocsConfig) -> None:
-    """Redirect former pages. A link keeps its anchor if the new page has it, and otherwise opens the new section."""
-    folder = Path(config.site_dir, "docs")
-    for name, target in MOVED.items():
-        page, _, section = target.partition("#")
-        headings = re.findall(r'<h\d id="([^"]+)"', (folder / page).read_text(encoding="utf-8"))
-        if section not in headings:
-            raise PluginError(f"docs/{name}.html redirects to {target}, which does not exist; correct MOVED")
-        anchors = json.dumps([f"#{heading}" for heading in headings])
-        redirect = REDIRECT.format(page=page, section=section, anchors=anchors)
-        (folder / f"{name}.html").write_text(redirect, encoding="utf-8")
 
 
 def _linked_files() -> set[Path]:

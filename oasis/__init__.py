@@ -32,9 +32,6 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-if __name__ == "oasis":  # the process of a script has this package under another name, and needs no former names
-    from oasis import compat as compat
-
 __version__ = "0.7.0.dev0"
 __all__ = [
     "ModelSpec",

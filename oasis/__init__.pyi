@@ -1,4 +1,3 @@
-from oasis import compat as compat
 from oasis import heads as heads
 from oasis.benchmark.api import bench as bench
 from oasis.benchmark.methods.script_spec import ScriptSpec as ScriptSpec

@@ -131,7 +131,6 @@ def verify(
     fast: Any,
     *,
     gt: Any = None,
-    truth: Any = None,
     again: Any = None,
     margin: str | Mapping[str, float] = "",
     metrics: Metrics | None = None,
@@ -145,7 +144,6 @@ def verify(
     fast: Any = None,
     *,
     gt: Any = None,
-    truth: Any = None,
     again: Any = None,
     references: str | Path | None = None,
     margin: str | Mapping[str, float] = "",
@@ -164,7 +162,6 @@ def verify(
             `references`, the path of the new videos, one per prompt.
         fast: Outputs of the variant, of the same kind.
         gt: Ground truth. Without it, `fast` is compared with `base`.
-        truth: Older name of `gt`.
         again: Outputs of a second baseline run with another dense kernel or seed. The difference between the two
             runs is treated as noise.
         references: Folder with known-good runs of each prompt. It replaces all other arguments and needs no torch.
@@ -191,11 +188,8 @@ def verify(
         worse: fast is worse than base by psnr@y
     """
     check_arguments(locals())
-    if gt is not None and truth is not None:
-        raise UserError("gt and truth are two names for the ground truth; pass only gt")
-    truth = truth if gt is None else gt
     if references is not None:
-        if any(value is not None for value in (fast, truth, again, metrics, out)) or margin or align:
+        if any(value is not None for value in (fast, gt, again, metrics, out)) or margin or align:
             raise UserError("references cannot be combined with other arguments; call verify(NEW, references=FOLDER)")
         return _verify_references(base, references)
     if fast is None:
@@ -204,10 +198,10 @@ def verify(
 
     text, functions = parse_metrics(metrics, workers)
     margin_text = margin if isinstance(margin, str) else ",".join(f"{name}={size}" for name, size in margin.items())
-    inputs = {"base": base, "fast": fast, "truth": truth, "again": again}
+    inputs = {"base": base, "fast": fast, "truth": gt, "again": again}
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
-        as_path = partial(arrays.as_path, gt=base if truth is None else truth)
+        as_path = partial(arrays.as_path, gt=base if gt is None else gt)
         paths = {role: as_path(clips, scratch / role) for role, clips in inputs.items() if clips is not None}
         request = VerifyRequest(
             base=paths["base"],

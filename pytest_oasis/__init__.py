@@ -1,7 +1,7 @@
 """The pytest plugin of OASIS: the `oasis_references` fixture, `--record-references` and `--try-faults`.
 
 pytest loads this plugin in every run of an environment that has OASIS. It is therefore a package of its own, and
-imports `oasis` (which installs an import hook for legacy names) only when a test requests the fixture.
+imports `oasis` only when a test requests the fixture.
 """
 
 from importlib import import_module

@@ -570,16 +570,7 @@ def test_every_backend_can_be_asked_for(world, tmp_path, monkeypatch, capsys):
     assert used == list(BACKENDS)
 
 
-@pytest.mark.slow
-def test_earlier_spellings_work_and_are_not_shown(capsys):
-    for command in ("study", "harm", "frontier", "redundancy", "ablate", "shards", "train", "convert"):
-        with pytest.raises(SystemExit):
-            main([command, "--help"])
-        output = capsys.readouterr().out
-        assert "--out OUT" in output and not re.search(r"--precision|\[WORK\]|\[OUT\]", output)
-    for dtype in ("bf16", "bfloat16"):
-        assert main(["flops", "--dtype", dtype, "--details"]) == 0
-        assert "attention folded; bfloat16\n" in capsys.readouterr().out
+def test_a_wrong_dtype_and_a_missing_folder_are_named(capsys):
     assert main(["flops", "--dtype", "bfloat"]) == 2
     assert_mentions(capsys.readouterr().err, "'bfloat' bfloat16")
     assert main(["train", "--preset", "tiny"]) == 2

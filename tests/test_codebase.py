@@ -31,11 +31,10 @@ PAGES = [
     "reports/studies/noise.md",
     "reports/paper.md",
 ]
-JOBS = ("profilers", "studies", "checks", "pytest_benchmarks")
+JOBS = ("profilers", "studies", "checks", "experiments", "pytest_benchmarks")
 FOLDERS = ("analysis", "benchmarks", *(f"benchmarks/{job}" for job in JOBS))
 PATHS = sorted(path.relative_to(ROOT) for folder in FOLDERS for path in (ROOT / folder).glob("*.py"))
 FILES = [path for path in PATHS if not (ROOT / path).is_symlink()]
-LEGACY_SCRIPTS = [path for path in PATHS if (ROOT / path).resolve().name == "forward.py"]
 SCRIPTS = [path for path in FILES if "__main__" in (ROOT / path).read_text(encoding="utf-8")]
 ENTRY_POINTS = SCRIPTS + [path for path in FILES if path.name.startswith("test_")]
 HELP = """
@@ -128,20 +127,12 @@ def test_every_dependency_is_listed_with_its_licence() -> None:
 @pytest.mark.slow
 def test_every_script_prints_help_and_those_to_analyses_need_no_torch_for_it() -> None:
     analysis = [script for script in SCRIPTS if script.parts[0] == "analysis"]
-    benchmarks = [script for script in SCRIPTS + LEGACY_SCRIPTS if script not in analysis]  # these are about torch
+    benchmarks = [script for script in SCRIPTS if script not in analysis]  # these are about torch
     output = [line.split() for line in _python("-c", HELP, *map(str, analysis + benchmarks)).splitlines()]
     assert [(script, usage) for script, usage, _ in output] == [
         (str(script), "True") for script in analysis + benchmarks
     ]
     assert {torch for _, _, torch in output[: len(analysis)]} == {"False"}
-
-
-@pytest.mark.slow
-def test_the_legacy_paths_of_scripts_lead_to_the_moved_files() -> None:
-    assert len(LEGACY_SCRIPTS) == 31
-    assert {path.name for path in LEGACY_SCRIPTS} <= {path.name for path in SCRIPTS}
-    program = "import sys; sys.path.insert(0, 'benchmarks'); import worth_of_wins; print(worth_of_wins.__file__)"
-    assert Path(_python("-c", program).strip()).samefile(ROOT / "benchmarks" / "studies" / "worth_of_wins.py")
 
 
 def test_no_script_hides_a_standard_module() -> None:

@@ -34,7 +34,7 @@ from oasis.report import plotting
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices
 from oasis.runs import timing
-from oasis.runs.alrecords import keep_freed_memory
+from oasis.runs.allocator import keep_freed_memory
 from oasis.score.metrics.pixel import luma
 
 CALIBRATION = ("vid4/foliage.mkv", "vid4/walk.mkv", "videolq/000.mkv", "videolq/012.mp4")

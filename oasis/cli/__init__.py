@@ -39,7 +39,7 @@ GROUPS = {
     "Extras": ("recall", "compare", "repair"),
 }
 """The other commands by purpose. `oasis --help` lists them by name only."""
-TAKE_A_COMMAND = ("profile", "flops", "memory", "redundancy")
+TAKE_A_COMMAND = ("profile", "flops", "memory")
 """Commands that run whatever follows `--`."""
 _TOPICS = (compare, upscale, score, repair, data, heads, flops, memory, recall, redundancy, study, bench, train)
 

@@ -63,7 +63,7 @@ def add(commands: Commands) -> None:
         [subsets]
         --sets NAMES       only these test sets of the folder, such as reds4,udm10
         --clips N          only the first N clips of each test set
-        --limit,--frames N  only the first N frames of each clip; the table says so
+        --limit N           only the first N frames of each clip; the table says so
         [settings]
         {vary.OPTION}
         [for the paper]

@@ -1,4 +1,4 @@
-"""The command `oasis memory`, which `oasis redundancy` also runs for a script, a trace or a GPU."""
+"""The command `oasis memory`."""
 
 import argparse
 import sys
@@ -49,7 +49,7 @@ def add(commands: Commands) -> None:
         --device cpu|cuda  without --gpu, the device on which the script runs (default: its own)
         {scripts.COUNTING_OPTIONS}
     """)
-    parser.set_defaults(folder=None, data=None, frames=None)
+    parser.set_defaults(data=None, frames=None)
     add_model_options(parser)
 
 
@@ -65,17 +65,12 @@ def _memory(args: argparse.Namespace) -> int:
     if args.vary or len(sizes) > 1:
         return settings.compare(args, sizes, _check_options, _record)
     (args.size,) = sizes
-    analyze(args, "memory")
+    _analyze(args)
     return 0
 
 
-def is_requested(args: argparse.Namespace) -> bool:
-    """Return whether the arguments ask for the exact analysis alone."""
-    return traces.is_requested(args) or scripts.is_requested(args) or bool(args.gpu)
-
-
-def analyze(args: argparse.Namespace, command: str = "redundancy") -> None:
-    """Record the model unless it is a trace, print the answer, and write the page. `command` names its folder."""
+def _analyze(args: argparse.Namespace) -> None:
+    """Record the model unless it is a trace, print the answer, and write the page."""
     from oasis.profiling.idle.page import write_page
     from oasis.profiling.trace import file
     from oasis.scripts.cost_table import redundancy_of_trace
@@ -84,9 +79,8 @@ def analyze(args: argparse.Namespace, command: str = "redundancy") -> None:
     if args.save_trace:
         files.check_file_or_folder(args.save_trace, folder=False)
         files.check_overwrite([args.save_trace], may_replace=file.is_saved_trace)
-    if out := args.out or args.folder:
+    if out := args.out:
         _check_folder(out)
-    args.size = args.size or DEFAULT_SIZE
     if traces.is_requested(args):
         trace = traces.load(args, _OUTPUTS)
         with file.reading(Path(args.model)):
@@ -97,13 +91,11 @@ def analyze(args: argparse.Namespace, command: str = "redundancy") -> None:
     if args.save_trace:
         file.save_trace(trace, args.save_trace)
         print(f"wrote {args.save_trace}; pass it as --model to ask further questions", file=sys.stderr)
-    name = f"{command}-{short_name(redundancy.title.partition(' (')[0])}"
+    name = f"memory-{short_name(redundancy.title.partition(' (')[0])}"
     out = out or _check_folder(default_folder(name, [*(args.script or [args.model]), "memory"]))
     with replacing_results(out, "redundancy") as folder:
         write_page(redundancy, folder)
     print(redundancy)
-    if command == "redundancy":
-        print("This is `oasis memory`. To try pruning and quantisation, pass the network as a module, without --gpu.")
     print(out / "index.html")
 
 

@@ -1,7 +1,6 @@
 """An argument parser that is built from usage texts and raises errors instead of exiting."""
 
 import argparse
-import copy
 import functools
 import inspect
 import re
@@ -28,13 +27,6 @@ class _HelpFormatter(argparse.HelpFormatter):
         visible = [action for action in actions if action.required or not action.option_strings]
         text = super()._format_usage(usage, visible, [], prefix)
         return text if prefix == "" else f"{text.rstrip()} [options]\n\n"  # without a prefix it names a subcommand
-
-    def _format_action_invocation(self, action: argparse.Action) -> str:
-        if not action.option_strings or action.option_strings[0] == "-h":
-            return super()._format_action_invocation(action)
-        visible = copy.copy(action)
-        visible.option_strings = action.option_strings[:1]  # the others are legacy spellings
-        return super()._format_action_invocation(visible)
 
     def _split_lines(self, text: str, width: int) -> list[str]:
         wrap = functools.partial(textwrap.wrap, width=width, break_on_hyphens=False)  # names and paths stay whole
@@ -70,9 +62,7 @@ class Parser(argparse.ArgumentParser):
             --frames N=17       an option with its default
             --device cpu|cuda   an option with a choice of words
             --fetch             a switch
-            --dtype,--precision DTYPE  an option with an earlier spelling, which works and is not shown
-            [for experts]       a heading; under [required] all must be given, under [either] one at most, and what is
-                                under [earlier] works and is not shown
+            [for experts]       a heading; under [required] all must be given, and under [either] one at most
 
         A line without two spaces continues the one before.
         """
@@ -91,11 +81,8 @@ class Parser(argparse.ArgumentParser):
                 group = self.add_mutually_exclusive_group() if heading == "either" else self.add_argument_group(heading)
             else:
                 name, *tokens = usage.split()
-                action = group.add_argument(
-                    *name.split(","),
-                    help=argparse.SUPPRESS if heading == "earlier" else " ".join(lines),
-                    **_argparse_options(tokens, option=name.startswith("-")),
-                )
+                options = _argparse_options(tokens, option=name.startswith("-"))
+                action = group.add_argument(name, help=" ".join(lines), **options)
                 action.required |= heading == "required"
 
     def hide(self, *names: str) -> None:

@@ -5,7 +5,7 @@ import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli import memory, scripts
+from oasis.cli import memory, scripts, traces
 from oasis.cli.flops import parse_model
 from oasis.cli.models import MODEL_HELP, add_model_options, model_spec, print_assumed
 from oasis.cli.options import (
@@ -51,12 +51,6 @@ def add(commands: Commands) -> None:
         --gt PATH          their ground truth, with the same names; given alone, it is downscaled to make the LQ clips
         --axes NAMES       comma-separated: precision, channels, blocks, heads, frames, regions (default: all)
         --out OUT          folder for the results; an interrupted run resumes (default: runs/redundancy-MODEL)
-        [as in `oasis memory`]
-        --gpu NAMES        only explain the memory, on shapes, for one or more GPUs
-        --autocast float16|bfloat16  with --gpu, a module runs under torch.autocast; --dtype applies too
-        --save-trace PLACE  also write the trace, which then stands for the model as --model
-        {scripts.OPTIONS}
-        {scripts.COUNTING_OPTIONS}
         [tolerance and reduced model]
         --max-drop NUMBER=0.1    tolerated loss of PSNR-Y against the ground truth, in dB
         --max-lpips NUMBER=0.01  tolerated increase of LPIPS, if its weights are installed
@@ -76,8 +70,6 @@ def add(commands: Commands) -> None:
         --crop HxW         central crop in LQ pixels (default: 48x48, or 64x64 for single-image models)
         --degradation bicubic|standard  how clean clips are downscaled; standard adds blur, noise and compression
                            (default: bicubic, or standard for OASIS models)
-        [earlier]
-        folder [OUT]       --out without its name
         [advanced]
         --modules GLOBS=*  change only modules whose names match, such as 'vae' or '*.conv1'; comma-separated
         --pattern NAME     local pattern for attention heads (default: window-1x1 inside windows, frame for video
@@ -98,16 +90,13 @@ def _redundancy(args: argparse.Namespace) -> None:
     It ranks the layers, channels, blocks and attention heads all at once, by their gradients. Variants with less
     precision, fewer units, less temporal context or skipped regions are then scored on held-out clips, beside random
     controls, and timed on whole frames. The fastest combination is saved to OUT/reduced, as ONNX where the network
-    exports, and is verified from there on whole frames. For a script or a trace, and with --gpu, this command is
-    `oasis memory`.
+    exports, and is verified from there on whole frames.
 
     Dense OASIS models and diffusers pipelines also get pages on similar heads and layers, repeated tokens, the prompt
     and the timestep, unless --axes is given. A diffusers pipeline gets only these pages by default.
     """
-    if memory.is_requested(args):
-        return memory.analyze(args)
-    if option := next((name for name in ("autocast", "save_trace") if getattr(args, name)), None):
-        raise UserError(f"--{option.replace('_', '-')} {getattr(args, option)} needs --gpu, or a script")
+    if traces.is_requested(args) or scripts.is_requested(args):
+        raise UserError(f"--model {args.model} is no network that can be changed; pass it to `oasis memory`")
     from oasis.networks import loader
     from oasis.redundancy.options import TooSmall
 
@@ -182,7 +171,7 @@ def _sections(args: argparse.Namespace, folder: Path) -> dict[str, str]:
 
 def _result_folder(args: argparse.Namespace) -> Path:
     inputs = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
-    out = args.out or args.folder or default_folder(f"redundancy-{model_name(args.model)}", inputs)
+    out = args.out or default_folder(f"redundancy-{model_name(args.model)}", inputs)
     check_folder_command(out, "redundancy")
     if Path(args.model).resolve().is_relative_to(out.resolve() / "reduced"):
         raise UserError(f"--out {out} would replace the model {args.model}; name another folder")

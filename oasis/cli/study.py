@@ -46,8 +46,6 @@ DENSE_MODELS = "tiny, random-tiny, the folder of an OASIS model, or diffusers:PA
 RESULTS = """
     --out OUT          folder for tables, figures and the HTML report (default: runs/{}-MODEL)
     --work WORK        folder for cached measurements, from which an interrupted run resumes (default: OUT/work)
-    [earlier]
-    folder [WORK]      --work without its name
 """
 """Options that `_folders` reads, without the name of the command."""
 
@@ -137,8 +135,7 @@ def add(commands: Commands) -> None:
         --arms NAMES       comma-separated routings or schedules; the others are compared with the first (default:
                            all routings, or the paper's order and its controls)
         --seeds N=3        training runs per arm
-        --dtype,--precision DTYPE  precision of matrix products in training, float32 or bfloat16 (default: the
-                           preset's)
+        --dtype DTYPE      precision of matrix products in training, float32 or bfloat16 (default: the preset's)
         [only for routings]
         --profiled CLIPS   low-quality clips on which heads are measured (default: the built-in training clips)
         --patterns PATTERNS  {PATTERNS_HELP}
@@ -150,8 +147,6 @@ def add(commands: Commands) -> None:
         --out OUT.csv      result table; figures are written beside it (default: WORK/STUDY.csv)
         --work WORK        folder for models, outputs and scores, from which an interrupted run resumes (default:
                            runs/ablation-STUDY)
-        [earlier]
-        folder [WORK]      --work without its name
         --clips N          use only the first N test clips, and N training clips
         --frames N=17      frames of each clip
         [for experts]
@@ -181,11 +176,7 @@ def _study(args: argparse.Namespace) -> None:
 
 def _folder_of_report(args: argparse.Namespace) -> Path:
     """Return the result folder of an existing study, without creating one."""
-    folder: Path | None = args.folder
-    if args.out or folder is None:
-        out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
-    else:
-        out = folder if (folder / "study.json").exists() else folder / "report"
+    out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
     check_folder_command(out, "study")
     return out
 
@@ -194,9 +185,6 @@ def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tupl
     """Return the result folder and the work folder (see `RESULTS`). Rejects a folder with other contents."""
     if args.out:
         check_folder_command(args.out, command)
-    if args.folder is not None:  # the legacy form: the work folder, with the results in a subfolder
-        out = args.out or args.folder / ("report" if command == "study" else command)
-        return check_result_folder(out, *result_names), args.work or args.folder
     out = args.out or default_folder(f"{command}-{model_name(args.model)}", [args.model])
     return check_result_folder(out, "work", *result_names), args.work or out / "work"
 
@@ -230,8 +218,7 @@ def _frontier(args: argparse.Namespace) -> None:
 
     It compares routings chosen by attention statistics, by measured head importance and at random, on held-out clips.
     """
-    harms = args.harms or (args.folder and args.folder / "harm")
-    harms = harms or default_folder(f"harm-{model_name(args.model)}", [args.model], claim=False)
+    harms = args.harms or default_folder(f"harm-{model_name(args.model)}", [args.model], claim=False)
     _, harm_record = tables.read_rows(harms / "harms.csv", tables.Harm)
 
     from oasis.data.clips import ClipSelection
@@ -318,7 +305,7 @@ def _ablate(args: argparse.Namespace) -> None:
     from oasis.studies.ablation import measure as ablation
     from oasis.studies.ablation import page as ablation_figures
 
-    work = args.work or args.folder or default_folder(f"ablation-{args.study}", [args.shards])
+    work = args.work or default_folder(f"ablation-{args.study}", [args.shards])
     out = check_result_file(
         args.out or work / f"{args.study}.csv", lambda path: tables.read_rows(path, tables.Ablation)
     )

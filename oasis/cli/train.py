@@ -27,10 +27,6 @@ if TYPE_CHECKING:
 NO_BUILTIN = "--no-builtin           use only --videos; rendering the built-in clips takes minutes"
 VIDEOS = f"""--videos FOLDER        folder of training videos, used in addition to the built-in clips
         {NO_BUILTIN}"""
-LEGACY_OUT = """
-    [earlier]
-    folder [OUT]      --out without its name
-"""
 CROPS = 4000
 
 
@@ -54,7 +50,6 @@ def add(commands: Commands) -> None:
                                only where a loss compares pixels
         --workers N=1          processes that degrade crops
         {DEVICE_OPTION}
-        {LEGACY_OUT}
     """)
     add_command(commands, _train).add_usage(f"""
         --out OUT              folder for checkpoints, logs and the final model (OUT/model)
@@ -75,12 +70,11 @@ def add(commands: Commands) -> None:
         --embedding least-squares|random=least-squares  first layer for --backbone: fitted to clips, or random
         --vae FILE             Wan2.1's VAE, or a trained decoder.safetensors
         [computation]
-        --dtype,--precision DTYPE  precision of matrix products, float32 or bfloat16 (default: the preset's)
+        --dtype DTYPE          precision of matrix products, float32 or bfloat16 (default: the preset's)
         --features WEIGHTS     network of the perceptual loss: random, vgg16 (`oasis fetch vgg16`), or a file of
                                SqueezeNet weights (default: vgg16 for the full size, else random)
         {DEVICE_OPTION}
         --parallel ddp|fsdp=ddp  how the model is distributed under torchrun
-        {LEGACY_OUT}
     """)
     add_command(commands, _convert).add_usage(f"""
         source WAN             folder of Wan2.1, official or from diffusers, or the file or folder of its transformer;
@@ -98,7 +92,6 @@ def add(commands: Commands) -> None:
         --dtype DTYPE          precision of the stored weights: float32 (default), bfloat16 or float16
         --seed INT=2026        seed of the clips' degradation, or of random weights
         {DEVICE_OPTION}
-        {LEGACY_OUT}
     """)
     add_command(commands, _pretrain).add_usage("""
         --vae-steps N=60       training steps of the full VAE; its linear core is trained first, for 50 times as many
@@ -112,11 +105,10 @@ def add(commands: Commands) -> None:
 
 
 def _output_folder(args: argparse.Namespace) -> Path:
-    """Return --out or its legacy positional form. Raises UserError if neither was given."""
-    folder: Path | None = args.out or args.folder
-    if folder is None:
+    """Return --out. Raises UserError if it is missing."""
+    if args.out is None:
         raise UserError("--out is missing; pass the output folder")
-    return folder
+    return args.out
 
 
 def _wan_path(name: str | None, part: str = "") -> Path | None:

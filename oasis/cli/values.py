@@ -23,8 +23,6 @@ from oasis.routing import parse_pattern
 from oasis.runs.user_code import split_reference
 
 DTYPES = ("float32", "bfloat16", "float16")
-LEGACY_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
-"""Legacy spellings of the dtypes."""
 PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
 """Names of published networks that `oasis upscale --model` takes."""
 
@@ -122,12 +120,11 @@ def parse_time(text: str) -> float:
 
 
 def parse_dtype(text: str) -> str:
-    """Return torch's name of a dtype, accepting legacy spellings."""
-    name = LEGACY_DTYPES.get(text, text)
-    if name not in DTYPES:
+    """Return torch's name of a dtype."""
+    if text not in DTYPES:
         suggestion = suggest_word(text, DTYPES)
         raise UserError(f"{text!r} is not a supported dtype{suggestion}; choose one of {', '.join(DTYPES)}")
-    return name
+    return text
 
 
 def parse_frame_rate(text: str) -> Fraction:

@@ -10,12 +10,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from oasis import compat, files
+from oasis import files
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.files import weights_folder as weights_folder
 
 State = Literal["here", "missing", "wrong"]
+
+_COMPLETE_NETWORKS = {
+    "alexnet": [("alexnet-owt-7be5be79.pth", "7be5be791159472b1fbf3c69796f7cb30dca7ad8466c2df70058c37116cdee02")],
+    "vgg16": [("vgg16-397923af.pth", "397923af8e79cdbb6a7127f12361acd7a2f83e06b05044ddf496e83de57a5bf0")],
+}
+"""torchvision's own files with their SHA-256, which earlier versions stored instead of the layers that are used."""
 
 
 class MissingWeights(FileNotFoundError):
@@ -140,7 +146,7 @@ def _accepted_files(name: str) -> list[tuple[Path, str | None]]:
     """Return the possible paths of these weights with their SHA-256, the current one first."""
     weight = WEIGHTS[name]
     files = [(option.file, option.sha256) for option in (weight, weight.instead) if option]
-    return [(weights_folder() / file, sha256) for file, sha256 in (*files, *compat.WEIGHTS.get(name, ()))]
+    return [(weights_folder() / file, sha256) for file, sha256 in (*files, *_COMPLETE_NETWORKS.get(name, ()))]
 
 
 def _find_weight_file(name: str) -> tuple[Path, str | None]:

@@ -205,4 +205,4 @@ SMALL_WAN = Path(__file__).parents[1] / "assets" / "wan-small"
 LEGACY_MODELS = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
 """Legacy weights, identified by the first digits of their SHA-256. They are stored in `earlier/`."""
 MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *LEGACY_MODELS)
-"""The names that `oasis.model.load_model` knows."""
+"""The names that `oasis.model.loading.load_model` knows."""

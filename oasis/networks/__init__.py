@@ -30,11 +30,6 @@ def build(name: str) -> PublishedNetwork:
     return importlib.import_module(f"oasis.networks.published.{weights.WEIGHTS[name].network}").build(name)
 
 
-def is_published(source: str) -> bool:
-    """Return whether `load` accepts a source: a name in `NAMES`, or a weights file."""
-    return source in NAMES or Path(source).suffix.lower() in spandrel.SUFFIXES
-
-
 def is_onnx(source: str | Path) -> bool:
     """Return whether a source is named like an ONNX file, which `onnx_model.load_onnx` loads."""
     return Path(source).suffix.lower() == ONNX_SUFFIX

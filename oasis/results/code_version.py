@@ -32,7 +32,14 @@ def _contents() -> dict[str, bytes]:
 
 @functools.cache
 def hash_of_package(included: tuple[str, ...] = ("",), excluded: tuple[str, ...] = ()) -> str:
-    """Return a hash of all code, or of the files whose relative paths begin with `included` but not `excluded`."""
+    """Return a hash of all code, or of the files whose relative paths begin with `included` but not `excluded`.
+
+    Raises:
+        LookupError: If no file has one of these prefixes. After a move, stale results would otherwise stay valid.
+    """
+    for prefix in (*included, *excluded):
+        if not any(path.startswith(prefix) for path in _contents()):
+            raise LookupError(f"no file of OASIS begins with {prefix}")
     digest = hashlib.sha256()
     for path, content in _contents().items():
         if path.startswith(included) and not path.startswith(excluded):

@@ -39,7 +39,7 @@ _KINDS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "align method modules pattern layout channels name weights_key": (lambda text: isinstance(text, str), "a string"),
     "axes figure names sets": (_is_names, "a string or a list of strings"),
     "data dataset out references reported source weights": (lambda path: os.fspath(path) is not None, "a path"),
-    "baselines rivals": (lambda clips: isinstance(clips, Mapping), "a dictionary by name"),
+    "baselines": (lambda clips: isinstance(clips, Mapping), "a dictionary by name"),
     "margin": (lambda margin: isinstance(margin, str | Mapping), "a dictionary such as {'psnr': 0.1}"),
     "device": (_is_device, "a device of this machine, as in --device cpu"),
     "engine": (lambda word: word in ("local", "ray"), "one of local, ray"),

@@ -18,7 +18,8 @@ from typing import Any
 
 from tqdm import tqdm
 
-from oasis import compat, files
+from oasis import files
+from oasis.runs import legacy
 from oasis.errors import UserError
 from oasis.runs import dist
 from oasis.runs.code_hashes import hash_sources, library_versions
@@ -85,7 +86,7 @@ class Store:
         sources = {**hash_sources(*modules), **library_versions()} if modules else {}
         record = json.dumps({"settings": settings, "sources": sources, **notes}, allow_nan=False, indent=1) + "\n"
         current = json.loads(record)
-        stored_path = compat.find_settings_file(path)
+        stored_path = legacy.find_settings_file(path)
         if not stored_path.exists():
             self.folder.mkdir(parents=True, exist_ok=True)
             files.write_text(path, record)
@@ -114,7 +115,7 @@ class Store:
             files.write_text(path, record)
 
     def _set_results_aside(self, changed: Sequence[str], names: Iterable[str] | None) -> None:
-        kept = (".", SETTINGS_FILE, files.REPLACED, *compat.SETTINGS_FILES)
+        kept = (".", SETTINGS_FILE, files.REPLACED, *legacy.SETTINGS_FILES)
         if names is None:
             names = [path.name for path in self.folder.iterdir() if not path.name.startswith(kept)]
         if paths := [self.folder / name for name in names if (self.folder / name).exists()]:

@@ -24,11 +24,11 @@ Per = Literal["method", "clip", "frame"]
 
 def evaluate(
     outputs: Any,
-    truth: Any = None,
+    gt: Any = None,
     metrics: Metrics | None = None,
     *,
     per: Per = "method",
-    rivals: Mapping[str, Any] | None = None,
+    baselines: Mapping[str, Any] | None = None,
     method: str | None = None,
     dataset: str | None = None,
     lq: Any = None,
@@ -42,8 +42,6 @@ def evaluate(
     out: str | Path | None = None,
     workers: int = 1,
     device: str | None = None,
-    gt: Any = None,
-    baselines: Mapping[str, Any] | None = None,
     layout: str | None = None,
     value_range: str | tuple[float, float] | None = None,
     channels: str | None = None,
@@ -63,13 +61,13 @@ def evaluate(
             (t, h, w, 3) or (3, t, h, w), or a list of images; or several clips, as a batch, a list or a dictionary by
             name. By default RGB, as uint8, uint16 or floats in 0..1. Floats are rounded as in a file: to 8 bits, or
             to 16 if the ground truth has more than 8.
-        truth: Another name for `gt`, and the second positional argument.
+        gt: The ground truth, in any form that `outputs` takes. Without it only no-reference metrics have a value.
         metrics: Names from `oasis metrics`, "FILE.py:FUNCTION", or functions and modules of (output, gt), also as a
             dictionary by name. Defaults to the profile "basic", or "blind" (no-reference) without ground truth.
         per: What a row describes. "method": method, dataset, measure, the mean, low and high of its 95 % confidence
             interval (NaN for fewer than 3 clips), n_ok of n_expected clips, unit, better, and the reason for missing
             values or frames. "clip": the columns of scores.csv. "frame": those of frames.csv.
-        rivals: Another name for `baselines`.
+        baselines: Outputs of other methods by name, which are scored beside these.
         method: The name of the method. Defaults to that of the outputs' folder.
         dataset: A name from `oasis datasets list`, or the path of a dataset card.
         lq: The low-quality input, for metrics that compare with it.
@@ -84,8 +82,6 @@ def evaluate(
         out: A folder for the files of `oasis score`, from which an interrupted run resumes. By default nothing is kept.
         workers: Processes that score clips in parallel; a script then needs `if __name__ == "__main__"`.
         device: "cpu" or "cuda". Defaults to CUDA if available.
-        gt: The ground truth, in any form that `outputs` takes. Without it only no-reference metrics have a value.
-        baselines: Outputs of other methods by name, which are scored beside these.
         layout: The axes of all clips in memory: "tchw", "thwc" or "cthw", with "b" first for a batch.
         value_range: The range of all floats in memory: "0..1", "-1..1", "0..255", or "0..1023", "0..4095", "0..16383"
             and "0..65535". All but the first two also apply to uint16, which needs one if it is dark or has fewer bits.
@@ -100,15 +96,14 @@ def evaluate(
         FileNotFoundError: If a path does not exist.
     """
     check_arguments(locals())
-    truth, rivals = _either(gt=gt, truth=truth), _either(baselines=baselines, rivals=rivals)
     declared = arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
-    as_path = partial(arrays.as_path, declared=declared, gt=truth)
+    as_path = partial(arrays.as_path, declared=declared, gt=gt)
     text, functions = parse_metrics(metrics, workers)
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
         request = ScoreRequest(
             outputs=as_path(outputs, scratch / "outputs"),
-            gt=None if truth is None else as_path(truth, scratch / "truth"),
+            gt=None if gt is None else as_path(gt, scratch / "truth"),
             lq=None if lq is None else as_path(lq, scratch / "lq"),
             dataset=None if dataset is None else str(dataset),
             metrics=text,
@@ -122,8 +117,8 @@ def evaluate(
             device=choose_device(device),
         )
         others = [
-            replace(request, method=baseline, outputs=as_path(clips, scratch / f"rival {number}"))
-            for number, (baseline, clips) in enumerate((rivals or {}).items())
+            replace(request, method=baseline, outputs=as_path(clips, scratch / f"baseline {number}"))
+            for number, (baseline, clips) in enumerate((baselines or {}).items())
         ]
         scored = score_outputs(
             request,
@@ -136,13 +131,6 @@ def evaluate(
         )
         _report_missing_values(scored, strict)
         return pd.concat([_table(result, per) for result in scored], ignore_index=True)
-
-
-def _either(**aliases: Any) -> Any:
-    values = [value for value in aliases.values() if value is not None]
-    if len(values) > 1:
-        raise UserError(f"{' and '.join(aliases)} are two names of one argument; pass only one")
-    return values[0] if values else None
 
 
 def _warn_of_left_out_clips(plans: Sequence[Plan]) -> None:

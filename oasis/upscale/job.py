@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any, ClassVar, TypeAlias
 
 import oasis
-from oasis import compat, files, runs, video
+from oasis import files, runs, video
+from oasis.upscale import legacy
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.files.backups import keeping_replaced
 from oasis.model.tiling import Tiling
@@ -62,7 +63,7 @@ class VideoJob:
         """Return the record if the output is unmodified and was made with these settings by any version, or None."""
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError, AttributeError):  # no valid record
             record: dict[str, Any] = json.loads(self.record.read_text(encoding="utf-8"))
-            is_same = compat.with_recorded_values(record, settings) == settings
+            is_same = legacy.with_recorded_values(record, settings) == settings
             if is_same and record[self.hash_name] == folders.hash_clip_files(self.out):
                 return record
         return None
@@ -185,7 +186,7 @@ class FinishedSegments(runs.Store):
                 path = self.folder / runs.SETTINGS_FILE
                 if not notes:
                     path.unlink(missing_ok=True)
-                compat.upgrade_stopped_run(path, settings, source, video.count_frames, folders.hash_clip_files)
+                legacy.upgrade_stopped_run(path, settings, source)
                 kernels = {} if path.exists() else {pattern.name: name for pattern, name in choose_kernels().items()}
                 self.check_settings(settings, kernels=kernels)
                 if any("sha256" not in note for note in self.notes().values()) and not settings["target"]["lossless"]:

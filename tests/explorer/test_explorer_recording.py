@@ -1,5 +1,6 @@
 """What the explorer stores: its size, its clip, the position of windows, and the arguments of `HeadExplorer`."""
 
+from oasis.attention.maps import encode_head
 import base64
 import json
 import math
@@ -33,7 +34,7 @@ def test_noise_fits_into_the_size_of_a_head(sides: tuple[int, int, int]) -> None
     cells = grid.t * math.ceil(grid.h / lattice.pool) * math.ceil(grid.w / lattice.pool)
     generator = np.random.default_rng(0)
     weights = 2 ** generator.uniform(-16, 0, (queries, cells))
-    assert 360 * len(storage.encode_head(weights, generator.random((queries, grid.t + 2)))) < 190e6
+    assert 360 * len(encode_head(weights, generator.random((queries, grid.t + 2)))) < 190e6
 
 
 def test_a_thumbnail_is_centred_on_the_query() -> None:

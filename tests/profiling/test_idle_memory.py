@@ -176,7 +176,7 @@ def test_the_page_and_the_table_of_a_trace_keep_its_names_as_text(capsys):
 
     trace = estimate(function, **{"=cmd<b>": nn.Linear(2048, 2048)}).trace
     save_trace(trace.with_metadata(title="<script>x</script>"), Path("model.trace"))
-    assert main(["redundancy", "--model", "model.trace", "--out", "out"]) == 0
+    assert main(["memory", "--model", "model.trace", "--out", "out"]) == 0
     assert len(capsys.readouterr().out.splitlines()) <= 40
     page = Path("out", "index.html").read_text(encoding="utf-8")
     assert "<script>" not in page and "cmd<b>" not in page and "cmd&lt;b&gt;" in page
@@ -304,7 +304,7 @@ def test_the_advice_on_a_careless_script_gives_the_promised_peak():
     for old, new in FOLLOWING_THE_ADVICE.items():
         edited = edited.replace(old, new)
     Path("infer.py").write_text(edited)
-    assert main(["redundancy", "--out", "edited", "--save-trace", "edited.trace", *options]) == 0
+    assert main(["memory", "--out", "edited", "--save-trace", "edited.trace", *options]) == 0
     trace = load_trace("edited.trace")
     peak = redundancy_of_trace(trace, trace.metadata.gpus).memory.peak_bytes
     assert peak == pytest.approx(int(metric["peak_after_bytes"]), rel=0.02)

@@ -126,7 +126,7 @@ def test_the_alignment_check_rejects_arrays_and_says_what_would_do(clips: dict[s
         assert oasis.evaluate(output, gt, "psnr", strict=False)["mean"].isna().all()
     baselines = {"whole": clips["outputs"][0]}
     with pytest.warns(UserWarning, match="lpips@alex has no value.*oasis fetch"):
-        table = oasis.evaluate(output, gt, "psnr,lpips", align="common", method="cut", rivals=baselines)
+        table = oasis.evaluate(output, gt, "psnr,lpips", align="common", method="cut", baselines=baselines)
     assert list(table["method"]) == ["cut", "cut", "whole", "whole"]
     assert table["mean"][0] == table["mean"][2]  # of the part that both show
 
@@ -214,7 +214,7 @@ def test_verify_says_what_the_command_says(
     nearer = (clips["outputs"] / 510 + clips["gt"] / 510).astype(np.float32)
     oasis.evaluate(nearer, pairs / "gt", "psnr", out="nearer")
     oasis.evaluate(pairs / "outputs", pairs / "gt", "psnr", out="noisy")
-    of_arrays = oasis.verify(nearer, clips["outputs"], truth=clips["gt"], metrics="psnr", margin={"psnr": 1})
+    of_arrays = oasis.verify(nearer, clips["outputs"], gt=clips["gt"], metrics="psnr", margin={"psnr": 1})
     of_scores = oasis.verify("nearer", "noisy", margin="psnr=1")
     assert of_arrays.verdicts == of_scores.verdicts and of_arrays.answer == "worse"
     assert main(["verify", "nearer", "noisy", "--margin", "psnr=1"]) == of_scores.status == 1

@@ -21,7 +21,7 @@ from torch import nn
 from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
-from oasis.profiling.flops import FlopCounter
+from oasis.profiling.flops import count_flops
 from oasis.profiling.table import CostRow, CostTable
 from oasis.routing import RoutingTable
 from oasis.routing.candidates import Candidates
@@ -175,11 +175,12 @@ def test_the_bound_of_routing_leaves_out_sparse_kernels(sparse: int, facts: str)
 
 @pytest.mark.slow
 def test_attention_that_is_written_out_is_told_from_other_products() -> None:
-    x, counter = torch.ones(2, 5, 4), FlopCounter(nn.Module())
-    with counter.counting():
-        (x @ x.mT) @ x
-        (x @ x.mT).softmax(-1) @ x
-    assert (counter.result().attention_by_kind["explicit"], counter.result().total) == (4 * 2 * 25 * 4, 8 * 2 * 25 * 4)
+    class Products(nn.Module):
+        def forward(self, x):
+            return (x @ x.mT) @ x, (x @ x.mT).softmax(-1) @ x
+
+    count = count_flops(Products(), torch.ones(2, 5, 4))
+    assert (count.attention_by_kind["explicit"], count.total) == (4 * 2 * 25 * 4, 8 * 2 * 25 * 4)
 
 
 ATTENDING = """

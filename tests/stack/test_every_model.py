@@ -344,12 +344,3 @@ def test_a_degenerate_frame_is_rejected_with_its_number(value, message):
     assert value or len(list(upscale_frames(model, 0 * clip()[:4]))) == 4  # a black input may give a flat output
 
 
-def test_a_model_that_was_pickled_with_a_patched_forward_keeps_its_key_frames():
-    class Legacy:
-        def __reduce__(self):
-            return oasis.networks.key_frames.KeyFrameForward, (), (None, {"settings": KEYS, "computed": []})
-
-    model = SingleImage("image", 2, Image())
-    vars(model)["forward"] = Legacy()
-    model = pickle.loads(pickle.dumps(model))
-    assert model.capabilities.key_frames == KEYS and plain(model, clip()).shape[0] == len(clip())

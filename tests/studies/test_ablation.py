@@ -96,7 +96,7 @@ def test_routings_are_scored_before_and_after_training(
 
 @pytest.mark.slow
 def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> None:
-    options = ["--arms", "constant,reversed", "--precision", "bf16", "--out", str(workspace / "rows.csv")]
+    options = ["--arms", "constant,reversed", "--dtype", "bfloat16", "--out", str(workspace / "rows.csv")]
     assert ablate(workspace, "schedule", *options) == 0
     rows, metadata = tables.read_rows(workspace / "rows.csv", tables.Ablation)
     assert [(row.arm, row.lq, row.seed) for row in rows[::2]] == [

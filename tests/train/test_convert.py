@@ -218,7 +218,7 @@ def test_the_command_reports_its_result_and_gives_short_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     source, out = diffusers(tmp_path / "wan"), tmp_path / "out"
-    assert main(["convert", str(source), str(out), "--dtype", "bf16", "--device", "cpu"]) == 0
+    assert main(["convert", str(source), str(out), "--dtype", "bfloat16", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
     assert "transformer: diffusers " in output and "diffusion_pytorch_model.safetensors.index.json, " in output
     assert "patch embedding: R^2 0." in output and output.endswith(

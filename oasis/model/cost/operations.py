@@ -57,7 +57,7 @@ def total(operations: Iterable[Operation]) -> OperationCount:
     return sum((operation.work for operation in operations), OperationCount())
 
 
-ITEMSIZE = {"float32": 4, "bfloat16": 2, "float16": 2, "fp32": 4, "bf16": 2, "fp16": 2}
+ITEMSIZE = {"float32": 4, "bfloat16": 2, "float16": 2}
 """Bytes of a number, by dtype."""
 
 

@@ -156,23 +156,6 @@ def _check_together(family: list[Metric], downloads: Path, failures: list[str]) 
             yield f"{metric.name}: {_describe_match(example, value)}"
 
 
-def check_example(name: str, example: Example, downloads: Path) -> str:
-    """Check one metric on a known input, which is downloaded to `downloads`, and describe the result.
-
-    Raises:
-        UserError: If the official code gives another value.
-    """
-    from oasis.score.metrics import groups  # imports torch, which takes seconds
-
-    try:
-        value = groups.measure_example([name], _example_file(example, downloads))[name]
-    except Unreachable as error:
-        return f"not checked: {error}"
-    if mismatch := groups.describe_mismatch(name, example, value):
-        raise UserError(mismatch)
-    return _describe_match(example, value)
-
-
 def _describe_match(example: Example, value: float) -> str:
     return f"gives {value:.4f} on a known input; the official code gives {example.value:.4f}"
 

@@ -16,7 +16,8 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import compat, files, runs, video
+from oasis import files, runs, video
+from oasis.runs import legacy
 from oasis.data import prepare
 from oasis.errors import UserError
 from oasis.files import tables
@@ -63,7 +64,7 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
         crops = Shards(request.shards).index
         unseen = held_out_videos(request.videos, crops["videos"].values(), crops.get("first_frames", ()))
         videos = list(quality.degrade_videos(dict(list(unseen.items())[: request.clips]), recipes, request.frames))
-    if not compat.find_settings_file(work / runs.SETTINGS_FILE).exists():
+    if not legacy.find_settings_file(work / runs.SETTINGS_FILE).exists():
         taken = [work / name for name in (*_WORK_ENTRIES, *(request.recipes or ()))]
         files.check_overwrite(taken, advice="pass another folder as --work")
     with files.locked_folder(work):

@@ -18,7 +18,8 @@ from einops import einsum
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import compat, files, runs
+from oasis import files, runs
+from oasis.runs import legacy
 from oasis.attention.kernels import attend
 from oasis.attention.patterns.grid import Grid
 from oasis.data import clips
@@ -68,7 +69,7 @@ class HarmRequest(StudyRequest):
 def patterns_to_resume(defaults: Sequence[str], work: Path) -> tuple[str, ...]:
     """Return a model's default patterns, with fixed cells for the sliding window if the run in `work` used cells."""
     try:
-        path = compat.find_settings_file(work / "chunks" / runs.SETTINGS_FILE)
+        path = legacy.find_settings_file(work / "chunks" / runs.SETTINGS_FILE)
         record = json.loads(path.read_text(encoding="utf-8"))
         return with_stored_window(defaults, record.get("settings", record)["patterns"])
     except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the store itself reports a damaged file

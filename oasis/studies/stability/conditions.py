@@ -13,7 +13,7 @@ from torch import Tensor
 from tqdm import tqdm
 
 import oasis
-from oasis import compat, files, runs
+from oasis import files, runs
 from oasis.data import builtin
 from oasis.data.clips import SCALE, ClipSelection, crop_centre, crop_enlarged
 from oasis.errors import UserError
@@ -128,7 +128,7 @@ def probe_conditions(
     }
     store = runs.Store(folder)
     store.check_settings(settings, __name__)
-    compat.remove_unsure_tables(folder)
+    _remove_unsure_tables(folder)
     clean = cache(lambda name: builtin.render_clip(name, degraded=False).hr)
     tables = dict[str, Path]()
 
@@ -187,3 +187,10 @@ def _prepare_clip(
         height, width = condition.crop
         return crop_enlarged(frames, ClipSelection(frames=condition.frames, crop=(SCALE * height, SCALE * width)))
     return crop_centre(frames, ClipSelection(frames=condition.frames, crop=condition.crop), scale)
+
+
+def _remove_unsure_tables(folder: Path) -> None:
+    """Remove the condition tables that version 0.1.0 wrote, because they may belong to another model."""
+    for key in folder.glob("*/*/key.json"):
+        key.with_name("heads.csv").unlink(missing_ok=True)
+        key.unlink()

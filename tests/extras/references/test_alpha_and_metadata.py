@@ -14,7 +14,7 @@ from PIL import Image
 
 from oasis import cli
 from oasis.extras.references import regression, runs
-from oasis.extras.references.fixture import References
+from oasis.extras.references.checker import References
 from oasis.extras.references.sketch import sketch_frames
 from oasis.video.source import frame_arrays
 

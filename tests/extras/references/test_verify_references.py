@@ -16,7 +16,7 @@ from PIL import Image
 from torch import nn
 
 from oasis import cli, heads
-from oasis.extras.references import fixture, runs
+from oasis.extras.references import runs
 
 ROOT = Path(__file__).parents[3]
 LIGHT = """
@@ -125,7 +125,7 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
     (folders / "pytest.ini").write_text("[pytest]\noasis_references = known\n")
 
     def run(path: str, *options: str) -> tuple[int, str]:
-        command = [sys.executable, "-m", "pytest", "-q", "-p", fixture.__name__, "-p", "no:cacheprovider", *options]
+        command = [sys.executable, "-m", "pytest", "-q", "-p", "pytest_oasis", "-p", "no:cacheprovider", *options]
         environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "RUN": path}
         done = subprocess.run(command, cwd=folders, env=os.environ | environment, capture_output=True, text=True)
         return done.returncode, done.stdout
@@ -148,7 +148,7 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
 
 def test_pytest_finds_the_fixture_by_itself() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert project["entry-points"]["pytest11"] == {"oasis": fixture.pytest_addoption.__module__}
+    assert project["entry-points"]["pytest11"] == {"oasis": "pytest_oasis"}
 
 
 class Attending(nn.Module):

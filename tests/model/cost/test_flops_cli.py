@@ -33,7 +33,7 @@ def test_rows_are_written_as_they_were_counted(tmp_path: Path, capsys: pytest.Ca
     )
     table.save(tmp_path / "half.json")
     command = (
-        f"flops --size 20x50x90 --tile 17x48x80 --routing {tmp_path}/half.json --dtype fp32 --per-layer --csv {path}"
+        f"flops --size 20x50x90 --tile 17x48x80 --routing {tmp_path}/half.json --dtype float32 --per-layer --csv {path}"
     )
     assert main(command.split()) == 0
     rows, fingerprint = tables.read_rows(path, tables.Cost)

@@ -215,15 +215,6 @@ def test_doves_protocol_is_one_draw_from_seed_0_beside_other_protocols(here: Sta
     assert together["dover@dove-released"] == scores(pixels, name="zero")["dover@fused"] != together["dover@fused"]
 
 
-@pytest.mark.slow
-def test_the_meter_takes_draws_and_a_network_as_in_7fc0f93(here: Stand) -> None:
-    def make(names, setting):
-        return dover.Views(names, setting, [draw_views(2, 240, 330, 0)], here)
-
-    pixels = clip(2, 240, 330)
-    assert measure_frames(make, "dover@fused", pixels) == measure_frames(dover.make, "dover@dove-released", pixels)
-
-
 def recording(branch: Callable[..., Tensor], maps: list[Tensor]) -> Callable[..., Tensor]:
     def run(network: Dover, clip: Tensor) -> Tensor:
         maps.append(branch(network, clip))

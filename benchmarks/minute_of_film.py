@@ -1,1 +1,0 @@
-compat/forward.py

@@ -1,1 +1,0 @@
-pytest_benchmarks/test_model.py
