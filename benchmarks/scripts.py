@@ -13,8 +13,11 @@ from typing import Any
 import pandas as pd
 
 from oasis import cli, files
-from oasis.cli.options import Parser, check_result_file, exit_status
+from oasis.cli.failures import exit_status
+from oasis.cli.options import check_result_file
+from oasis.cli.parser import Parser
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 
 
 def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str] = (), **values: object) -> int:
@@ -61,7 +64,7 @@ def run_commands(steps: Iterable[Sequence[object]]) -> None:
 def run_jobs(function: Callable[[Any], Any], jobs: Sequence[Any], workers: int) -> list[Any]:
     """Return the answers of a function to all jobs, in any order; `LostJob` is raised where a worker died."""
     results = [result for _, result in dist.run_jobs(function, jobs, workers=workers)]
-    for lost in (result for result in results if isinstance(result, dist.LostJob)):
+    for lost in (result for result in results if isinstance(result, LostJob)):
         raise lost
     return results
 

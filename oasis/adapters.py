@@ -6,13 +6,13 @@ from typing import Any
 import torch
 from torch import nn
 
-from oasis.attention.capture.hooks import unwrap
+from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.positions.records import keeping_positions
 from oasis.heads.routing.routed import route, routing_of, unroute
 from oasis.heads.savings import Savings, compare_forwards
 from oasis.routing import RoutingTable
 
-__all__ = ["Savings", "compare_forwards", "measure_savings", "route", "routing_of", "unroute"]
+__all__ = ["measure_savings", "route", "routing_of", "unroute"]
 
 
 def measure_savings(

@@ -17,9 +17,10 @@ from oasis.errors import UserError
 from oasis.model.checkpoint import save
 from oasis.model.loading import load_model, select_routing
 from oasis.model.oasis import Oasis
+from oasis.model.tiling import Tiling
 from oasis.routing import RoutingTable
-from oasis.upscale import Tiling, upscale
-from oasis.video import frames_to_tensor
+from oasis.upscale.frames import upscale
+from oasis.video.tensors import frames_to_tensor
 
 Video = Sequence[Image.Image] | np.ndarray | Tensor
 

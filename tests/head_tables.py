@@ -7,9 +7,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
-from oasis.routing import parse_pattern
 from oasis.routing.heads import COLUMNS
 
 GRID = Grid(3, 16, 24)

@@ -9,11 +9,12 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.model.checkpoint import save
 from oasis.model.configs import DiTConfig, OasisConfig, VAEConfig
 from oasis.model.loading import build, route
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 
 SMALL = VAEConfig(kind="small", channels=6, width=8, blocks=1)
 WAN = VAEConfig(kind="wan", channels=16, width=2, blocks=1)

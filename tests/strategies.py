@@ -2,8 +2,9 @@
 
 from hypothesis import strategies as st
 
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import FRAME, GLOBAL, Pattern
+from oasis.routing import FRAME, Pattern
 
 grids = st.builds(Grid, st.integers(1, 4), st.integers(1, 7), st.integers(1, 7))
 

@@ -16,6 +16,7 @@ from messages import raises_about
 
 from oasis import files
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import window
 from oasis.data import builtin
 from oasis.heads import probe
 from oasis.heads.adapters.dit import OasisAdapter, network_input, token_grid
@@ -24,12 +25,13 @@ from oasis.model.checkpoint import LoadedWeights, save
 from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
 from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, RoutingTable, decide, window
+from oasis.routing import FRAME, RoutingTable, decide
 from oasis.routing.heads import read_heads, share_of_specialised_heads
+from oasis.routing.rules import parse_rule
 from oasis.score.metrics import pixel
 from oasis.train import publish
 from oasis.train.stages import PRESETS
-from oasis.video import frames_to_tensor
+from oasis.video.tensors import frames_to_tensor
 
 ASSETS = Path(str(importlib.resources.files("oasis"))) / "assets"
 BOTH = pytest.mark.parametrize("name", TRAINED)
@@ -86,10 +88,7 @@ def test_statistics_and_routing_belong_to_these_weights(tiny: LoadedWeights) -> 
     assert set(heads["weights_sha256"]) == {tiny.weights_sha256} == {table.weights_sha256}
     sha256 = files.sha256(ASSETS / "tiny" / "heads.csv")
     assert table.probe["heads_csv_sha256"] == sha256
-    assert (
-        decide.route_heads(heads, decide.parse_rule(PRESETS["tiny"].rule), heads_csv_sha256=sha256).layers
-        == table.layers
-    )
+    assert decide.route_heads(heads, parse_rule(PRESETS["tiny"].rule), heads_csv_sha256=sha256).layers == table.layers
 
 
 def test_the_routed_model_was_trained_on_the_routing_of_the_dense_one() -> None:

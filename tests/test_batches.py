@@ -9,10 +9,11 @@ from messages import assert_mentions
 from mini_models import moving
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.files import tables
 from oasis.video import ffmpeg
+from oasis.video.source import count_frames, describe_source
+from oasis.video.target import write_clip
 
 
 @pytest.fixture
@@ -21,7 +22,7 @@ def folder(tmp_path: Path) -> Path:
     folder = tmp_path / "in"
     folder.mkdir()
     for name in "abc":
-        video.write_clip(folder / f"{name}.mp4", moving(5, 32, 32), 25)
+        write_clip(folder / f"{name}.mp4", moving(5, 32, 32), 25)
     content = bytearray((folder / "b.mp4").read_bytes())
     content[len(content) // 2 :] = bytes(len(content) - len(content) // 2)
     (folder / "b.mp4").write_bytes(content)
@@ -41,7 +42,7 @@ def test_a_clip_that_fails_does_not_stop_the_others(folder, tmp_path, capsys, co
     assert lines[1].startswith(f"error: {folder}/b.mp4: ")
     assert len(lines) == 3 and lines[2].startswith("error: 1 of 3 clips failed")
     modified = {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in ("a.mkv", "c.mkv")}
-    video.write_clip(folder / "b.mp4", moving(5, 32, 32), 25)
+    write_clip(folder / "b.mp4", moving(5, 32, 32), 25)
     assert main(arguments) == 0
     assert [line.count(" already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
     assert modified == {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in modified}
@@ -60,7 +61,7 @@ def test_animations_keep_their_times(tmp_path, name):
     kind = {"apng": "png"}.get(name[2:], name[2:])
     images[0].save(tmp_path / name, format=kind, save_all=True, append_images=images[1:], duration=times, lossless=True)
     assert main(["upscale", "--model", "bicubic", str(tmp_path / name), str(tmp_path / "out.mp4")]) == 0
-    description = video.describe_source(tmp_path / "out.mp4")
+    description = describe_source(tmp_path / "out.mp4")
     assert (description.width, description.height) == (128, 96)
     assert [round(duration * description.time_base * 1000) for _, duration in description.times] == times
 
@@ -70,11 +71,11 @@ def test_animations_keep_their_times(tmp_path, name):
 def test_an_animation_that_is_cut_off_is_refused(tmp_path, name, kept):
     images = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
     images[0].save(tmp_path / name, format={"apng": "png"}.get(name[2:]), save_all=True, append_images=images[1:])
-    assert video.count_frames(tmp_path / name) == 4
+    assert count_frames(tmp_path / name) == 4
     content = (tmp_path / name).read_bytes()
     (tmp_path / name).write_bytes(content[: int(kept * len(content))])
     with pytest.raises(ValueError, match=r"cut off|truncated"):
-        video.count_frames(tmp_path / name)
+        count_frames(tmp_path / name)
 
 
 def test_a_transparent_animation_is_refused(tmp_path, capsys):
@@ -85,7 +86,7 @@ def test_a_transparent_animation_is_refused(tmp_path, capsys):
 
 
 def test_of_several_videos_in_a_file_the_main_one_is_scored_which_is_said(tmp_path, capsys):
-    video.write_clip(tmp_path / "a.mkv", moving(3, 64, 64), 25)
+    write_clip(tmp_path / "a.mkv", moving(3, 64, 64), 25)
     two = ["-i", str(tmp_path / "a.mkv"), "-map", "0:v", "-map", "0:v", "-c", "copy", str(tmp_path / "two.mkv")]
     assert ffmpeg.run_ffmpeg(*two)[0]
     command = [
@@ -107,9 +108,9 @@ def test_clips_are_scored_alone_and_under_other_names(tmp_path):
     frames = moving(3, 64, 64)
     (tmp_path / "gt").mkdir()
     for number, name in enumerate(("first", "last"), start=1):
-        video.write_clip(tmp_path / "gt" / name, frames, 25)
+        write_clip(tmp_path / "gt" / name, frames, 25)
         brighter = (frames.int() + number).clamp(0, 255).to(torch.uint8)
-        video.write_clip(tmp_path / f"{name}_x4.mkv", brighter, 25)
+        write_clip(tmp_path / f"{name}_x4.mkv", brighter, 25)
 
     def scored(outputs: Path, gt: Path, *more: str) -> dict[str, float]:
         out = Path(tempfile.mkdtemp(dir=tmp_path))

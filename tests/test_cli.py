@@ -16,17 +16,21 @@ import torch
 from messages import assert_mentions, raises_about
 from mini_models import WAN, checkpoint, moving
 
-from oasis import cli, files, video
+from oasis import cli, files
 from oasis.attention.kernels import BACKENDS
+from oasis.attention.patterns import GLOBAL, window
 from oasis.cli import main
 from oasis.cli.failures import exit_status
-from oasis.cli.options import Parser
-from oasis.cli.score import DEFAULT_MARGINS
+from oasis.cli.parser import Parser
+from oasis.cli.verify import DEFAULT_MARGINS
 from oasis.files.redaction import clean_command
 from oasis.heads.profile import measure as profiling
-from oasis.routing import FRAME, GLOBAL, RoutingTable, decide, window
+from oasis.routing import FRAME, RoutingTable, decide
 from oasis.routing.heads import COLUMNS, read_heads
-from oasis.score import registry, verdict
+from oasis.score import registry
+from oasis.score.equivalence import parse_margins
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 BARS = ("probing heads:", "upscaling:")
 
@@ -59,15 +63,15 @@ class World:
         return {str(path.relative_to(self.root)): path.read_bytes() if path.is_file() else None for path in result}
 
     def _clips(self) -> None:
-        video.write_clip(self.root / "clip.mkv", moving(5, 16, 16), Fraction(30000, 1001))
-        video.write_clip(self.root / "png", moving(5, 16, 16), 25)
-        video.write_clip(self.root / "dot.mkv", moving(1, 1, 1), 25)
+        write_clip(self.root / "clip.mkv", moving(5, 16, 16), Fraction(30000, 1001))
+        write_clip(self.root / "png", moving(5, 16, 16), 25)
+        write_clip(self.root / "dot.mkv", moving(1, 1, 1), 25)
         (self.root / "grids").mkdir()
-        video.write_clip(self.root / "grids" / "a.mkv", moving(2, 16, 16), 25)
-        video.write_clip(self.root / "grids" / "b.mkv", moving(2, 16, 24), 25)
+        write_clip(self.root / "grids" / "a.mkv", moving(2, 16, 16), 25)
+        write_clip(self.root / "grids" / "b.mkv", moving(2, 16, 24), 25)
         (self.root / "nothing").mkdir()
         (self.root / "text.txt").write_text("words\n" * 99)
-        video.write_clip(self.root / "cut.mkv", moving(30, 16, 16), 25)
+        write_clip(self.root / "cut.mkv", moving(30, 16, 16), 25)
         content = (self.root / "cut.mkv").read_bytes()
         (self.root / "cut.mkv").write_bytes(content[: len(content) * 3 // 4])
 
@@ -287,7 +291,7 @@ def test_one_frame_of_one_pixel_works(world, no_page, tmp_path, capsys):
     assert main(["profile", *world("--model @model --data @dot.mkv --out"), str(tmp_path / "run")]) == 0
     for name in ("out.mkv", "out.mp4", "out"):
         assert main(["upscale", *world("@dot.mkv --model @model"), str(tmp_path / name)]) == 0
-        assert video.read_clip(tmp_path / name).frames.shape == (1, 3, 4, 4)
+        assert read_clip(tmp_path / name).frames.shape == (1, 3, 4, 4)
     output = capsys.readouterr().out.splitlines()
     assert output[2].endswith("identical") and any(line.startswith("attention FLOPs  1.0000 ") for line in output)
 
@@ -298,10 +302,10 @@ def test_upscale_dense_and_routed(world, tmp_path, capsys):
     assert main([*common, str(tmp_path / "dense.mkv")]) == 0
     assert main([*common, str(tmp_path / "routed.mkv"), "--routing", str(world.root / "routing.json")]) == 0
     assert main([*common, str(tmp_path / "first"), "--frames", "2"]) == 0
-    dense, routed = (video.read_clip(tmp_path / f"{name}.mkv") for name in ("dense", "routed"))
+    dense, routed = (read_clip(tmp_path / f"{name}.mkv") for name in ("dense", "routed"))
     assert dense.frames.shape == routed.frames.shape == (5, 3, 64, 64) and dense.fps == Fraction(30000, 1001)
     assert not torch.equal(dense.frames, routed.frames)
-    assert video.read_clip(tmp_path / "first").frames.shape[0] == 2
+    assert read_clip(tmp_path / "first").frames.shape[0] == 2
     lines = capsys.readouterr().out.splitlines()
     for line, name, kind in zip(
         lines, ("dense", "routed"), ("dense", f"routed by {world.root / 'routing.json'}"), strict=False
@@ -314,7 +318,7 @@ def test_upscale_with_tokens_in_the_order_of_windows_is_close_and_recorded(world
     command = [*world("upscale @clip.mkv --model @model --routing @routing.json --device cpu"), "--tile", "5x8x12"]
     for name in ("folded", "ordered"):
         assert main([*command, str(tmp_path / f"{name}.mkv"), "--backend", name]) == 0
-    folded, ordered = (video.read_clip(tmp_path / f"{name}.mkv").frames.int() for name in ("folded", "ordered"))
+    folded, ordered = (read_clip(tmp_path / f"{name}.mkv").frames.int() for name in ("folded", "ordered"))
     assert (folded - ordered).abs().max() <= 1
     record = json.loads((tmp_path / "ordered.mkv.json").read_text())
     assert record["backend"] == "ordered" and record["kernels"] == dict.fromkeys(
@@ -327,7 +331,7 @@ def test_upscale_in_half_precision_is_asked_for_recorded_and_close(world, tmp_pa
         assert (
             main([*world("upscale @clip.mkv --model @model"), "--tile", "5x8x12", str(tmp_path / name), *options]) == 0
         )
-    wide, half = (video.read_clip(tmp_path / name).frames.float() for name in ("wide.mkv", "half.mkv"))
+    wide, half = (read_clip(tmp_path / name).frames.float() for name in ("wide.mkv", "half.mkv"))
     assert 0 < (wide - half).abs().mean() < 3
     assert json.loads((tmp_path / "half.mkv.json").read_text())["dtype"] == "bfloat16"
 
@@ -474,7 +478,7 @@ def test_lists_in_a_help_text_keep_their_lines():
 
 
 def test_margins_in_the_help_are_those_of_the_metrics():
-    for name, margin in verdict.parse_margins(DEFAULT_MARGINS).items():
+    for name, margin in parse_margins(DEFAULT_MARGINS).items():
         assert registry.find(registry.parse_names(name)[0]).margin == margin
 
 

@@ -15,13 +15,13 @@ import torch
 from mini_models import moving
 
 import oasis
-from oasis import video
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.inference import upscale
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
 from oasis.files import tables
 from oasis.networks import loader
+from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")]
 NET = """
@@ -45,7 +45,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("net.py").write_text(NET)
     Path("clips").mkdir()
-    video.write_clip(Path("clips/a"), moving(3, 64, 80), 25)
+    write_clip(Path("clips/a"), moving(3, 64, 80), 25)
 
 
 @pytest.mark.parametrize("dtype", [pytest.param("float32", marks=pytest.mark.exhaustive), "bfloat16"])
@@ -93,7 +93,7 @@ def test_redundancy_ranks_and_hands_over_verified_files(monkeypatch: pytest.Monk
     monkeypatch.setattr("oasis.redundancy.reducing.verification.GENERATED_SIZE", (20, 28))
     monkeypatch.setattr("oasis.redundancy.reducing.verification.FRAMES", 2)
     monkeypatch.setattr("oasis.runs.timing.comparison.LOOKS", (2,))
-    video.write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
+    write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
     inputs = "--gt clips --calibration calibration.mkv --clips 1 --frames 2 --crop 16x16 --size 16x16"
     options = f"{inputs} --seeds 1 --workers 1 --budget 1 --device cuda --out out"
     assert main(["redundancy", "--model", "net.py:Net", *options.split()]) == 0

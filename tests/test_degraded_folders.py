@@ -6,14 +6,14 @@ import pytest
 from messages import assert_mentions
 from mini_models import moving
 
-from oasis import video
 from oasis.cli import main
+from oasis.video.target import write_clip
 
 
 def write_clips(folder: str, names: list[str], seed: int = 0) -> None:
     Path(folder).mkdir(exist_ok=True)
     for name in names:
-        video.write_clip(Path(folder, f"{name}.mkv"), moving(2, 16, 16, seed=seed), 25)
+        write_clip(Path(folder, f"{name}.mkv"), moving(2, 16, 16, seed=seed), 25)
 
 
 @pytest.fixture(autouse=True)

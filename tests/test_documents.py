@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from oasis import cli
-from oasis.cli import models, options
+from oasis.cli import models
+from oasis.cli.values import ARGUMENT_PARSERS
 
 ROOT = Path(__file__).parents[1]
 PAGES = sorted(
@@ -50,7 +51,7 @@ def misunderstood(parser: cli._MainParser, command: str) -> str:
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for kind in (*PLACES, "MODEL", "NETWORK", "NETWORKS"):
-        monkeypatch.setitem(options.ARGUMENT_PARSERS, kind, str)
+        monkeypatch.setitem(ARGUMENT_PARSERS, kind, str)
     monkeypatch.setitem(models._OPTIONS["weights"], "type", str)
     monkeypatch.setattr("oasis.cli.bench.parse_routing", str)
     parser = cli._MainParser.__wrapped__()  # the cached one has the real types

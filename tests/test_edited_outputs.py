@@ -7,10 +7,10 @@ import pytest
 from mini_models import checkpoint, moving
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.report.sections import read_section
 from oasis.routing import RoutingTable
+from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick", "undrawn")]
 HEADS = "--model little --data clips --frames 5 --crop 16x16 --device cpu"
@@ -43,7 +43,7 @@ def workspace(tmp_path, monkeypatch):
     for folder in ("clips", "made"):
         Path(folder).mkdir()
     for seed, name in enumerate("ab"):
-        video.write_clip(Path("clips", name), moving(9, 32, 32, seed=seed), 25)
+        write_clip(Path("clips", name), moving(9, 32, 32, seed=seed), 25)
     checkpoint(Path("little"))
     size = {"batch": 1, "frames": 5, "height": 16, "width": 16}
     stage = {"name": "a", "trains": "all", "steps": 1, "learning_rate": 0.1, "warmup": 1, "accumulate": 1}

@@ -20,10 +20,10 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.cli.packages import PACKAGES_OF_MODULES
 from oasis.upscale import api
+from oasis.video.target import write_clip
 
 ROOT = Path(__file__).parents[1]
 WHOLE, LIGHT = (
@@ -123,7 +123,7 @@ def test_it_shows_its_functions_and_finds_its_rooms() -> None:
 
 def test_upscale_video_writes_what_the_command_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    video.write_clip(Path("video.mp4"), torch.randint(256, (2, 3, 16, 16), dtype=torch.uint8), 25)
+    write_clip(Path("video.mp4"), torch.randint(256, (2, 3, 16, 16), dtype=torch.uint8), 25)
     assert doctest.testmod(api) == (0, 2)
     assert main(["upscale", "video.mp4", "command.mp4", "--model", "bicubic"]) == 0
     assert Path("larger.mp4").read_bytes() == Path("command.mp4").read_bytes()

@@ -16,11 +16,13 @@ from pathlib import Path
 import pytest
 from mini_models import WAN, checkpoint, moving, trainable_checkpoint
 
-from oasis import video
-from oasis.routing import FRAME, GLOBAL, RoutingTable, parse_pattern, window
+from oasis.attention.patterns import GLOBAL, parse_pattern, window
+from oasis.routing import FRAME, RoutingTable
 from oasis.train import shards, stages
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.stages import Stage
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("gcc") is None, reason="the stand-in device needs gcc")]
 ROOT = Path(__file__).parents[1]
@@ -128,7 +130,7 @@ def device(shared: Callable[[str], Path], tmp_path_factory: pytest.TempPathFacto
 def workspace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a folder with a clip, little models, a routing of theirs, crops and a plan of training."""
     folder = tmp_path_factory.mktemp("workspace")
-    video.write_clip(folder / "clip.mkv", moving(5, 16, 24), 25)
+    write_clip(folder / "clip.mkv", moving(5, 16, 24), 25)
     checkpoint(folder / "model")
     trainable_checkpoint(folder / "little-tiny")
     checkpoint(folder / "wan", layers=1, vae=WAN)
@@ -225,7 +227,7 @@ def test_summary_keys_are_chosen_run_and_timed(device: Callable[..., str], works
         ],
     )
     assert RoutingTable.load(workspace / "profile-summaries/routing-summaries.json").probe["statistic"] == "importance"
-    eager, replayed = (video.read_clip(workspace / f"summaries{name}.mkv").frames for name in ("", "-graph"))
+    eager, replayed = (read_clip(workspace / f"summaries{name}.mkv").frames for name in ("", "-graph"))
     assert (eager.int() - replayed.int()).abs().max() <= 1
 
 

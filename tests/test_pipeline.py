@@ -13,12 +13,14 @@ from messages import raises_about
 from mini_models import checkpoint, moving
 from PIL import Image
 
-from oasis import video
+from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.model.checkpoint import load
+from oasis.model.tiling import Tiling
 from oasis.pipeline import OasisPipeline
-from oasis.routing import FRAME, GLOBAL, RoutingTable
-from oasis.upscale import Tiling
+from oasis.routing import FRAME, RoutingTable
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
 
 CLIP = moving(6, 12, 20)
 ARRAY = rearrange(CLIP, "t c h w -> t h w c").numpy()
@@ -34,11 +36,11 @@ def pipe(tmp_path: Path) -> OasisPipeline:
 @pytest.mark.parametrize("model", ["tiny", "tiny-routed"])
 def test_it_gives_the_pixels_of_the_command(model: str, tmp_path: Path) -> None:
     clip = torch.cat([moving(5, 16, 16) // 3, 160 + moving(4, 16, 16, seed=1) // 3])  # a cut, which both find
-    video.write_clip(tmp_path / "in.mkv", iter(clip), 25)
+    write_clip(tmp_path / "in.mkv", iter(clip), 25)
     assert (
         main(["upscale", str(tmp_path / "in.mkv"), str(tmp_path / "out.mkv"), "--model", model, "--device", "cpu"]) == 0
     )
-    expected = torch.stack(list(video.frame_tensors(tmp_path / "out.mkv")))
+    expected = torch.stack(list(frame_tensors(tmp_path / "out.mkv")))
     result = OasisPipeline.from_pretrained(model)(clip, output_type="pt").frames[0]
     assert torch.equal((result * 255).round().to(torch.uint8), expected)
     assert torch.equal(result, expected.float() / 255)

@@ -19,17 +19,9 @@ PREFIXES = {Parameter.POSITIONAL_ONLY: "/", Parameter.VAR_POSITIONAL: "*", Param
 
 
 def public_names() -> list[str]:
-    """Return the names that docs/api.md documents, and those that packages export in `__all__`."""
+    """Return the names that docs/api.md documents."""
     page = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
-    names = set(re.findall(r"(?:^::: |`)(oasis(?:\.\w+)+)", page, flags=re.MULTILINE))
-    packages = {
-        ".".join(path.parent.relative_to(ROOT).parts)
-        for path in (ROOT / "oasis").rglob("__init__.py")
-        if "\n__all__ = " in path.read_text(encoding="utf-8")
-    }
-    exporters = packages | {name for name in names if inspect.ismodule(resolve(name))}
-    exported = {f"{module}.{name}" for module in exporters for name in importlib.import_module(module).__all__}
-    return sorted(names | exported | exporters - {"oasis"})
+    return sorted(set(re.findall(r"(?:^::: |`)(oasis(?:\.\w+)+)", page, flags=re.MULTILINE)))
 
 
 def resolve(name: str) -> object:

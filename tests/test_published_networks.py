@@ -9,11 +9,13 @@ import pytest
 import torch
 from mini_models import moving
 
-from oasis import networks, video
+from oasis import networks
 from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import weights
 from oasis.routing import RoutingTable
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn", "quick")]
 RECURRENT, TRANSFORMER, CNN = NETWORKS = ("basicvsr-reds4", "dat-light", "rlfn")
@@ -35,7 +37,7 @@ def oasis(line: str) -> int:
 def write_clips(folder: str, frames: int, side: int, seeds: tuple[int, ...] = (0,)) -> None:
     os.makedirs(folder)
     for seed in seeds:
-        video.write_clip(f"{folder}/clip{seed}.mkv", moving(frames, side, side, seed=seed), 25)
+        write_clip(f"{folder}/clip{seed}.mkv", moving(frames, side, side, seed=seed), 25)
 
 
 @pytest.mark.parametrize("name", NETWORKS)
@@ -43,9 +45,9 @@ def test_upscale_writes_what_the_network_computes(name: str) -> None:
     write_clips("lq", 3, 16)
     assert oasis(f"upscale lq/clip0.mkv out.mkv --model {name} --lossless --no-cuts") == 0
     with torch.inference_mode():
-        lq = video.read_clip("lq/clip0.mkv").frames.transpose(0, 1)[None] / 127.5 - 1
+        lq = read_clip("lq/clip0.mkv").frames.transpose(0, 1)[None] / 127.5 - 1
         expected = (networks.load(name).model(lq)[0].transpose(0, 1).clamp(-1, 1) + 1) * 127.5
-    written = video.read_clip("out.mkv").frames
+    written = read_clip("out.mkv").frames
     assert written.shape == (3, 3, 64, 64) and (written - expected).abs().max() < 0.6
 
 

@@ -16,13 +16,14 @@ import yaml
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis import files, video
+from oasis import files
 from oasis.cli import main
 from oasis.extras.repair import detection
 from oasis.model.checkpoint import save
 from oasis.studies.stability import conditions
 from oasis.train import publish, shards
 from oasis.train.dataset import ClipCrops, CropSize
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 HEADS = "--model little --frames 5 --crop 16x16 --device cpu --workers 1"
@@ -131,11 +132,11 @@ def workspace(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFacto
     """Yield a folder with a model, a video, and clips with their truth."""
     folder = tmp_path_factory.mktemp("workspace")
     checkpoint(folder / "little")
-    video.write_clip(folder / "film.mkv", moving(30, 14, 20), 24)
+    write_clip(folder / "film.mkv", moving(30, 14, 20), 24)
     for name, first in (("gt", 0), ("lq", 1)):
         (folder / name).mkdir()
         for seed, clip in enumerate("abc"):
-            video.write_clip(folder / name / f"{clip}.mkv", moving(5, 32, 32, seed=3 * first + seed), 25)
+            write_clip(folder / name / f"{clip}.mkv", moving(5, 32, 32, seed=3 * first + seed), 25)
     facts = yaml.safe_load((Path(__file__).parents[1] / "datasets" / "udm10.yaml").read_text(encoding="utf-8"))
     facts |= {"name": "set", "hr_size": "32x32", "lr_size": "8x8", "layouts": [], "sha256": {}}
     facts["clips"] = {"names": ["a", "b", "c"], "count": 3, "frames": 5, "total_frames": 15}

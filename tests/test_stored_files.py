@@ -1,21 +1,14 @@
 """What 0.1.0 wrote can be read: a small example of each format, by hand, in the form in which it wrote them."""
 
-import importlib
-import inspect
 import json
-import pkgutil
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import torch
 import yaml
 
-from oasis import files, runs, video
 from oasis.cli import main
 from oasis.data.cards import methods
 from oasis.data.degrade import recipes
@@ -24,8 +17,10 @@ from oasis.model.checkpoint import read_config
 from oasis.report.sections import read_section
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
+from oasis.runs.store import Store
 from oasis.train import stages
 from oasis.train.shards import Shards
+from oasis.video.target import write_clip
 
 SHA = 64 * "0"
 TABLES = {
@@ -139,7 +134,7 @@ FILES: dict[str, tuple[Any, Callable[[Path], Any], Any]] = {
     ),
     "run.json": (  # of a training run, without what made it
         {"settings": {"preset": "tiny", "seed": 1}, "made_on": {"python": "3.11.7"}},
-        lambda path: runs.Store(path.parent).check_settings({"preset": "tiny", "seed": 1, "encoder": None}),
+        lambda path: Store(path.parent).check_settings({"preset": "tiny", "seed": 1, "encoder": None}),
         None,
     ),
 }
@@ -167,11 +162,9 @@ def test_a_set_whose_card_knows_no_recipes_is_prepared_by_bicubic(tmp_path: Path
     del facts["recipes"], facts["input_shifts"]
     (tmp_path / "mine.yaml").write_text(yaml.safe_dump(facts), encoding="utf-8")
     (tmp_path / "gt").mkdir()
-    video.write_clip(tmp_path / "gt" / "a.mkv", torch.zeros(2, 3, 12, 16, dtype=torch.uint8), 25)
+    write_clip(tmp_path / "gt" / "a.mkv", torch.zeros(2, 3, 12, 16, dtype=torch.uint8), 25)
     command = ["datasets", "prepare", str(tmp_path / "mine.yaml"), str(tmp_path / "out"), "--gt", str(tmp_path / "gt")]
     assert main(command) == 0
     assert json.loads((tmp_path / "out" / "prepared.json").read_text())["recipe"] == "bi"
     assert main([*command, "--recipe", "bd"]) == 2
     assert main(command) == 0
-
-

@@ -19,10 +19,10 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from scripts import run_script
 
-from oasis import video
 from oasis.data.clips import find_clips
 from oasis.data.degrade.recipes import NAMES, apply_recipe, draw_recipe, generator_and_noise_seed
 from oasis.video import cuts
+from oasis.video.source import clip_info, frame_arrays
 
 FRAMES = 9
 """Frames of every video."""
@@ -38,13 +38,13 @@ def joined_videos(paths: list[Path]) -> Iterator[UInt8[ndarray, "t h w 3"]]:
         )
     begins = []
     for path in paths:
-        info = video.clip_info(path)
+        info = clip_info(path)
         if info.frames < FRAMES or info.height < PART[0].stop or info.width < PART[1].stop:
             has = f"{info.frames} frames of {info.width}x{info.height}"
             raise ValueError(
                 f"{path}: has {has}, but at least {FRAMES} frames of {PART[1].stop}x{PART[0].stop} pixels are needed"
             )
-        begins.append(np.stack([frame[PART] for frame in islice(video.frame_arrays(path), FRAMES)]))
+        begins.append(np.stack([frame[PART] for frame in islice(frame_arrays(path), FRAMES)]))
     for begin, following in zip(begins, [*begins[1:], begins[0]], strict=True):
         yield np.concatenate([begin, following])
 

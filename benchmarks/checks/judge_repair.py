@@ -26,7 +26,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from scripts import run_script
 
-from oasis import files, video
+from oasis import files
 from oasis.data.clips import find_clips
 from oasis.extras.repair.detection import REPEATED, RUINED, SOFT
 from oasis.extras.repair.restore import restore_frames
@@ -37,6 +37,7 @@ from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.metrics.warping import warp
 from oasis.video import pixels
+from oasis.video.source import frame_arrays
 
 Clip = UInt8[ndarray, "t h w 3"]
 Damaged = tuple[Clip, dict[int, str]]
@@ -151,7 +152,7 @@ def score_methods(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) 
 def evaluate_repairs(clips: Path, model: str, csv: Path | None) -> None:
     network, rows = load_model(model).model, list[dict[str, object]]()
     for name, path in find_clips(clips).items():
-        clip = np.stack(list(islice(video.frame_arrays(path), FRAMES)))
+        clip = np.stack(list(islice(frame_arrays(path), FRAMES)))
         top, left = ((side - cropped) // 2 for side, cropped in zip(clip.shape[1:3], SIZE, strict=True))
         clip = clip[:, top : top + SIZE[0], left : left + SIZE[1]]
         for kind, damage in DAMAGE.items():

@@ -19,8 +19,10 @@ import psutil
 import torch
 from scripts import run_script
 
-from oasis import video
 from oasis.train.stages import PRESETS, write_stages
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 MAX_GROWTH = 1.2
 COMMANDS = {
@@ -38,10 +40,10 @@ def write_inputs(folder: Path, jobs: int) -> None:
     for name, size in sizes.items():
         (folder / name).parent.mkdir(exist_ok=True)
         frames = torch.nn.functional.interpolate(255 * torch.rand(1, 3, 2, 32, 32), size, mode="trilinear")
-        video.write_clip(folder / name, frames[0].transpose(0, 1).byte(), video.FPS)
+        write_clip(folder / name, frames[0].transpose(0, 1).byte(), FPS)
     (folder / "outputs").mkdir()
     for path in (folder / "clips").iterdir():
-        video.write_clip(folder / "outputs" / path.name, video.read_clip(path).frames ^ 1, video.FPS)
+        write_clip(folder / "outputs" / path.name, read_clip(path).frames ^ 1, FPS)
     write_stages(folder / "stages.json", PRESETS["wan-1.3b"].stages[:1])
 
 

@@ -27,7 +27,7 @@ from sklearn.linear_model import LogisticRegression
 from torch import Tensor
 
 import oasis
-from oasis import files, video
+from oasis import files
 from oasis.keyframes.amplification import EXPONENTS, Amplification
 from oasis.keyframes.cells import cell_means
 from oasis.keyframes.flow import blur
@@ -40,6 +40,7 @@ from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing import fresh_process
 from oasis.upscale.network import Network
 from oasis.video.regions import CELL
+from oasis.video.tensors import from_network, to_network
 
 TILE, MIN_ERROR = 32, 3.0
 MAX_EXCESS, FITTED_EXCESS = 10.0, 7.5
@@ -87,7 +88,7 @@ def measure(model: Network, lq: Frames, image: Path) -> dict[str, Any]:
 def examples(model: Network, lq: Frames) -> Iterator[Float[Tensor, "tiles energies+1"]]:
     """Yield the logarithms of the energies of each tile, followed by its excess, for each transferred frame."""
     original, mirrored = upscale(model, lq), upscale(model, lq.flip(3)).flip(3)
-    frames, outputs = video.to_network(lq), video.to_network(original)
+    frames, outputs = to_network(lq), to_network(original)
     stream = KeyFrameStream(frames, lambda number, _: outputs[number], model.scale, SELF_FITTING)
     ends = [stream.key_frame(number) for number in (0, MAX_INTERVAL)]
     matcher, noise = Matcher(frames), ends[0].noise
@@ -99,7 +100,7 @@ def examples(model: Network, lq: Frames) -> Iterator[Float[Tensor, "tiles energi
             smooth = blur(match.error)
             energies = amplification.energies(number, keys, match, cell_means((smooth - blur(smooth)).square()))
             frame = stream.transferred(Transferred(number, keys, match, [])).frame.permute(2, 0, 1)
-            tiles = excess(video.from_network(frame[None]), original[number, None], mirrored[number, None])
+            tiles = excess(from_network(frame[None]), original[number, None], mirrored[number, None])
             logarithms = torch.cat(energies, 1)[0, :, : tiles.shape[1], : tiles.shape[2]].log()
             yield torch.cat([logarithms, tiles]).flatten(1).T
 

@@ -28,7 +28,7 @@ import torch
 from PIL import Image
 
 import oasis
-from oasis import files, video
+from oasis import files
 from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy import quality
@@ -41,6 +41,7 @@ from oasis.runs.timing.machine import processor_name
 from oasis.stack.build import upscale_frames
 from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
+from oasis.video.tensors import from_network
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
 MAX_CLIPS, FEW_FRAMES = 30, 3
@@ -52,7 +53,7 @@ Outputs = dict[str, torch.Tensor]
 
 
 def run(model: Network, clip: Sample) -> Iterator[tuple[torch.Tensor, float]]:
-    return ((video.from_network(output.pixels), output.computed) for output in upscale_frames(model, clip.lq))
+    return ((from_network(output.pixels), output.computed) for output in upscale_frames(model, clip.lq))
 
 
 def load_models(network: str, folder: Path, *, lossless: bool) -> dict[str, Network]:

@@ -21,7 +21,7 @@ import pandas as pd
 import torch
 from torch import Tensor
 
-from oasis import files, runs
+from oasis import files
 from oasis.deploy.runtime import Session, import_openvino
 from oasis.networks import loader
 from oasis.networks.reduced.graphs import MODEL_FILE
@@ -33,7 +33,8 @@ from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples, read
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reducing.reduction import TARGET
 from oasis.redundancy.reducing.verification import GENERATED_SIZE
-from oasis.runs.timing import measure
+from oasis.runs.store import Store
+from oasis.runs.timing.rounds import measure
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "nncf.csv"
 ROUNDS = 9
@@ -141,7 +142,7 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
     args = parser.parse_args()
     args.work.mkdir(parents=True, exist_ok=True)
-    store, rows = runs.Store(args.work), []
+    store, rows = Store(args.work), []
     for run in args.runs:
         name = files.sha256(run / "reduced" / MODEL_FILE)[:16]
         rows += store.record(name, functools.partial(compare, run, args.gt, args.work))["rows"]

@@ -26,7 +26,7 @@ import onnx
 import pandas as pd
 import torch
 
-from oasis import files, video
+from oasis import files
 from oasis.data import builtin
 from oasis.deploy.runtime import Session
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
@@ -34,6 +34,7 @@ from oasis.networks.spec import Convention
 from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.quality import psnr_between, psnr_y
 from oasis.redundancy.reducing.tensorrt import FILE as TENSORRT_FILE
+from oasis.video.tensors import frames_to_tensor
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy"
 HEIGHT, WIDTH = 144, 180
@@ -147,7 +148,7 @@ def compare(run: Path, python: Path) -> dict[str, Any]:
     path = run / "reduced" / MODEL_FILE
     window = onnx.load(path).graph.input[0].type.tensor_type.shape.dim[1].dim_value // 3
     clip = builtin.render_clip("chelsea-over-flower", frames=window, height=HEIGHT, width=WIDTH, degraded=False).hr
-    stack = (video.frames_to_tensor(clip) / 255).flatten(0, 1)[None].contiguous()
+    stack = (frames_to_tensor(clip) / 255).flatten(0, 1)[None].contiguous()
     (expected,) = Session(path)(stack)
     with tempfile.TemporaryDirectory() as folder:
         inputs, outputs = Path(folder, "input.npy"), Path(folder, "outputs.npz")

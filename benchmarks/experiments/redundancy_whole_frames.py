@@ -16,12 +16,13 @@ from typing import Any
 import pandas as pd
 from torch import nn
 
-from oasis import files, runs
+from oasis import files
 from oasis.networks import loader
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing.fresh_process import upscale
+from oasis.runs.store import Store
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "whole_frames.csv"
 MAX_CLIPS = 30
@@ -32,7 +33,7 @@ def score(model: nn.Module, sample: Sample) -> dict[str, Any]:
     return quality.scores(upscale(model, sample.lq, "cpu").frames / 255, sample.gt, "cpu")
 
 
-def compare(folder: Path, gt: Path, frames: int, crop: tuple[int, int], store: runs.Store) -> list[dict[str, Any]]:
+def compare(folder: Path, gt: Path, frames: int, crop: tuple[int, int], store: Store) -> list[dict[str, Any]]:
     """Return what a reduced model loses on each clip."""
     record = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))
     models, rows = [loader.load(source) for source in (record["model"], folder)], []
@@ -61,7 +62,7 @@ def main() -> None:
     args = parser.parse_args()
     height, width = map(int, args.crop.split("x"))
     for folder in args.reduced:
-        table = pd.DataFrame(compare(folder, args.gt, args.frames, (height, width), runs.Store(args.work)))
+        table = pd.DataFrame(compare(folder, args.gt, args.frames, (height, width), Store(args.work)))
         print(table.to_string(), flush=True)
         if args.out.exists() and "footage" in (stored := pd.read_csv(args.out, dtype={"clip": str})):
             table = pd.concat([stored, table]).drop_duplicates(["network", "footage", "clip"], keep="last")

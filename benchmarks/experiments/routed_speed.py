@@ -23,9 +23,13 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 import oasis
-from oasis import adapters, files, heads, video
+from oasis import adapters, files, heads
+from oasis.heads.adapters import load
 from oasis.routing import RoutingTable, decide
-from oasis.runs import timing
+from oasis.routing.heads import read_heads
+from oasis.routing.rules import parse_rule
+from oasis.runs.timing.rounds import TOTAL, Clock, measure
+from oasis.video.reading import read_clip
 
 IMAGENET_MEAN, IMAGENET_STD = torch.tensor([[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]])[..., None, None]
 
@@ -41,10 +45,10 @@ class Case(NamedTuple):
 
 def wan() -> Case:
     """Return the miniature Wan, which predicts the flow of a noised clip."""
-    adapter: Any = heads.load(f"diffusers:{Path(oasis.__file__).parent / 'assets' / 'wan-small'}")
+    adapter: Any = load(f"diffusers:{Path(oasis.__file__).parent / 'assets' / 'wan-small'}")
 
     def inputs(path: Path) -> dict[str, Any]:
-        frames = video.read_clip(path, 17).frames
+        frames = read_clip(path, 17).frames
         return dict(adapter.arguments(frames[..., : frames.shape[2] // 16 * 16, : frames.shape[3] // 16 * 16]))
 
     return Case(adapter.transformer, inputs, ("frame", "window-3x5x5"), ".attn1")
@@ -55,7 +59,7 @@ def dinov2() -> Case:
     from transformers import AutoModel
 
     def inputs(path: Path) -> dict[str, Any]:
-        image = F.interpolate(video.read_clip(path, 1).frames / 255, (700, 700), mode="bicubic", antialias=True)
+        image = F.interpolate(read_clip(path, 1).frames / 255, (700, 700), mode="bicubic", antialias=True)
         return {"pixel_values": (image - IMAGENET_MEAN) / IMAGENET_STD}
 
     return Case(AutoModel.from_pretrained("facebook/dinov2-small"), inputs, ("window-10x10",), ".attention")
@@ -69,10 +73,10 @@ def choose_routing(case: Case, clip: Path, rule: str) -> RoutingTable:
         case.model(**inputs)
     with tempfile.TemporaryDirectory() as folder:
         table.save(path := Path(folder) / "heads.csv")
-        return decide.route_heads(decide.read_heads(path), decide.parse_rule(rule), heads_csv_sha256=files.sha256(path))
+        return decide.route_heads(read_heads(path), parse_rule(rule), heads_csv_sha256=files.sha256(path))
 
 
-def attention_clock(case: Case, hooks: contextlib.ExitStack) -> timing.Clock:
+def attention_clock(case: Case, hooks: contextlib.ExitStack) -> Clock:
     """Return a clock of CPU time that also reports the time inside the self-attention modules."""
     moments: list[float] = []
     for name, module in case.model.named_modules():
@@ -84,7 +88,7 @@ def attention_clock(case: Case, hooks: contextlib.ExitStack) -> timing.Clock:
         moments.clear()
         start = time.process_time()
         function()
-        return {timing.TOTAL: time.process_time() - start, "attention": sum(moments)}
+        return {TOTAL: time.process_time() - start, "attention": sum(moments)}
 
     return clock
 
@@ -107,7 +111,7 @@ def report(name: str, case: Case, args: argparse.Namespace) -> None:
     with contextlib.ExitStack() as hooks:
         functions = {"routed": forward("routed"), "dense": forward("dense")}
         clock = attention_clock(case, hooks)
-        times = timing.measure(functions, args.rounds, before_call=lambda: next(switches)(), warm_up=0, clock=clock)
+        times = measure(functions, args.rounds, before_call=lambda: next(switches)(), warm_up=0, clock=clock)
     dense, routed = outputs["dense"], outputs["routed"]
     print(f"{summaries[-1]}\n  routing        {table.spread}, priced at {table.ratio:.3f} of dense attention FLOPs")
     for phase, dense_time in times["dense"].items():

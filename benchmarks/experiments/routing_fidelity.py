@@ -24,18 +24,23 @@ from torch import Tensor
 from torchvision.transforms.functional import center_crop, gaussian_blur
 
 import oasis
-from oasis import adapters, files, heads, video
+from oasis import adapters, files, heads
 from oasis.data.degrade.stages import downscale_bicubic
+from oasis.heads.adapters import default_patterns, load
 from oasis.heads.probe import measure_heads
-from oasis.heads.profile.summaries import Candidates, profile_adapter, profile_summaries
+from oasis.heads.profile.summaries import profile_adapter, profile_summaries
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Sample
 from oasis.report import plotting
 from oasis.routing import RoutingTable, decide
-from oasis.routing.rules import Choices
-from oasis.runs import timing
+from oasis.routing.candidates import Candidates
+from oasis.routing.heads import parse_local_patterns, read_heads
+from oasis.routing.rules import Choices, default_rule, parse_rule
 from oasis.runs.allocator import keep_freed_memory
+from oasis.runs.timing.rounds import TOTAL, measure, thread_clock
 from oasis.score.metrics.pixel import luma
+from oasis.video.reading import read_clip
+from oasis.video.tensors import frames_to_tensor
 
 CALIBRATION = ("vid4/foliage.mkv", "vid4/walk.mkv", "videolq/000.mkv", "videolq/012.mp4")
 HELD_OUT = ("vid4/calendar.mkv", "reds4/011_truth.mp4", "videolq/035.mp4", "videolq/044.mkv")
@@ -53,16 +58,16 @@ class Tiny:
 
     def __init__(self, data: Path, *, damaged: bool) -> None:
         self.data, self.damaged = data, damaged
-        self.adapter = heads.load("tiny")
+        self.adapter = load("tiny")
         self.clips = [(name, self.sample(name).lq) for name in CALIBRATION]
 
     def sample(self, name: str) -> Sample:
         """Return the centre crop of a clip; all but VideoLQ are ground truth, which is downscaled."""
-        frames = video.read_clip(self.data / name, FRAMES).frames
+        frames = read_clip(self.data / name, FRAMES).frames
         lq, gt = center_crop(frames, CROP).clone(), None
         if not name.startswith("videolq"):
             gt = center_crop(frames, [4 * side for side in CROP])
-            lq = video.frames_to_tensor(downscale_bicubic(gt.permute(0, 2, 3, 1).numpy(), "double"))
+            lq = frames_to_tensor(downscale_bicubic(gt.permute(0, 2, 3, 1).numpy(), "double"))
         if self.damaged and name in HELD_OUT:
             noise = NOISE * torch.randn(lq[DAMAGED].shape, generator=torch.Generator().manual_seed(0))
             lq[DAMAGED] = (gaussian_blur(lq[DAMAGED].float(), 13, BLUR) + noise).round().clamp(0, 255).byte()
@@ -70,12 +75,12 @@ class Tiny:
 
     def candidates(self, gradients: bool) -> Candidates:
         """Measure the candidates on the calibration input."""
-        patterns = heads.parse_local_patterns(heads.default_patterns("tiny"))
+        patterns = parse_local_patterns(default_patterns("tiny"))
         return profile_adapter(self.adapter, self.clips, patterns, gradients=gradients)
 
     def write_head_statistics(self, patterns: list[str], path: Path) -> None:
         """Write the KL divergences on the calibration input."""
-        files.write_csv(path, measure_heads(self.adapter, self.clips, heads.parse_local_patterns(patterns)).heads, 9)
+        files.write_csv(path, measure_heads(self.adapter, self.clips, parse_local_patterns(patterns)).heads, 9)
 
     def forward(self, name: str, table: RoutingTable | None) -> Callable[[], Tensor]:
         """Return the forward pass on a clip, routed by a table or dense."""
@@ -177,17 +182,17 @@ def routings(case: Tiny | Dinov2, folder: Path) -> dict[str, RoutingTable | None
     plain = Candidates(summaries.rows[~summaries.rows["pattern"].str.contains("summary")])
     if not (path := folder / "heads.csv").exists():
         case.write_head_statistics([name.partition("+")[0] for name in plain.rows["pattern"].unique()], path)
-    by_kl = Choices.of(decide.read_heads(path))
+    by_kl = Choices.of(read_heads(path))
     tables: dict[str, RoutingTable | None] = {"dense 1": None}
     for budget in BUDGETS:
         tables[f"summaries {budget}"] = summaries.route(budget)
         tables[f"importance {budget}"] = plain.route(budget)
-        tables[f"kl {budget}"] = decide.route(by_kl, decide.parse_rule(f"budget:ratio={budget}"))
-        tables[f"random {budget}"] = decide.route(by_kl, decide.parse_rule(f"random-within:seed=0,ratio={budget}"))
+        tables[f"kl {budget}"] = decide.route(by_kl, parse_rule(f"budget:ratio={budget}"))
+        tables[f"random {budget}"] = decide.route(by_kl, parse_rule(f"random-within:seed=0,ratio={budget}"))
     tables["summaries-without-gradients 0.25"] = calibrated(case, folder / "changes.csv", gradients=False).route(0.25)
     if isinstance(case, Tiny):  # what `oasis profile` chooses without options
-        builtin = Choices.of(decide.read_heads(Path(oasis.__file__).parent / "assets" / "tiny" / "heads.csv"))
-        tables["default 0.5"] = decide.route(builtin, decide.default_rule(builtin))
+        builtin = Choices.of(read_heads(Path(oasis.__file__).parent / "assets" / "tiny" / "heads.csv"))
+        tables["default 0.5"] = decide.route(builtin, default_rule(builtin))
     return tables
 
 
@@ -199,11 +204,11 @@ def judge(case: Tiny | Dinov2, tables: Mapping[str, RoutingTable | None], clip: 
         outputs[name] = forward()
 
     functions = {name: partial(keep, name, case.forward(clip, table)) for name, table in tables.items()}
-    times = timing.measure(functions, rounds, warm_up=0, clock=timing.thread_clock)
+    times = measure(functions, rounds, warm_up=0, clock=thread_clock)
     rows = []
     for name, table in tables.items():
         method, budget = name.split()
-        cost = {"flops": table.ratio if table else 1.0, "time": times[name][timing.TOTAL].ratio}
+        cost = {"flops": table.ratio if table else 1.0, "time": times[name][TOTAL].ratio}
         rows.append({"method": method, "budget": float(budget), "clip": clip, **cost, **score(outputs[name])})
     return pd.DataFrame(rows)
 

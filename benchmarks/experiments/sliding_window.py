@@ -19,16 +19,21 @@ import pandas as pd
 import torch
 from torch import Tensor
 
-from oasis import files, heads
+from oasis import files
 from oasis.attention.kernels import attend
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.cli.options import check_result_file, exit_status
+from oasis.cli.failures import exit_status
+from oasis.cli.options import check_result_file
 from oasis.data import clips
 from oasis.errors import UserError
+from oasis.heads.adapters import load
 from oasis.heads.adapters.description import local_head_patterns
 from oasis.heads.probe import measure_heads
 from oasis.model.configs import CELL_WINDOW, PAPER_WINDOW, SMALL_WAN
-from oasis.routing import RoutingTable, decide, parse_pattern
+from oasis.routing import RoutingTable, decide
+from oasis.routing.heads import parse_local_patterns
+from oasis.routing.rules import parse_rule
 
 WINDOWS = {"cells": CELL_WINDOW, "sliding": PAPER_WINDOW}
 GRID = Grid(9, 45, 80)
@@ -74,15 +79,15 @@ def compare_heads(name: str, videos: Path) -> Iterator[dict[str, Any]]:
     loaded = clips.load_selected_clips(str(videos), clips.ClipSelection(frames=17, crop=crop))
     if len(loaded) < 2:
         raise UserError(f"{videos} holds one clip; at least two are needed")
-    adapter = heads.load(source)
-    patterns = heads.parse_local_patterns(["frame", *WINDOWS.values()])
+    adapter = load(source)
+    patterns = parse_local_patterns(["frame", *WINDOWS.values()])
     measured = measure_heads(adapter, [(clip.name, clip.lq) for clip in loaded], patterns, queries=1).heads
     is_chosen_on = measured["clip"].isin([clip.name for clip in loaded[::2]])
     held_out = [adapter.dense(clip.lq) for clip in loaded[1::2]]
 
     def route(rows: pd.DataFrame, window: str, rule: str) -> RoutingTable:
         rows = rows[rows["pattern"].isin(["frame", window])]
-        return decide.route_heads(rows, decide.parse_rule(rule), heads_csv_sha256="")
+        return decide.route_heads(rows, parse_rule(rule), heads_csv_sha256="")
 
     for rule in RULES:
         tables = {window: route(measured[is_chosen_on], window, rule) for window in WINDOWS.values()}

@@ -18,12 +18,15 @@ from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
 from oasis import files
 from oasis.attention.kernels import attend
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
 from oasis.benchmark.costs.fvcore_count import flop_count_analysis
 from oasis.model import cost
 from oasis.model.configs import TINY, WAN_1_3B, OasisConfig
+from oasis.model.cost.operations import OperationCount, SumLevel, sums_by_level
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.routing import FRAME, Pattern
 
 GRID, D = Grid(5, 12, 20), 64
 SLIDING = Pattern(kind="sliding", radius=(2, 2))
@@ -76,7 +79,7 @@ COUNTERS: dict[str, Callable[[nn.Module, Sequence[Tensor]], float]] = {
 
 
 def rows_of_counters(
-    what: str, backend: str, model: nn.Module, inputs: Sequence[Tensor], work: cost.OperationCount
+    what: str, backend: str, model: nn.Module, inputs: Sequence[Tensor], work: OperationCount
 ) -> Iterator[dict[str, object]]:
     """Yield what each counter says, in FLOPs (2 per multiply-add), beside the count from shapes."""
     for name, counter in COUNTERS.items():
@@ -103,9 +106,9 @@ def attention_rows(backend: str, names: Sequence[str] = tuple(ROUTINGS)) -> Iter
     qkv = [torch.randn(1, 4, GRID.tokens, D) for _ in range(3)]
     for name in names:
         patterns = ROUTINGS[name]
-        useful = 4 * D * sum(cost.attended_pairs(pattern, GRID) for pattern in patterns)
-        executed = sum(4 * D * cost.executed_pairs(pattern, GRID, backend) for pattern in patterns)
-        work = cost.OperationCount(useful=useful, executed=executed)
+        useful = 4 * D * sum(attended_pairs(pattern, GRID) for pattern in patterns)
+        executed = sum(4 * D * executed_pairs(pattern, GRID, backend) for pattern in patterns)
+        work = OperationCount(useful=useful, executed=executed)
         yield from rows_of_counters(f"attention, {name}", backend, Attention(patterns, backend), qkv, work)
 
 
@@ -115,7 +118,7 @@ def network_rows(config: OasisConfig, size: tuple[int, int, int], device: str) -
         model = Oasis(config).eval().requires_grad_(False)
         lq = torch.zeros(1, 3, *size)
     model.fold_constants()
-    work = cost.sums_by_level(cost.operations(config, size))[cost.SumLevel("total")]
+    work = sums_by_level(cost.operations(config, size))[SumLevel("total")]
     return rows_of_counters(f"{config.name}, dense, LQ {'x'.join(map(str, size))}", "folded", model, (lq,), work)
 
 

@@ -25,7 +25,7 @@ from scripts import run_script
 from oasis.attention.kernels import attend, sdpa
 from oasis.attention.patterns import GLOBAL, Pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.cli.options import parse_sizes
+from oasis.cli.values import parse_sizes
 from oasis.model.configs import WAN_1_3B
 from oasis.profiling.gpu.api import forecast
 from oasis.profiling.presets import preset_without_values

@@ -20,14 +20,15 @@ import torch
 from PIL import Image
 from scripts import append_rows, run_script, software_and_cores
 
-from oasis import video
-from oasis.cli.options import choose_device
 from oasis.data import builtin
 from oasis.runs.timing import machine
+from oasis.score.devices import choose_device
 from oasis.upscale import defaults
 from oasis.upscale.estimate import estimate
 from oasis.upscale.network import load_network
 from oasis.upscale.planning import UpscaleOptions, plan_job
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 SIZES = ((360, 640), (1080, 1920))
 FRAMES = 60 * 25
@@ -58,7 +59,7 @@ def write_video(path: Path, height: int, width: int) -> None:
     """Write a built-in clip with a moving camera in this size, there and back so often that chunks are whole."""
     clip = 2 * [*(forwards := builtin.render_clip("china-pan").hr), *forwards[::-1]]
     frames = (np.asarray(Image.fromarray(frame).resize((width, height), Image.Resampling.BICUBIC)) for frame in clip)
-    video.write_clip(path, map(video.frames_to_tensor, (frame.copy() for frame in frames)), 25)
+    write_clip(path, map(frames_to_tensor, (frame.copy() for frame in frames)), 25)
 
 
 def estimate_network(name: str, video_path: Path, device: str | None) -> dict[str, float]:

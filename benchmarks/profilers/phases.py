@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from oasis.runs.sections import report_sections_to, section
-from oasis.runs.timing import TOTAL, Clock, clock_overhead
+from oasis.runs.timing.rounds import TOTAL, Clock, clock_overhead
 
 
 def section_clock(

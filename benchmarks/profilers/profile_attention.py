@@ -28,10 +28,12 @@ from oasis.attention.diagnostics import attention_statistics
 from oasis.attention.kernels import attend, sdpa
 from oasis.attention.kernels.lse import attention_lse, pattern_lse
 from oasis.attention.kernels.ordered import attend_in_window_order, single_window
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.cli.options import NETWORK_BACKENDS, parse_sizes
-from oasis.model.cost import attended_pairs
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.attention.patterns.pairs import attended_pairs
+from oasis.cli.options import NETWORK_BACKENDS
+from oasis.cli.values import parse_sizes
+from oasis.routing import FRAME, Pattern
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.results import TimingSetting
 

@@ -22,7 +22,7 @@ import torch
 from profiler import Profile, run_profiler
 from torch import Tensor
 
-from oasis.cli.options import parse_sizes
+from oasis.cli.values import parse_sizes
 from oasis.model import cuda_graphs, tensors
 from oasis.model.checkpoint import load_decoder
 from oasis.model.configs import SPATIAL_STRIDE, WAN_1_3B, VAEConfig

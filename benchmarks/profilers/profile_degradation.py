@@ -24,10 +24,12 @@ import cv2
 import pandas as pd
 from scripts import append_rows, run_jobs, run_script, software_and_cores
 
-from oasis import video
 from oasis.data import builtin
 from oasis.data.degrade.recipes import NAMES, SCALE, apply_recipe, draw_recipe, generator_and_noise_seed
 from oasis.data.degrade.stages import STAGES, Frames, Stage
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 
 @dataclass
@@ -63,7 +65,7 @@ def degrade_clip(clip: Path, frames: int, name: str, number: int) -> dict[str, f
     """
     cv2.setNumThreads(1)  # there is one worker per core
     start, cpu = time.monotonic(), time.process_time()  # the first has one origin for all processes of a machine
-    pixels = list(itertools.islice(video.frame_arrays(clip), frames))
+    pixels = list(itertools.islice(frame_arrays(clip), frames))
     generator, seed = generator_and_noise_seed(f"clip-{number}", 0)
     height, width = (side - side % SCALE for side in pixels[0].shape[:2])
     recipe = draw_recipe(name, generator, len(pixels), height, width)
@@ -76,7 +78,7 @@ def degrade_clip(clip: Path, frames: int, name: str, number: int) -> dict[str, f
 def measure_recipe(name: str, clip: Path, frames: int, clips: int, workers: int) -> dict[str, object]:
     """Degrade a clip by several recipes of a name, and return the row of the name."""
     results = pd.DataFrame(run_jobs(partial(degrade_clip, clip, frames, name), range(clips), workers))
-    info, total, cpu = video.clip_info(clip), results["frames"].sum(), results["cpu"].sum()
+    info, total, cpu = clip_info(clip), results["frames"].sum(), results["cpu"].sum()
     seconds = results[list(STAGES)].sum()
     seconds["rest"] = cpu - seconds.sum()  # decoding, drawing and rounding
     return {
@@ -101,7 +103,7 @@ def profile_degradation(
         if not clip:
             clip, name = Path(scratch, "clip.mkv"), builtin.builtin_clip_names("test")[0]
             clear = builtin.render_clip(name, frames=frames, height=720, width=1280).hr
-            video.write_clip(clip, video.frames_to_tensor(clear), builtin.FPS)
+            write_clip(clip, frames_to_tensor(clear), builtin.FPS)
         for name in recipes or NAMES:
             rows.append(measure_recipe(name, clip, frames, clips, workers))
             print(pd.Series(rows[-1]).to_string(float_format="{:.1f}".format), end="\n\n", flush=True)

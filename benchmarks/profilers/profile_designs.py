@@ -20,13 +20,14 @@ from profile_model import case_name, upscaling_call
 from profiler import Profile, run_profiler
 from torch import Tensor
 
-from oasis import files, runs
+from oasis import files
 from oasis.attention.kernels import sdpa
 from oasis.data import builtin
 from oasis.model.dit import Tokens
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.report import charts, plotting
+from oasis.runs.store import Store
 from oasis.score import intervals
 from oasis.score.metrics.pixel import psnr_y
 from oasis.train import publish
@@ -141,7 +142,7 @@ def draw_gain_against_time(gained: pd.DataFrame, timings: Profile, figure: Path)
 
 def train_designs(models: dict[str, Oasis], steps: int, folder: Path, device: str) -> None:
     """Train every design for as many steps on the same crops of the built-in training clips."""
-    runs.Store(folder).check_settings({"steps": steps})  # what other steps left would count as finished
+    Store(folder).check_settings({"steps": steps})  # what other steps left would count as finished
     clips = ClipCrops(
         {name: builtin.render_clip(name, height=256, width=384).hr for name in builtin.builtin_clip_names("train")},
         "moderate",

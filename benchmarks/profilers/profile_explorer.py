@@ -18,11 +18,14 @@ import pandas as pd
 import torch
 from scripts import chromium, run_script
 
-from oasis import heads, video
+from oasis import heads
+from oasis.attention.map_format import Placement
+from oasis.attention.positions.tokens import Tokens
 from oasis.data import builtin
 from oasis.explorer import page, storage
 from oasis.heads.sampled_maps import record_layer
-from oasis.routing.heads import COLUMNS, KEY_COLUMNS
+from oasis.routing.heads import COLUMNS, KEY_COLUMNS, parse_local_patterns
+from oasis.video.tensors import frames_to_tensor
 
 LAYERS, HEADS, WIDTH, GRID = 30, 12, 128, (9, 45, 80)
 PATTERNS = ("frame", "sliding-r1x2x2")
@@ -49,15 +52,15 @@ TARGETS = {"click on a frame": "#frames canvas", "click on another head": "#head
 
 
 def full_size_recording() -> storage.Recording:
-    tokens = heads.Tokens.of({"video": GRID})
+    tokens = Tokens.of({"video": GRID})
     query, key = torch.randn(2, 1, HEADS, tokens.count, WIDTH, generator=torch.Generator().manual_seed(0))
     scale = 3 * WIDTH**-0.5  # spreads the weights over all stored levels, so that they compress badly
     call = heads.AttentionCall(
         module="random", layer=0, query=query, key=key, value=key, tokens=tokens, scale=scale, compute=lambda: key
     )
-    frames = video.frames_to_tensor(builtin.render_clip("china-pan", frames=GRID[0], height=180, degraded=False).hr)
-    recording, placement = storage.Recording("random"), storage.Placement(frames=list(range(GRID[0])))
-    record_layer(recording, call, heads.parse_local_patterns(PATTERNS), placement, list(frames))
+    frames = frames_to_tensor(builtin.render_clip("china-pan", frames=GRID[0], height=180, degraded=False).hr)
+    recording, placement = storage.Recording("random"), Placement(frames=list(range(GRID[0])))
+    record_layer(recording, call, parse_local_patterns(PATTERNS), placement, list(frames))
     recording.layers.update(dict.fromkeys(range(LAYERS), recording.layers[0]))
     return recording
 

@@ -19,14 +19,16 @@ from jaxtyping import Float, UInt8
 from scripts import run_script
 from torch import Tensor
 
-from oasis import __version__, video
-from oasis.cli.options import DEVICE_OPTION, choose_device
+from oasis import __version__
+from oasis.cli.options import DEVICE_OPTION
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.model import fp8
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
+from oasis.score.devices import choose_device
 from oasis.score.metrics.pixel import psnr_y
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 NUMBER_FORMATS = ("float32", "fp8", "bfloat16", "bfloat16 with fp8")
 """float32 first: it is what the others are compared with."""
@@ -60,10 +62,10 @@ def upscale_clip(
     model: Oasis, clip: builtin.BuiltinClip
 ) -> tuple[UInt8[Tensor, "t 3 y x"], Float[Tensor, "1 c t h w"]]:
     """Upscale a clip whole, and return it and what the transformer predicted for it."""
-    lq = video.to_network(video.frames_to_tensor(clip.lq)).transpose(0, 1)[None]
+    lq = to_network(frames_to_tensor(clip.lq)).transpose(0, 1)[None]
     predicted: list[Tensor] = []
     hook = model.dit.register_forward_hook(lambda _, inputs, output: predicted.append(output.float()))
-    frames = video.from_network(model(lq.to(model.prompt))[0].transpose(0, 1)).cpu()
+    frames = from_network(model(lq.to(model.prompt))[0].transpose(0, 1)).cpu()
     hook.remove()
     return frames, predicted[0]
 
@@ -74,7 +76,7 @@ def rows_of_model(name: str, frames: int, device: str) -> list[Row]:
     rows = []
     for clip_name in builtin.builtin_clip_names("test"):
         clip = builtin.render_clip(clip_name, frames=frames)
-        gt = video.frames_to_tensor(clip.hr)
+        gt = frames_to_tensor(clip.hr)
         upscaled = {kind: upscale_clip(model, clip) for kind, model in models.items()}
         exact, exactly_predicted = upscaled[NUMBER_FORMATS[0]]
         for kind, (frames_of, predicted) in upscaled.items():

@@ -24,7 +24,7 @@ from trends import DENSE
 from oasis.attention.kernels import attend, choice, sdpa
 from oasis.attention.patterns import Pattern, parse_pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.cli.options import parse_sizes
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError
 
 RAGGED = Grid(3, 11, 13)

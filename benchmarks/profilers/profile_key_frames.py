@@ -15,13 +15,13 @@ import torch.nn.functional as F
 from profiler import Profile, run_profiler
 
 import oasis
-from oasis import video
-from oasis.cli.options import parse_sizes
+from oasis.cli.values import parse_sizes
 from oasis.data import builtin
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.networks.key_frames import key_frames_of
 from oasis.stack.build import upscale_frames
 from oasis.video.regions import Box
+from oasis.video.tensors import frames_to_tensor, to_network
 
 
 @torch.no_grad()
@@ -30,7 +30,7 @@ def run(timings: Profile, model: str, clip: str) -> list[str]:
     every_frame = oasis.load_model(model, device=timings.setting.device, dtype=timings.setting.dtype, key_frames=False)
     fast = oasis.load_model(every_frame, key_frames=True).model
     scene = builtin.render_clip("china-pan", frames=length, height=4 * height, width=4 * width, degraded=False).hr
-    frames = video.to_network(video.frames_to_tensor(scene))
+    frames = to_network(frames_to_tensor(scene))
     frames = F.interpolate(frames, (height, width), mode="bicubic", antialias=True).to(fast.device, fast.dtype)
     lq, key_frames = frames.transpose(0, 1)[None], key_frames_of(fast)
     assert key_frames is not None

@@ -28,13 +28,13 @@ import torch
 from PIL import Image
 from scripts import append_rows, run_script, software_and_cores
 
-from oasis import video
 from oasis.data.weights import find_weights
 from oasis.errors import UserError
 from oasis.runs import limits
 from oasis.score import registry
 from oasis.score.metrics import groups, loading, perceptual
 from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
+from oasis.video.source import frame_arrays
 
 IN_PYIQA = ("niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
 DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", *IN_PYIQA)
@@ -75,7 +75,7 @@ def make_meter(name: str, side: str, setting: Setting) -> Meter:
 
 def measure(clip: Path, name: str, side: str, seconds: int) -> dict[str, object]:
     width, height = size = (1280, 720) if registry.find(name).needs_gt else (2560, 1440)
-    images = [Image.fromarray(rgb) for rgb in itertools.islice(video.frame_arrays(clip), MAX_FRAMES)]
+    images = [Image.fromarray(rgb) for rgb in itertools.islice(frame_arrays(clip), MAX_FRAMES)]
     idle = limits.peak_memory()
     meter = make_meter(name, side, Setting(clip=clip.stem, frames=len(images), height=height, width=width))
     times: list[float] = []

@@ -28,7 +28,7 @@ from profile_model import Clip, build_with_random_weights, case_name, fastest_de
 from profiler import Profile, run_profiler
 from torch import Tensor, nn
 
-from oasis.cli.options import parse_sizes
+from oasis.cli.values import parse_sizes
 from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
@@ -37,8 +37,8 @@ from oasis.profiling.flops import count_recorded, recording
 from oasis.profiling.recording.recorder import Recorder
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.sections import section
-from oasis.runs.timing import Clock
 from oasis.runs.timing.results import TimingSetting
+from oasis.runs.timing.rounds import Clock
 from oasis.train.encoder import WanEncoder
 
 STEPS = {"unshuffle": "encode", "encoder": "encode", "dit": "transformer", "decoder": "decode"}

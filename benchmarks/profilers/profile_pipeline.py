@@ -29,14 +29,20 @@ from profile_model import (
 )
 from profiler import Profile, run_profiler
 
-from oasis import upscale, video
 from oasis.attention.kernels import sdpa
-from oasis.cli.options import NETWORK_BACKENDS, parse_sizes
+from oasis.cli.options import NETWORK_BACKENDS
+from oasis.cli.values import parse_sizes
 from oasis.data import builtin
 from oasis.model.oasis import Oasis
+from oasis.model.tiling import Tiling
 from oasis.routing.shares import THIRDS
 from oasis.runs.sections import section
-from oasis.runs.timing import TOTAL, Clock
+from oasis.runs.timing.rounds import TOTAL, Clock
+from oasis.upscale.frames import upscale
+from oasis.video.reading import frame_tensors
+from oasis.video.source import clip_info, count_frames
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 SECTIONS = ("decode", "network", "encode")
 _Item = TypeVar("_Item")
@@ -46,18 +52,18 @@ def file_upscaling_call(
     network: TimedNetwork,
     clip: Path,
     out: Path,
-    tiling: upscale.Tiling,
+    tiling: Tiling,
     dense: str = sdpa.PLAIN,
     used: Oasis | None = None,
 ) -> Callable[[], Any]:
     """Return a function without arguments that upscales a file into another."""
     loaded = used or build_network(network)
-    fps = video.clip_info(clip).fps
+    fps = clip_info(clip).fps
 
     def upscale_file() -> None:
         with sdpa.prefer_backend(dense), section("encode"):
-            frames = upscale.upscale(loaded, items_made_in_section("decode", video.frame_tensors(clip)), tiling)
-            video.write_clip(out, items_made_in_section("network", frames), fps)
+            frames = upscale(loaded, items_made_in_section("decode", frame_tensors(clip)), tiling)
+            write_clip(out, items_made_in_section("network", frames), fps)
 
     return upscale_file
 
@@ -68,7 +74,7 @@ def time_pipeline(
     clip: Path | None,
     *,
     suffix: str = ".mp4",
-    tiling: upscale.Tiling,
+    tiling: Tiling,
 ) -> Profile:
     """Time networks that turn a clip (None: a built-in one) into a file with this suffix; the first is the baseline.
 
@@ -76,7 +82,7 @@ def time_pipeline(
     """
     with tempfile.TemporaryDirectory() as folder:
         clip = clip or write_builtin_clip(Path(folder))
-        info, frames = video.clip_info(clip), video.count_frames(clip)
+        info, frames = clip_info(clip), count_frames(clip)
         models = {name: build_network(network) for name, network in networks.items()}
         tile = (tiling.frames, tiling.height, tiling.width)
         dense = fastest_dense_backend(next(iter(models.values())), tile, timings.setting)
@@ -113,7 +119,7 @@ def write_builtin_clip(folder: Path) -> Path:
     """Write the LQ frames of the first built-in test clip into a file and return it."""
     name = builtin.builtin_clip_names("test")[0]
     path = folder / f"{name}.mp4"
-    video.write_clip(path, video.frames_to_tensor(builtin.render_clip(name).lq), fps=builtin.FPS)
+    write_clip(path, frames_to_tensor(builtin.render_clip(name).lq), fps=builtin.FPS)
     return path
 
 
@@ -140,7 +146,7 @@ def profile_pipeline(
     backend: list[str] | None,
 ) -> list[str]:
     networks = networks_to_time(model, timings.setting, layers=layers, routings=routing, backends=backend)
-    tiling = upscale.Tiling.of(*parse_sizes("--tile", tile, 3))
+    tiling = Tiling.of(*parse_sizes("--tile", tile, 3))
     time_pipeline(timings, networks, clip, suffix=suffix, tiling=tiling)
     return [
         f"{name}: {rate:.2f} frames/s {text} I/O"

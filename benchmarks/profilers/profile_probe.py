@@ -25,14 +25,16 @@ from pathlib import Path
 import torch
 from scripts import run_script
 
-from oasis import video
-from oasis.routing import GLOBAL, RoutingTable
+from oasis.attention.patterns import GLOBAL
+from oasis.routing import RoutingTable
 from oasis.runs.limits import frozen_objects
 from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.kinds import measure_kinds
 from oasis.scripts.programs import CommandLine
 from oasis.scripts.rounds import PLAIN, time_rounds, with_interval
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs" / "infer.py"
 STOPWATCH = """
@@ -150,7 +152,7 @@ def check_memory() -> None:
 def profile_probe(clips: int, rounds: int, only: str) -> None:
     with tempfile.TemporaryDirectory() as folder, contextlib.chdir(folder):
         Path("clips").mkdir()
-        video.write_clip(Path("clips", "0"), torch.randint(0, 256, (17, 3, 48, 80), dtype=torch.uint8), video.FPS)
+        write_clip(Path("clips", "0"), torch.randint(0, 256, (17, 3, 48, 80), dtype=torch.uint8), FPS)
         for number in range(1, clips):
             shutil.copytree("clips/0", f"clips/{number}")
         for name in only.split(","):

@@ -26,13 +26,17 @@ import torch
 from einops import rearrange
 from scripts import run_jobs, run_script, software_and_cores
 
-from oasis import files, video
-from oasis.cli.options import parse_sizes
+from oasis import files
+from oasis.cli.values import parse_sizes
 from oasis.data import builtin
-from oasis.runs import dist
+from oasis.runs.executor import process_pool
 from oasis.runs.timing.machine import processor_name
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
+from oasis.video.reading import frame_tensors
+from oasis.video.source import clip_info, count_frames
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 NAMES = ("psnr@rgb", "psnr@y", "ssim@rgb", "ssim@y")
 PYIQA_METRICS = {"psnr": {}, "psnry": {"color_space": "ycbcr"}, "ssimc": {}, "ssim": {"color_space": "ycbcr"}}
@@ -45,7 +49,7 @@ def write_builtin_pairs(folder: Path, count: int, shape: tuple[int, int, int]) -
         blurred = np.stack([cv2.GaussianBlur(image, (0, 0), 1) for image in clear])
         for kind, images in {"gt": clear, "outputs": blurred}.items():
             (folder / kind).mkdir(exist_ok=True)
-            video.write_clip(folder / kind / f"{name}.mkv", video.frames_to_tensor(images), fps=builtin.FPS)
+            write_clip(folder / kind / f"{name}.mkv", frames_to_tensor(images), fps=builtin.FPS)
 
 
 def peak_resident_mib() -> float:
@@ -55,10 +59,10 @@ def peak_resident_mib() -> float:
 def score_pair(pair: Pair) -> tuple[int, int, float]:
     """Score a clip frame by frame; return its frames, this process and the most memory of its own so far (Linux)."""
     cv2.setNumThreads(1)  # there is one worker per core
-    info = video.clip_info(pair[0])
-    frames = video.count_frames(pair[0])
+    info = clip_info(pair[0])
+    frames = count_frames(pair[0])
     meter = pixel.make(NAMES, Setting(clip=pair[0].stem, frames=frames, height=info.height, width=info.width))
-    for images in zip(*map(video.frame_tensors, pair), strict=True):
+    for images in zip(*map(frame_tensors, pair), strict=True):
         meter.add(*(Frame(np.ascontiguousarray(rearrange(image, "c h w -> h w c").numpy())) for image in images))
     libraries = re.search(r"RssFile:\s*(\d+)", Path("/proc/self/status").read_text(encoding="ascii"))
     assert libraries  # pages of files: the processes share them, and `ours` counts them once
@@ -103,7 +107,7 @@ def measure_side(side: str, pairs: list[Pair]) -> dict[str, float]:
 
 def measure_in_new_process(side: str, pairs: list[Pair]) -> dict[str, float]:
     """Return what a side does in a process of its own, whose peak is that of no other."""
-    with dist.process_pool(1) as fresh:
+    with process_pool(1) as fresh:
         return fresh.submit(measure_side, side, pairs).result()
 
 

@@ -15,11 +15,13 @@ import torch
 from phases import section_overhead
 from scripts import run_script
 
-from oasis.cli.options import DEVICE_OPTION, DTYPES, choose_device
+from oasis.cli.options import DEVICE_OPTION
+from oasis.cli.values import DTYPES
 from oasis.files.tables import Timing
-from oasis.runs.timing import TOTAL, Clock, StoppingRule, device_clock, machine, measure
+from oasis.runs.timing import machine
 from oasis.runs.timing.results import Timings, TimingSetting
-from oasis.runs.timing.rounds import Stopped
+from oasis.runs.timing.rounds import TOTAL, Clock, Stopped, StoppingRule, device_clock, measure
+from oasis.score.devices import choose_device
 
 Build = tuple[Any, ...]
 """A function that returns a call, and its arguments, which can be pickled."""

@@ -10,7 +10,7 @@ from profiler import Profile
 from scipy.stats import linregress
 
 from oasis.files.tables import Timing
-from oasis.runs.timing import TOTAL
+from oasis.runs.timing.rounds import TOTAL
 
 DENSE = "dense"
 PROBES = ("probe log-sum-exps", "probe all statistics")

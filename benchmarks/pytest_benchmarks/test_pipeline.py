@@ -7,8 +7,8 @@ from profile_model import TimedNetwork
 from profile_pipeline import file_upscaling_call, write_builtin_clip
 from pytest_benchmark.fixture import BenchmarkFixture
 
+from oasis.model.tiling import Tiling
 from oasis.routing.shares import THIRDS
-from oasis.upscale import Tiling
 
 
 @pytest.mark.parametrize("routing", [None, THIRDS])

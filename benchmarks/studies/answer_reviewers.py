@@ -22,7 +22,7 @@ import pandas as pd
 import torch
 from scripts import check_report_files, run_script
 
-from oasis import files, video
+from oasis import files
 from oasis.data import clips
 from oasis.data.clips import find_clips
 from oasis.heads import adapters
@@ -31,11 +31,14 @@ from oasis.heads.probe import measure_heads
 from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.report import charts, plotting
 from oasis.routing import decide
+from oasis.routing.heads import parse_local_patterns
 from oasis.routing.rules import Rule
 from oasis.score import intervals
 from oasis.score.metrics.flow import dis_flow
 from oasis.studies.ablation.quality import degrade_videos
 from oasis.video import pixels
+from oasis.video.reading import read_clip
+from oasis.video.tensors import frames_to_tensor
 
 WINDOWS = ("window-3x5x5", "window-1x5x5", "window-3x3x3", "window-5x5", "window-8x8", "sliding-r1x2x2")
 PAPER = WINDOWS[0]
@@ -59,9 +62,9 @@ def motion_of(frames: np.ndarray) -> float:
 def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[str, object]]:
     """Yield the rows of all questions."""
     adapter = adapters.load(model)
-    patterns = adapters.parse_local_patterns(("frame", *WINDOWS))
+    patterns = parse_local_patterns(("frame", *WINDOWS))
     videos = clips.find_clips(training)
-    frames = [(name, video.read_clip(path).frames[:FRAMES, :, :32, :48]) for name, path in videos.items()]
+    frames = [(name, read_clip(path).frames[:FRAMES, :, :32, :48]) for name, path in videos.items()]
     heads = measure_heads(adapter, frames, patterns, queries=8).heads
     fixed = {name: route(heads, ("frame", name), "budget") for name in WINDOWS}
     random_routings = [route(heads, ("frame", PAPER), "random-within", seed=seed) for seed in range(SEEDS)]
@@ -75,7 +78,7 @@ def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[s
         ]
         motion = round(motion_of(clip.gt), 3)
         with torch.inference_mode():
-            meter = EffectMeter(adapter.dense(clip.lq), video.frames_to_tensor(clip.gt))
+            meter = EffectMeter(adapter.dense(clip.lq), frames_to_tensor(clip.gt))
             for question, arm, seed, table in arms:
                 effect = meter.effect_of(local_head_patterns(table))
                 labels = {"question": question, "arm": arm, "seed": seed, "clip": clip.name, "motion": motion}

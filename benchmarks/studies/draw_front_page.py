@@ -25,15 +25,16 @@ import torch
 from matplotlib.figure import Figure
 from scripts import run_script
 
-from oasis import files, networks, video
+from oasis import files, networks
 from oasis.data.degrade import recipes
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable, decide
-from oasis.routing.decide import Rule
 from oasis.routing.heads import read_heads
-from oasis.routing.rules import Choices
+from oasis.routing.rules import Choices, Rule
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.upscale.defaults import RECOMMENDED
+from oasis.video.source import frame_arrays
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 SIZE = (17, 192, 320)
 RATIO = 0.5
@@ -48,7 +49,7 @@ def draw(source: Path, harms: Path, out: Path, first: int, at: str) -> None:
     """Run the networks and draw their outputs."""
     frames, height, width = SIZE
     top, left = map(int, at.split("x"))
-    taken = islice(video.frame_arrays(source), first, first + frames)
+    taken = islice(frame_arrays(source), first, first + frames)
     gt = np.stack([frame[top : top + height, left : left + width] for frame in taken])
     lq = degrade(gt, "uneven")
     dense, routed, *others = (upscale_tiny(lq, table) for table in (None, *routings(harms)))
@@ -87,8 +88,8 @@ def upscale_tiny(lq: np.ndarray, table: RoutingTable | None) -> np.ndarray:
 @torch.inference_mode()
 def enlarge(model: torch.nn.Module, lq: np.ndarray) -> np.ndarray:
     """Return a clip "t h w c", 4 times as large."""
-    clip = video.to_network(video.frames_to_tensor(lq)).transpose(0, 1)[None]
-    return np.asarray(video.from_network(model(clip)[0].transpose(0, 1)).permute(0, 2, 3, 1))
+    clip = to_network(frames_to_tensor(lq)).transpose(0, 1)[None]
+    return np.asarray(from_network(model(clip)[0].transpose(0, 1)).permute(0, 2, 3, 1))
 
 
 def psnr(one: np.ndarray, other: np.ndarray) -> float:

@@ -27,12 +27,13 @@ from sklearn.linear_model import Ridge
 from torch import Tensor
 from tqdm import tqdm
 
-from oasis import files, video
+from oasis import files
 from oasis.data import clips
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.score.intervals import mean_with_interval
 from oasis.score.metrics.psnr import psnr_from_mse
+from oasis.video.source import frame_arrays
 
 SCALE, STRIDE = 4, 8
 FRAME = 12
@@ -54,7 +55,7 @@ class Crop(NamedTuple):
 def crops_of(folder: Path, vae: Any, side: int, places: Sequence[float]) -> Iterator[Crop]:
     """Yield crops along the middle row of one frame of each video. Frames of 720 rows or more are halved first."""
     for name, path in tqdm(clips.find_clips(folder).items(), desc=f"encoding {folder.name}", disable=None):
-        *_, frame = itertools.islice(video.frame_arrays(path), FRAME + 1)
+        *_, frame = itertools.islice(frame_arrays(path), FRAME + 1)
         frame = np.array(Image.fromarray(frame).reduce(2 if len(frame) >= 720 else 1))
         if min(frame.shape[:2]) < side:
             raise UserError(f"{path} is smaller than a crop of {side} pixels; lower --side")

@@ -25,9 +25,11 @@ from PIL import Image
 from scripts import append_rows, run_script
 
 import oasis
-from oasis import files, video
+from oasis import files
 from oasis.score.metrics.groups import module_of
 from oasis.score.metrics.meter import measure_clip
+from oasis.video.source import frame_arrays
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 COLUMNS = ("set", "clip", "method", "metric", "scores")
 CROP = (288, 384)
@@ -112,7 +114,7 @@ def _crop(pixels: np.ndarray, size: tuple[int, int] | None) -> np.ndarray:
 
 
 def _read(path: Path, size: tuple[int, int] | None) -> np.ndarray:
-    return np.stack([_crop(frame, size) for frame in itertools.islice(video.frame_arrays(path), MAX_FRAMES)])
+    return np.stack([_crop(frame, size) for frame in itertools.islice(frame_arrays(path), MAX_FRAMES)])
 
 
 def _upscale(path: Path, is_gt: bool, network: str) -> np.ndarray:
@@ -124,8 +126,8 @@ def _upscale(path: Path, is_gt: bool, network: str) -> np.ndarray:
     name, _, keys = network.partition("+")
     model = oasis.load_model(name, key_frames=bool(keys)).model
     with torch.inference_mode():
-        output = model(rearrange(video.to_network(video.frames_to_tensor(lq)), "t c h w -> 1 c t h w"))
-    levels = video.from_network(rearrange(output, "1 c t h w -> t c h w"))
+        output = model(rearrange(to_network(frames_to_tensor(lq)), "t c h w -> 1 c t h w"))
+    levels = from_network(rearrange(output, "1 c t h w -> t c h w"))
     return rearrange(levels, "t c h w -> t h w c").contiguous().numpy()
 
 

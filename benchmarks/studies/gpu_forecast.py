@@ -32,7 +32,8 @@ from oasis.errors import UserError
 from oasis.profiling.gpu import autocast, device, estimate, kernels
 from oasis.profiling.gpu.accuracy import ACCURACY_FILE, COVERAGE, Accuracy
 from oasis.profiling.gpu.api import forecast
-from oasis.profiling.gpu.devices import Gpu, load_gpu
+from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.rates import RATES, RATES_FILE, Rates, seconds_of
 from oasis.profiling.module_costs import scope_of
 from oasis.profiling.trace.model import Trace as ScriptTrace

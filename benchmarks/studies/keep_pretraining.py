@@ -29,8 +29,7 @@ import torch
 from scripts import check_report_files, run_script
 from torch import Tensor, nn
 
-from oasis import files, runs
-from oasis.heads import adapters
+from oasis import files
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
@@ -41,7 +40,9 @@ from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import unshuffle
 from oasis.report import charts, plotting
 from oasis.routing import RoutingTable, decide
+from oasis.routing.heads import parse_local_patterns
 from oasis.routing.rules import Choices, parse_rule
+from oasis.runs.store import Store
 from oasis.score import intervals
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.encoder import read_encoder
@@ -80,7 +81,7 @@ def held_out_crops(clean: Path) -> Iterator[HeldOut]:
 
 def choices_by_loss(adapter: OasisAdapter, shards: Shards) -> tuple[Choices, Choices]:
     """Return two losses per head and pattern on training crops: KL, and the latent error from restricting the head."""
-    patterns = adapters.parse_local_patterns(("frame", CELL_WINDOW))
+    patterns = parse_local_patterns(("frame", CELL_WINDOW))
     crops = shards.lq_crops(STAGE.sizes[0])
     by_kl = Choices.of(measure_heads(adapter, crops, patterns, queries=8).heads, "kl_mean", "")
     importance = np.zeros_like(by_kl.loss)
@@ -157,7 +158,7 @@ def measure(clean: Path, model: Path, shards: Shards, seeds: int, work: Path) ->
         "crops": shards.index,
         "videos": hashes_of_videos(clean, with_test_clips=True),
     }
-    with runs.Store(work).opened(settings) as store:
+    with Store(work).opened(settings) as store:
         held_out = list(held_out_crops(clean))
         estimate = loaded.model.skip.estimate
         linear = {crops.name: _error(estimate(unshuffle(crops.lq, loaded.model.scale)), crops) for crops in held_out}

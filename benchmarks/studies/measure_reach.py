@@ -20,7 +20,7 @@ from scripts import run_script
 
 from oasis.cli.options import check_result_folder
 from oasis.data.clips import ClipSelection
-from oasis.heads import OasisAdapter
+from oasis.heads.adapters.dit import OasisAdapter
 from oasis.model.loading import load_model
 from oasis.studies.reach import measure
 

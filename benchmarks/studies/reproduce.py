@@ -27,16 +27,17 @@ from jaxtyping import UInt8
 from scripts import run_commands, run_script
 from torch import Tensor
 
-from oasis import files, video
+from oasis import files
 from oasis.cli.options import check_result_file
 from oasis.data import cards, weights
 from oasis.files import records, tables
 from oasis.files.markdown import markdown_table
-from oasis.runs.timing import wall_clock
 from oasis.runs.timing.results import time_functions
+from oasis.runs.timing.rounds import wall_clock
 from oasis.score import summary
-from oasis.upscale import upscale
+from oasis.upscale.frames import upscale
 from oasis.upscale.network import Network, load_network
+from oasis.video.reading import read_clip
 
 MODELS = {"oasis-tiny-dense": "tiny"}
 """The `oasis upscale --model` names of methods that have another name in score files."""
@@ -165,7 +166,7 @@ def _time_methods(work: Path, out: Path) -> int:
     inputs = sorted(work.glob("vid4-*/lq/calendar"))
     if not inputs:
         raise ValueError(f"{work} contains no Vid4 clip. Run this script without --time first.")
-    lq = video.read_clip(inputs[0]).frames[:FRAMES]
+    lq = read_clip(inputs[0]).frames[:FRAMES]
     names = {path.name.rpartition("-vid4-")[0] for path in (out / "results" / "measured").glob("*-vid4-*.csv")}
     names = {name for name in names if not name.endswith("-reduced")}  # these are timed for the atlas
     loaded = {name: load_network(MODELS.get(name, name), "cpu").model for name in sorted(names)}

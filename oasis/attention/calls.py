@@ -15,14 +15,13 @@ from ..errors import UserError
 from ..versions.pytorch import scaled_dot_product_attention
 from . import kernels, summary_limits
 from .kernels import triton
-from .kernels.biased import MASKED, Bias
+from .kernels.biased import Bias
 from .kernels.cache import on_device_of
 from .kernels.head_groups import HeadIndex, head_index
-from .kernels.masked import Heads, mask_between
+from .kernels.masked import MASKED, Heads, mask_between
 from .patterns import GLOBAL, Pattern
 from .patterns.grid import Grid
 from .positions.tokens import Cache, Positions, Tokens
-from .positions.tokens import Contents as Contents
 from .tensors import Bool, Float, Int, at_least_float32, join_blocks
 
 CPU_SCORES, GPU_SCORES = 2**22, 2**26

@@ -22,8 +22,9 @@ from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.errors import UserError
 from oasis.model.loading import NO_ROUTING
-from oasis.networks.loader import LoadedModel, ModelSpec, Routing
+from oasis.networks.loader import LoadedModel, Routing
 from oasis.networks.reduced.stored_code import require_consent
+from oasis.networks.spec import ModelSpec
 from oasis.report.board.site import GT_NAME
 from oasis.report.html import file_name
 from oasis.results.store import ResultStore

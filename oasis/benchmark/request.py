@@ -8,11 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
-from oasis.benchmark.methods.base import Log as Log
 from oasis.benchmark.methods.protocol import Overrides
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.errors import UserError
-from oasis.networks.loader import LoadedModel, ModelSpec, Routing
+from oasis.networks.loader import LoadedModel, Routing
+from oasis.networks.spec import ModelSpec
 from oasis.runs.arguments import check_arguments
 from oasis.runs.dist import Engine
 from oasis.score import custom_metrics, registry

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from oasis import files, runs
+from oasis import files
 from oasis.benchmark.costs import method_profiling
 from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.datasets.discovery import Dataset, find_datasets, unused_folders
@@ -30,7 +30,7 @@ from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.legacy_outputs import adopt_legacy_results
 from oasis.benchmark.method_selection import choose_methods, has_python_objects
 from oasis.benchmark.methods import exclusive_gpus
-from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.base import Log, Method
 from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.methods.network_choices import RECOMMENDED
 from oasis.benchmark.planning import forecast, plan_summary, required_weights
@@ -40,7 +40,7 @@ from oasis.benchmark.planning.rows import BenchRow, table_rows
 from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
 from oasis.benchmark.planning.scores import metrics_for
 from oasis.benchmark.progress import Progress
-from oasis.benchmark.request import BenchRequest, Log
+from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.benchmark.tables.paper_outputs import Paper
@@ -56,6 +56,7 @@ from oasis.runs import allocator, dist, limits
 from oasis.runs.executor import Executor, local_resources
 from oasis.runs.formatting import format_duration
 from oasis.runs.placement import Resources
+from oasis.runs.store import log_cached
 from oasis.score.align.policy import Matrix
 
 FIRST_LOOK = 0.05
@@ -312,7 +313,7 @@ class Bench:
         planned = plan.planner.forecast(plan.rows, resources)
         for row in plan.rows:
             folder = next(iter(row.clips.values())).output_path(row.method.name).parent
-            runs.log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
+            log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
         if self.request.budget is not None:  # a sample fills the time that is left
             self._profile_methods()
         sampling = self._sampling(plan, planned, resources)

@@ -25,7 +25,8 @@ from oasis.cli import (
     upscale,
 )
 from oasis.cli.failures import exit_status, show_tracebacks
-from oasis.cli.options import Parser, add_command, suggest_word
+from oasis.cli.parser import Parser, add_command
+from oasis.cli.values import suggest_word
 from oasis.errors import UserError
 from oasis.files.redaction import clean_command
 

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from oasis.cli import vary
 from oasis.cli.models import add_model_options, model_options
-from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
+from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
+from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_routing
 from oasis.errors import UserError
 from oasis.runs import allocator
@@ -142,7 +143,7 @@ def _bench(args: argparse.Namespace) -> int:
     progress = _announce(args)
     from oasis.benchmark.request import BenchRequest, parse_budget
     from oasis.benchmark.runner import Bench
-    from oasis.networks.loader import kind_of
+    from oasis.networks.loading.sources import kind_of
     from oasis.runs import limits
 
     is_oasis = kind_of(args.model) == "oasis"

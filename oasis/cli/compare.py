@@ -9,19 +9,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from oasis import files
-from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_command, choose_device, parse_time
+from oasis.cli.options import DEVICE_OPTION
+from oasis.cli.parser import Commands, add_command
+from oasis.cli.values import PUBLISHED_NETWORKS, parse_time
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path
 from oasis.files.manifest import keeping_edits
 from oasis.runs.default_folders import default_folder
 from oasis.runs.formatting import format_duration
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.extras.compare.excerpt import Excerpt
     from oasis.extras.compare.upscalers import UpscaledExcerpt
     from oasis.upscale.network import LoadedNetwork
-    from oasis.video.source import Pixels, Source
+    from oasis.video.source import Source
+    from oasis.video.upright import Pixels
 
 T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")

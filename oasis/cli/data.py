@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oasis import files
-from oasis.cli.options import ClipBatch, Commands, add_command
-from oasis.data import cards, weights
+from oasis.cli.failures import ClipBatch
+from oasis.cli.parser import Commands, add_command
+from oasis.data import cards
+from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
-from oasis.files import tables
+from oasis.files import tables, weights_folder
 from oasis.files.backups import keeping_replaced
 from oasis.runs import dist
 from oasis.runs.formatting import counted
@@ -77,7 +79,7 @@ def _fetch(args: argparse.Namespace) -> None:
     if args.list:
         rows = [("name", "state", "size", "licence", "description"), *fetch.list_downloads()]
         print("\n".join(tables.align_columns(rows)))
-        print(f"folder: {weights.weights_folder()} (OASIS_WEIGHTS)")
+        print(f"folder: {weights_folder()} (OASIS_WEIGHTS)")
         return
     for line in fetch.download(args.names, copies=args.copies):
         print(line, flush=True)
@@ -143,7 +145,7 @@ def _prepare(args: argparse.Namespace) -> None:
         print(f"replaced because their ground truth changed: {', '.join(replaced)}")
 
 
-def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str, Path]:
+def _find_ground_truth(card: DatasetCard, folder: Path | None) -> dict[str, Path]:
     """Return the ground-truth clips in `folder`, or those that `oasis fetch` downloaded; all must be present."""
     from oasis.data import layout
 
@@ -174,10 +176,11 @@ def _degrade(args: argparse.Namespace) -> int:
     from oasis.data import clips, outputs
     from oasis.data.prepare import DEGRADED_OUTPUTS, PrepareJob
     from oasis.video import folders
+    from oasis.video.entries import visible_entries
 
     sources = [args.input]
     if clips.holds_unrelated_images(args.input):
-        sources = list(filter(folders.is_image, folders.visible_entries(args.input)))
+        sources = list(filter(folders.is_image, visible_entries(args.input)))
         print(f"{args.input}: the images are not the frames of one video, so each is degraded as a photograph")
     outputs_by_source = outputs.assign_output_paths([*sources, args.output], DEGRADED_OUTPUTS)
     jobs = [PrepareJob(source=path, out=out, recipe=recipe, seed=args.seed) for path, out in outputs_by_source.items()]
@@ -231,7 +234,7 @@ def _describe_copy(path: Path) -> str:
 
 def _check_one_recipe(folder: Path, requested: str) -> None:
     """Raise UserError if a folder has clips of another recipe or seed, because commands use all clips in a folder."""
-    from oasis.video.folders import visible_entries
+    from oasis.video.entries import visible_entries
 
     for path in visible_entries(folder):
         if (copy := _describe_copy(path)) not in ("", requested):
@@ -284,13 +287,13 @@ def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
 def _draw_contact_sheet(path: Path, result: "PreparedClip") -> None:
     import numpy as np
 
-    from oasis import video
     from oasis.data.prepare import first_frame_after_each_stage
     from oasis.report.contact_sheet import contact_sheet
     from oasis.report.plotting import render_figure
+    from oasis.video.source import frame_arrays
 
     recipe = result.record["recipe"]
-    rows = np.stack([frame[frame.shape[0] // 2] for frame in video.frame_arrays(result.job.out)])
+    rows = np.stack([frame[frame.shape[0] // 2] for frame in frame_arrays(result.job.out)])
     title = f"{result.record['clip']}: {recipe['name']}, seed {result.record['seed']}, frame 0"
     files.write_bytes(path, render_figure(contact_sheet(title, first_frame_after_each_stage(result), rows), "png"))
     print(path)

@@ -14,10 +14,11 @@ import torch
 
 from oasis import __version__
 from oasis.attention.kernels import BACKENDS, attend, sdpa
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.data import opencv
 from oasis.model.loading import load_model
-from oasis.routing import FRAME, GLOBAL, window
+from oasis.routing import FRAME
 from oasis.score.devices import describe_device, unusable_gpu
 from oasis.video import ffmpeg
 

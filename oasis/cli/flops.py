@@ -7,26 +7,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oasis import __version__, files
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import scripts, traces
 from oasis.cli.cost_files import CostFiles
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec, print_assumed
-from oasis.cli.options import (
-    BACKEND_HELP,
-    DEVICE_OPTION,
-    Commands,
-    add_command,
-    check_result_file,
-    choose_device,
-    parse_sizes,
-)
-from oasis.cli.values import parse_model_or_script
+from oasis.cli.options import BACKEND_HELP, DEVICE_OPTION, check_result_file
+from oasis.cli.parser import Commands, add_command
+from oasis.cli.values import parse_model_or_script, parse_sizes
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.model.configs import BACKENDS, MODELS, PRESETS, OasisConfig
 from oasis.model.tiling import Tiling
 from oasis.profiling.gpu.devices import CARDS, load_gpus
-from oasis.routing import GLOBAL, RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -128,7 +123,7 @@ def _flops(args: argparse.Namespace) -> None:
 def oasis_config(source: str) -> OasisConfig | None:
     """Return the configuration of an OASIS preset or folder, or None for any other model."""
     from oasis.model.loading import find_config
-    from oasis.networks.loader import kind_of
+    from oasis.networks.loading.sources import kind_of
 
     return PRESETS.get(source) or (find_config(source) if kind_of(source) == "oasis" else None)
 
@@ -154,12 +149,12 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
 
 
 def _clip_of_data(args: argparse.Namespace) -> "Tensor":
-    from oasis import video
+    from oasis.video.tensors import to_network
 
     if args.gpu:
         raise UserError("--gpu follows only shapes, so --data has no effect on a model; pass the clip's --size")
     _, frames = next(scripts.clip_to_count(args))
-    return video.to_network(frames).transpose(0, 1)[None]
+    return to_network(frames).transpose(0, 1)[None]
 
 
 def _options(args: argparse.Namespace) -> dict[str, Any]:
@@ -180,10 +175,13 @@ def _print_and_write(args: argparse.Namespace, outputs: CostFiles, profile: "Mod
 
 def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") -> None:
     """Print the table of any model for an OASIS model, and on request the FLOPs of every group of heads, by formula."""
+    from oasis.attention.patterns.axes import Tile
+    from oasis.attention.patterns.pairs import EXACT
     from oasis.model import cost
+    from oasis.model.cost.operations import ITEMSIZE, cost_rows, format_table
 
     _check_oasis_options(args)
-    kernel_tile = cost.Tile(*parse_sizes("--kernel-tile", args.kernel_tile, 2)) if args.kernel_tile else cost.EXACT
+    kernel_tile = Tile(*parse_sizes("--kernel-tile", args.kernel_tile, 2)) if args.kernel_tile else EXACT
     table = _routing_of_arguments(args, config)
     tiling = Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None
     by_formula = args.details or args.per_layer or args.backend or args.kernel_tile
@@ -194,15 +192,15 @@ def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") 
     _print_and_write(args, outputs, profile)
     latency = profile.latency
     args.dtype = args.dtype or "bfloat16"
-    itemsize = cost.ITEMSIZE[args.dtype]
+    itemsize = ITEMSIZE[args.dtype]
     if by_formula:
         print(f"\n{_heading(args, config, table)}")
-        print(cost.format_table(operations, itemsize=itemsize, per_layer=args.per_layer))
+        print(format_table(operations, itemsize=itemsize, per_layer=args.per_layer))
         print(f"\n{_explain_counts(args, config)}")
     if args.csv:
         name = Path(args.routing).stem if args.routing else args.rule
         subject = f"{args.model}/{name}" if name else args.model
-        rows = cost.cost_rows(operations, subject=subject, case=args.size, itemsize=itemsize)
+        rows = cost_rows(operations, subject=subject, case=args.size, itemsize=itemsize)
         settings = {"backend": args.backend, "dtype": args.dtype, "kernel_tile": args.kernel_tile, "tile": args.tile}
         settings |= {"latency": asdict(latency)} if latency else {}
         if estimate := profile.forecast:
@@ -230,6 +228,7 @@ def _record_oasis(
     import torch
 
     from oasis.model import cost
+    from oasis.model.cost.operations import total
     from oasis.model.loading import load_model
     from oasis.networks.loader import LoadedModel
     from oasis.profiling.api import profile_loaded
@@ -243,7 +242,7 @@ def _record_oasis(
         trace = trace_preset(without_values, size, tiling, shapes).with_metadata(notes=tuple(notes))
         if table is None:
             return trace
-        work = cost.total(cost.operations(config, size, table, tiling=tiling))
+        work = total(cost.operations(config, size, table, tiling=tiling))
         return trace.with_metadata(is_routed=True, saved_flops=work.dense - work.executed)
 
     if args.time:
@@ -279,7 +278,7 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
 
     from oasis.model.loading import select_routing
     from oasis.routing import decide
-    from oasis.routing.rules import Choices
+    from oasis.routing.rules import Choices, parse_rule
 
     if args.rule is None:
         table = select_routing(args.model, args.routing)
@@ -289,7 +288,7 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
                 "pass the matching model"
             )
         return table
-    rule = decide.parse_rule(args.rule)
+    rule = parse_rule(args.rule)
     if rule.name not in UNMEASURED_RULES:
         allowed = f"{' or '.join(UNMEASURED_RULES)}, or pass --routing FILE"
         raise UserError(f"--rule is {args.rule!r}, which needs head statistics; use {allowed}")

@@ -19,17 +19,15 @@ from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     PATTERNS_HELP,
-    Commands,
-    add_command,
     check_result_folder,
-    choose_device,
     crop_size,
     dataclass_from_arguments,
     diffusers_options,
     model_name,
-    parse_sizes,
 )
+from oasis.cli.parser import Commands, add_command
 from oasis.cli.profiled import Profiled
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.files.manifest import ALL, keeping_edits
@@ -40,6 +38,7 @@ from oasis.runs import allocator
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
 from oasis.runs.result_folders import check_folder_command, command_of
+from oasis.score.devices import choose_device
 from oasis.studies import import_study
 
 TEXT_WIDTH = 100
@@ -131,14 +130,15 @@ def _profile_model(args: argparse.Namespace) -> Profiled:
 
 def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> Profiled:
     with startup.importing():
-        from oasis.heads import PREFIX, default_patterns
+        from oasis.heads.adapters import PREFIX, default_patterns
         from oasis.heads.profile import measure as profiling
-        from oasis.networks.loader import kind_of
+        from oasis.heads.profile.plan import ProfileRequest
+        from oasis.networks.loading.sources import kind_of
 
     default_rounds = ROUNDS if choose_device(args.device) == "cpu" else GPU_ROUNDS
     named_by_rule = [CELL_WINDOW] if CELL_WINDOW in (args.rule or "") else []
     profile_request = dataclass_from_arguments(
-        profiling.ProfileRequest,
+        ProfileRequest,
         args,
         model=model_text(args),
         patterns=args.patterns or with_stored_window(default_patterns(args.model), named_by_rule),
@@ -150,7 +150,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> P
         bench=_bench_command(args),
     )
     model = model_text(args).removeprefix(PREFIX)
-    inputs = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
+    inputs = [model] if args.data == ProfileRequest.data else [model, args.data]
     out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", inputs)
     check_folder_command(out, "profile")
     check_result_folder(out, "profiles.csv")
@@ -236,10 +236,11 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
 def _describe(args: argparse.Namespace) -> None:
     """Count the parameters of each part of a network."""
     from oasis.model import cost
+    from oasis.model.cost.operations import SumLevel, sums_by_level
 
     config = PRESETS[args.preset]
-    sums = cost.sums_by_level(cost.operations(config, (1, 16, 16)))  # of any size: only parameters are shown
-    phases = {level.phase: work.parameters for level, work in sums.items() if level == cost.SumLevel(level.phase)}
+    sums = sums_by_level(cost.operations(config, (1, 16, 16)))  # of any size: only parameters are shown
+    phases = {level.phase: work.parameters for level, work in sums.items() if level == SumLevel(level.phase)}
     phases["total"] = phases.pop("total")  # comes last
     print(f"{config.name}: parameters")
     rows = [(name, f"{count:,}") for name, count in phases.items() if count]

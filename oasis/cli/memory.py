@@ -11,9 +11,12 @@ from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec, print_assumed
-from oasis.cli.options import Commands, add_command, check_result_folder, parse_sizes
+from oasis.cli.options import check_result_folder
+from oasis.cli.parser import Commands, add_command
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError, one_line
-from oasis.profiling.gpu.devices import CARDS, Gpu, load_gpus
+from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.gpu.devices import CARDS, load_gpus
 from oasis.runs.default_folders import default_folder
 from oasis.runs.result_folders import check_folder_command, replacing_results
 

@@ -88,7 +88,7 @@ def model_spec(args: argparse.Namespace, source: str | None = None) -> "ModelSpe
 
 
 def model_text(args: argparse.Namespace) -> str:
-    """Return `model_spec` as one string that the loader and `oasis.heads.load` accept, for requests that store text."""
+    """Return `model_spec` as one string that the loaders accept, for requests that store text."""
     return model_spec(args).to_text() if model_options(args) else str(args.model)
 
 

@@ -8,27 +8,17 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from oasis.cli.failures import ClipBatch as ClipBatch
-from oasis.cli.failures import exit_status as exit_status
-from oasis.cli.parser import Commands as Commands
-from oasis.cli.parser import Parser as Parser
-from oasis.cli.parser import add_command as add_command
-from oasis.cli.values import ARGUMENT_PARSERS as ARGUMENT_PARSERS
-from oasis.cli.values import DTYPES as DTYPES
-from oasis.cli.values import PUBLISHED_NETWORKS as PUBLISHED_NETWORKS
-from oasis.cli.values import parse_sizes as parse_sizes
-from oasis.cli.values import parse_time as parse_time
-from oasis.cli.values import suggest_word as suggest_word
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError
 from oasis.files import check_overwrite
 from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
 from oasis.runs.user_code import split_reference
-from oasis.score.devices import choose_device as choose_device
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection
-    from oasis.heads import DiffusersOptions
+    from oasis.networks.pipelines.loading import DiffusersOptions
 
 T = TypeVar("T")
 
@@ -82,7 +72,8 @@ def given_diffusers_options(args: argparse.Namespace) -> dict[str, Any]:
 
 def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":
     """Return the options of `DIFFUSERS_OPTIONS`, or None if none was given. DOVE has its own defaults, and says so."""
-    from oasis.heads import PREFIX, DiffusersOptions
+    from oasis.heads.adapters import PREFIX
+    from oasis.networks.pipelines.loading import DiffusersOptions
     from oasis.networks.published import dove
 
     given = given_diffusers_options(args)

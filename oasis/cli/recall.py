@@ -8,13 +8,12 @@ from oasis.cli.options import (
     DATA_HELP,
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
-    Commands,
-    add_command,
     check_result_folder,
     clip_selection,
     dataclass_from_arguments,
     diffusers_options,
 )
+from oasis.cli.parser import Commands, add_command
 from oasis.errors import UserError
 
 

@@ -12,22 +12,21 @@ from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     ENGINE_OPTION,
-    Commands,
-    add_command,
     check_result_folder,
-    choose_device,
     clip_selection,
     dataclass_from_arguments,
     diffusers_options,
     given_diffusers_options,
     model_name,
-    parse_sizes,
 )
+from oasis.cli.parser import Commands, add_command
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError
 from oasis.files import locked_folder
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
 from oasis.runs.result_folders import check_folder_command, replacing_results
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.networks.loader import LoadedModel
@@ -97,12 +96,12 @@ def _redundancy(args: argparse.Namespace) -> None:
     """
     if traces.is_requested(args) or scripts.is_requested(args):
         raise UserError(f"--model {args.model} is no network that can be changed; pass it to `oasis memory`")
-    from oasis.networks import loader
+    from oasis.networks.loading.sources import kind_of
     from oasis.redundancy.options import TooSmall
 
     if args.finetune < 0:
         raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
-    kind = loader.kind_of(model_spec(args).source)
+    kind = kind_of(model_spec(args).source)
     args.device = choose_device(args.device or ("cpu" if args.runtime == "openvino" else None))
     if kind != "diffusers" or args.axes:
         if given_diffusers_options(args):

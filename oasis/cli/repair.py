@@ -12,10 +12,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
-from oasis.cli.options import DEVICE_OPTION, ClipBatch, Commands, add_command, choose_device
+from oasis.cli.failures import ClipBatch
+from oasis.cli.options import DEVICE_OPTION
+from oasis.cli.parser import Commands, add_command
 from oasis.errors import UserError
 from oasis.files.backups import keeping_replaced
 from oasis.runs.formatting import runs_of
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.extras.repair.run import RepairJob

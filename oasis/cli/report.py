@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
-from oasis.cli.options import Commands, add_command
+from oasis.cli.parser import Commands, add_command
 from oasis.files import records
 from oasis.files.manifest import ALL, keeping_edits
 

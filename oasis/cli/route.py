@@ -9,11 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
-from oasis.cli.options import (
-    Commands,
-    add_command,
-    check_result_file,
-)
+from oasis.cli.options import check_result_file
+from oasis.cli.parser import Commands, add_command
 from oasis.errors import UserError, errors_as_warnings
 from oasis.files import records
 from oasis.files.backups import keeping_replaced
@@ -69,12 +66,13 @@ def _route(args: argparse.Namespace) -> None:
 
 def _route_summaries(args: argparse.Namespace) -> None:
     """Choose a routing with summary keys for another budget."""
-    from oasis.routing import candidates, decide
+    from oasis.routing import candidates
+    from oasis.routing.rules import parse_rule
 
     if args.rule == "all" or any((args.statistic, args.harms, args.changes, args.latency, args.dense_layers)):
         raise UserError(f"{args.heads_csv} takes only --rule budget:ratio=R and --out; pass heads.csv for the others")
     out = check_result_file(args.out or args.heads_csv.with_name(candidates.ROUTING_FILE), RoutingTable.load)
-    budget = candidates.budget_of(decide.parse_rule(args.rule)) if args.rule else 0.5
+    budget = candidates.budget_of(parse_rule(args.rule)) if args.rule else 0.5
     table = candidates.Candidates.load(args.heads_csv).route(budget)
     _save_routing(table, out)
     print_routing(table)
@@ -85,6 +83,7 @@ def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Calla
     """Route layers of one shape; `rename` gives their files a name of their own."""
     from oasis.routing import decide
     from oasis.routing.needs import Needs
+    from oasis.routing.rules import default_rule, parse_rule
 
     statistic = _statistic_of_arguments(args)
     if args.rule == "all":
@@ -96,9 +95,9 @@ def _route_layers(args: argparse.Namespace, heads: "pd.DataFrame", rename: Calla
         check_result_file(
             dense_layers, lambda path: records.parse_file(path, lambda file: file.record(("dense_layers",)))
         )
-    rule = decide.parse_rule(args.rule) if args.rule else None
+    rule = parse_rule(args.rule) if args.rule else None
     choices = _choices_of_arguments(args, heads, statistic)
-    table = decide.route(choices, rule or decide.default_rule(choices))
+    table = decide.route(choices, rule or default_rule(choices))
     dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
     _save_routing(table, out)
     print_routing(table)
@@ -120,10 +119,11 @@ def _statistic_of_arguments(args: argparse.Namespace) -> str:
     """Return the name of the loss to minimise, after checking that the given files provide it."""
     from oasis.routing import decide
     from oasis.routing.heads import IMPORTANCE
+    from oasis.routing.rules import STATISTICS
 
     if args.harms and args.changes:
         raise UserError("--harms and --changes cannot be combined; pass one of them")
-    allowed: tuple[str, ...] = (*decide.STATISTICS, IMPORTANCE)
+    allowed: tuple[str, ...] = (*STATISTICS, IMPORTANCE)
     if args.harms or args.changes:
         allowed = decide.HARM_STATISTICS if args.harms else ("write_change",)
     statistic = args.statistic or allowed[0]

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis.cli import report, verify
-from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
-from oasis.cli.verify import DEFAULT_MARGINS as DEFAULT_MARGINS
+from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
+from oasis.cli.parser import Commands, add_command
 from oasis.data import cards
 from oasis.errors import UserError
 from oasis.files import existing_path

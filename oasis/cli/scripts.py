@@ -14,13 +14,16 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
-from oasis.cli.options import check_result_folder, choose_device, parse_sizes
+from oasis.cli.options import check_result_folder
 from oasis.cli.profiled import Profiled
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError
-from oasis.profiling.gpu.devices import Gpu, load_gpus
+from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.gpu.devices import load_gpus
 from oasis.routing import RoutingTable
 from oasis.runs.default_folders import default_folder
 from oasis.runs.result_folders import check_folder_command
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -156,11 +159,11 @@ def program_to_count(args: argparse.Namespace) -> Iterator["Program"]:
 
 def _frames_of_command(args: argparse.Namespace) -> int | None:
     """Return the length of the first clip among the arguments of a command."""
-    from oasis import video
+    from oasis.video.source import frame_arrays
 
     with contextlib.suppress(ValueError, OSError):
         if clip := _typed_command(args).clip:
-            length = sum(1 for _ in video.frame_arrays(clip))
+            length = sum(1 for _ in frame_arrays(clip))
             print(f"costs per frame are for the {length} frames of {clip}; --frames changes that", file=sys.stderr)
             return length
     return None
@@ -289,15 +292,16 @@ def _programs(
 def _on_clips(
     args: argparse.Namespace, clips: Iterable[tuple[str, "Tensor"]], folder: Path, needs_output: bool
 ) -> Iterator["ScriptOnClip"]:
-    from oasis import video
     from oasis.benchmark.methods.script_process import Script
     from oasis.benchmark.methods.script_program import ScriptOnClip
     from oasis.benchmark.methods.script_spec import ScriptSpec
+    from oasis.video.target import write_clip
+    from oasis.video.timestamps import FPS
 
     spec = ScriptSpec.from_options(args.model, clone=args.clone, python=args.python, **model_options(args))
     script = Script(spec, needs_output)
     for number, (name, frames) in enumerate(clips):
-        video.write_clip(path := folder / str(number), frames, video.FPS)
+        write_clip(path := folder / str(number), frames, FPS)
         program = ScriptOnClip(script, name, path)
         program.keep_padded_frames(folder / f"{number}-padded")
         size = "x".join(map(str, program.padded[:3]))

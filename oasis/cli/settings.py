@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING
 
 from oasis import files
 from oasis.cli import traces, vary
-from oasis.cli.options import check_result_folder, parse_sizes
+from oasis.cli.options import check_result_folder
+from oasis.cli.values import parse_sizes
 from oasis.errors import UserError, one_line
 from oasis.files.manifest import ALL, keeping_edits
 from oasis.files.redaction import clean_text
-from oasis.profiling.gpu.devices import Gpu, load_gpus
+from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.gpu.devices import load_gpus
 from oasis.runs.default_folders import default_folder
 
 if TYPE_CHECKING:

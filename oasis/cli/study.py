@@ -15,8 +15,6 @@ from oasis.cli.options import (
     DIFFUSERS_OPTIONS,
     ENGINE_OPTION,
     PATTERNS_HELP,
-    Commands,
-    add_command,
     check_result_file,
     check_result_folder,
     clip_selection,
@@ -24,8 +22,9 @@ from oasis.cli.options import (
     diffusers_options,
     model_name,
     multiplies_in_bfloat16,
-    parse_sizes,
 )
+from oasis.cli.parser import Commands, add_command
+from oasis.cli.values import parse_sizes
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path, tables
@@ -195,7 +194,7 @@ def _harm(args: argparse.Namespace) -> None:
     Heads are restricted to local patterns one at a time, in pairs and by whole layers, and the change in the output is
     measured.
     """
-    from oasis.heads import default_patterns
+    from oasis.heads.adapters import default_patterns
     from oasis.studies.harm import measure as harm
 
     study_request = dataclass_from_arguments(
@@ -304,6 +303,7 @@ def _ablate(args: argparse.Namespace) -> None:
     """
     from oasis.studies.ablation import measure as ablation
     from oasis.studies.ablation import page as ablation_figures
+    from oasis.studies.ablation.request import AblationRequest
 
     work = args.work or default_folder(f"ablation-{args.study}", [args.shards])
     out = check_result_file(
@@ -311,7 +311,7 @@ def _ablate(args: argparse.Namespace) -> None:
     )
     arms, recipes = (tuple(names.split(",")) if names else None for names in (args.arms, args.recipes))
     bf16 = multiplies_in_bfloat16(args)
-    request = dataclass_from_arguments(ablation.AblationRequest, args, bf16=bf16, arms=arms, recipes=recipes)
+    request = dataclass_from_arguments(AblationRequest, args, bf16=bf16, arms=arms, recipes=recipes)
     earlier = [out, *out.parent.glob(f"{glob.escape(out.stem)}[-.]*")]
     with keeping_replaced(out.parent, filter(Path.is_file, earlier)):
         ablation.run_ablation(request, work, out, workers=args.workers)

@@ -7,19 +7,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli.options import (
-    DEVICE_OPTION,
-    Commands,
-    add_command,
-    check_result_folder,
-    choose_device,
-    dataclass_from_arguments,
-    multiplies_in_bfloat16,
-)
+from oasis.cli.options import DEVICE_OPTION, check_result_folder, dataclass_from_arguments, multiplies_in_bfloat16
+from oasis.cli.parser import Commands, add_command
 from oasis.errors import UserError
 from oasis.files import existing_path
 from oasis.files.backups import keeping_replaced
 from oasis.model.configs import SMALL_WAN
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.train.run import TrainingSettings

@@ -9,20 +9,14 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from oasis.cli.failures import ClipBatch
 from oasis.cli.models import add_model_options, model_options, model_spec, print_assumed
-from oasis.cli.options import (
-    DEVICE_OPTION,
-    NETWORK_BACKENDS,
-    PUBLISHED_NETWORKS,
-    ClipBatch,
-    Commands,
-    add_command,
-    choose_device,
-    dataclass_from_arguments,
-    parse_sizes,
-)
+from oasis.cli.options import DEVICE_OPTION, NETWORK_BACKENDS, dataclass_from_arguments
+from oasis.cli.parser import Commands, add_command
 from oasis.cli.repair import report_bad_frames
+from oasis.cli.values import PUBLISHED_NETWORKS, parse_sizes
 from oasis.errors import UserError
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.model.oasis import Oasis
@@ -240,7 +234,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     from oasis.model import cuda_graphs, fp8
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.key_frames import with_key_frames
-    from oasis.networks.loader import kind_of
+    from oasis.networks.loading.sources import kind_of
     from oasis.runs.precision import disable_tf32
     from oasis.stack.capabilities import capabilities_of
     from oasis.upscale.network import load_network

@@ -7,7 +7,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli.options import DEVICE_OPTION, Commands, add_command
+from oasis.cli.options import DEVICE_OPTION
+from oasis.cli.parser import Commands, add_command
 from oasis.errors import UserError
 from oasis.files import existing_path
 from oasis.runs.limits import available_cpus
@@ -80,9 +81,10 @@ def _verify(args: argparse.Namespace) -> int:
         raise UserError("--lead and --margin cannot be combined; pass one of them")
     from oasis import verification
     from oasis.score import verdict
+    from oasis.score.equivalence import parse_margins
 
     margin_option = "--lead" if args.lead else "--margin"
-    margins = verdict.parse_margins(args.lead or args.margin, margin_option)
+    margins = parse_margins(args.lead or args.margin, margin_option)
     planning = args.plan or bool(args.lead)
     variants = _variants(args)
     if not variants and planning:

@@ -10,13 +10,14 @@ from typing import Literal, NamedTuple
 
 from PIL import Image
 
-from oasis import video
 from oasis.data import layout
-from oasis.data.cards import DatasetCard, FrameSize
+from oasis.data.cards.dataset import DatasetCard, FrameSize
 from oasis.data.clips import hash_pixels
 from oasis.data.layout import DatasetClips, Role
 from oasis.errors import UserError, one_line
 from oasis.video import folders
+from oasis.video.entries import visible_entries
+from oasis.video.reading import frame_tensors
 
 Kind = Literal["missing", "extra", "frames", "size", "damaged", "pixels"]
 _PNG_END = b"\x00\x00\x00\x00IEND\xaeB`\x82"  # the last chunk of every PNG
@@ -113,7 +114,7 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
         flaws.append(("size", f"{clip.path}: frames of {clip.sizes[0]}, but {_describe_expected(card, field, size)}"))
     if role == "gt" and name in card.sha256 and not flaws:
         try:
-            sha256 = hash_pixels(video.frame_tensors(clip.path)).sha256
+            sha256 = hash_pixels(frame_tensors(clip.path)).sha256
         except ValueError as error:
             return [("damaged", str(error))]
         if sha256 != card.sha256[name]:
@@ -151,7 +152,7 @@ def inspect_clip(path: Path) -> ClipFiles:
     try:
         if path.is_dir():
             return _inspect_frame_folder(path)
-        for frame in video.frame_tensors(path):
+        for frame in frame_tensors(path):
             frames += 1
             sizes = sizes or (FrameSize(frame.shape[2], frame.shape[1]),)
     except OSError as error:
@@ -162,7 +163,7 @@ def inspect_clip(path: Path) -> ClipFiles:
 
 
 def _inspect_frame_folder(path: Path) -> ClipFiles:
-    present = folders.visible_entries(path)
+    present = visible_entries(path)
     try:
         frame_files = folders.find_frame_sequence(path)
     except ValueError as error:

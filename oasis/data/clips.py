@@ -25,11 +25,13 @@ from numpy import ndarray
 from PIL import ExifTags, Image
 from torch import Tensor
 
-from oasis import data, video
+from oasis import data
 from oasis.data import builtin, unusable_files
 from oasis.errors import UserError
 from oasis.runs.formatting import list_names
-from oasis.video import containers, folders
+from oasis.video import containers, folders, reading
+from oasis.video.entries import visible_entries
+from oasis.video.tensors import frames_to_tensor
 
 # Names of the built-in clips, and the split that each stands for.
 BUILTIN: dict[str, builtin.Split | None] = dict(zip(data.BUILTIN, (None, "train", "test"), strict=True))
@@ -93,7 +95,7 @@ def find_clips(
         inputs = [path for path in candidates if not is_oasis_output(path)] or candidates
         clips_by_name = _name_clips(source, without_camera_previews(inputs))
         if not clips_by_name:
-            detail = unusable_files.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
+            detail = unusable_files.describe(source) or f"found {summarise_names(visible_entries(source))}"
             raise UserError(f"{source}: no clips (videos or folders of images); {detail}")
         _warn_of_left_out_files(source, candidates, {*clips_by_name.values()}, is_oasis_output)
     unusable_files.check_usable(clips_by_name.values())
@@ -102,7 +104,7 @@ def find_clips(
             frames = folders.find_frame_sequence(path)
             if frames.missing:
                 warnings.warn(f"{path}: frames are missing: {frames.missing}", stacklevel=2)
-            subfolders = filter(Path.is_dir, folders.visible_entries(path))
+            subfolders = filter(Path.is_dir, visible_entries(path))
             _warn_left_out(path, "files that are not frames of the clip", [*frames.others, *subfolders])
     return clips_by_name
 
@@ -114,7 +116,7 @@ def find_clips_at(folder: Path, pattern: str = "{clip}") -> dict[str, Path]:
     name.
     """
     above, _, below = (part.strip("/") for part in pattern.partition("{clip}"))
-    entries = folders.visible_entries(folder / above) if (folder / above).is_dir() else []
+    entries = visible_entries(folder / above) if (folder / above).is_dir() else []
     paths = without_camera_previews([entry for entry in entries if is_clip(entry / below)])
     unusable_files.check_usable(path / below for path in paths)
     return {name: path / below for name, path in _name_clips(folder / above, paths).items()}
@@ -139,7 +141,7 @@ def photographs_in_folder(folder: Path) -> list[Path]:
     """
     images: list[Path] = []
     try:
-        images += filter(folders.is_image, folders.visible_entries(folder))
+        images += filter(folders.is_image, visible_entries(folder))
         frames = list(folders.find_frame_sequence(folder).frames.values())
     except (ValueError, OSError):
         return images
@@ -185,7 +187,7 @@ def is_clip(path: Path) -> bool:
     if not path.is_dir():
         return not folders.is_image(path) and (containers.is_video(path) or (path.is_symlink() and not path.exists()))
     try:
-        present = folders.visible_entries(path)
+        present = visible_entries(path)
         images = set(filter(folders.is_image, present))
         others = [entry for entry in present if entry not in images] if images else []
         inner = [entry for entry in others if entry.is_dir() and _contains_clips(entry)]
@@ -229,13 +231,13 @@ def summarise_names(paths: Collection[Path]) -> str:
 
 def read_clip(name: str, path: Path, frames: int | None = None) -> LoadedClip:
     """Return a clip that was found, at most its first `frames`; errors as in `video.read_clip`."""
-    clip = video.read_clip(path, frames)
+    clip = reading.read_clip(path, frames)
     return LoadedClip(name=name, lq=clip.frames, hr=None, fps=clip.fps)
 
 
 def _load_builtin_clip(name: str) -> LoadedClip:
     clip = builtin.render_clip(name)
-    lq, hr = video.frames_to_tensor(clip.lq), video.frames_to_tensor(clip.hr)
+    lq, hr = frames_to_tensor(clip.lq), frames_to_tensor(clip.hr)
     return LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
 
 
@@ -248,7 +250,7 @@ def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = (
     """Yield the clips in a folder and in all below it; links back to one of `folders_above` are not followed."""
     folders_above = (*folders_above, folder.resolve())
     album = photos and is_clip(folder)
-    for path in folders.visible_entries(folder):
+    for path in visible_entries(folder):
         if folders.is_image(path) and not path.is_dir():
             if album or (photos and _size_and_is_photograph(path)[1]):
                 yield path
@@ -288,7 +290,7 @@ def _warn_of_left_out_files(
     folder: Path, candidates: Collection[Path], chosen: set[Path], is_oasis_output: Callable[[Path], bool]
 ) -> None:
     above = {parent for path in candidates for parent in path.parents}.difference(candidates)
-    listings = {parent: folders.visible_entries(parent) for parent in sorted(above) if parent.is_relative_to(folder)}
+    listings = {parent: visible_entries(parent) for parent in sorted(above) if parent.is_relative_to(folder)}
     present = set(itertools.chain(*listings.values()))
     oasis_outputs = set(filter(is_oasis_output, present)) - chosen
     known = chosen | above | oasis_outputs

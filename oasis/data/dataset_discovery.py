@@ -16,13 +16,13 @@ from typing import Literal
 
 import numpy as np
 
-from oasis import video
 from oasis.data import cards, fingerprints, pairs
-from oasis.data.cards import DatasetCard, Layout
+from oasis.data.cards.dataset import DatasetCard, Layout
 from oasis.data.degrade import recipes
 from oasis.data.pairs import Version
 from oasis.data.prepare import recipe_of_prepared_folder
 from oasis.errors import UserError
+from oasis.video.source import frame_arrays
 
 MAX_FOLDERS = 5000
 """The search stops after this many folders, which suggests that a whole disk was named."""
@@ -300,7 +300,7 @@ def _spellings(names: tuple[str, ...], patterns: tuple[str, ...]) -> tuple[re.Pa
 def recipe_of_input(card: DatasetCard, gt: Mapping[str, Path], inputs: Mapping[str, Path]) -> str:
     """Return the name of the card's recipe that reproduces the first frame of an input, or "" if none does."""
     clip = next(name for name in inputs if name in gt)
-    clean, lq = (next(video.frame_arrays(clips[clip])) for clips in (gt, inputs))
+    clean, lq = (next(frame_arrays(clips[clip])) for clips in (gt, inputs))
     height, width = (side - side % recipes.SCALE for side in clean.shape[:2])
     for name, recipe in card.recipes.items():
         degrade = recipes.FIXED.get(recipe)

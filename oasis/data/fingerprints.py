@@ -7,10 +7,10 @@ import numpy as np
 from numpy.typing import NDArray
 from PIL import Image
 
-from oasis import video
-from oasis.data.cards import FrameSize
+from oasis.data.cards.dataset import FrameSize
 from oasis.data.degrade.recipes import SCALE
 from oasis.video import folders
+from oasis.video.source import frame_arrays
 
 Verdict = Literal["same", "different", "unknown"]
 _GRID = 16
@@ -69,6 +69,6 @@ def show_same_scene(one: Path, other: Path) -> bool:
 
 
 def _size_and_bits(clip: Path) -> tuple[FrameSize, NDArray[np.bool_]]:
-    image = Image.fromarray(next(video.frame_arrays(clip)))
+    image = Image.fromarray(next(frame_arrays(clip)))
     grey = np.asarray(image.convert("F").resize((_GRID + 1, _GRID), Image.Resampling.BOX))
     return FrameSize(*image.size), (grey[:, 1:] > grey[:, :-1]).ravel()

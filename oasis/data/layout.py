@@ -8,10 +8,12 @@ from pathlib import Path
 from typing import Literal
 from unicodedata import normalize
 
-from oasis.data import clips, dataset_discovery, pairs, unusable_files, weights
-from oasis.data.cards import Clips, DatasetCard, Layout, ground_truth_name
+from oasis.data import clips, dataset_discovery, pairs, unusable_files
+from oasis.data.cards import ground_truth_name
+from oasis.data.cards.dataset import Clips, DatasetCard, Layout
 from oasis.errors import UserError
-from oasis.video import folders
+from oasis.files import weights_folder
+from oasis.video.entries import visible_entries
 
 Role = Literal["gt", "lq", "outputs"]
 
@@ -119,7 +121,7 @@ def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: 
     """Describe which clips were searched for in a folder, where, and what it contains instead."""
     expected = ", ".join((card.clips.names or ())[:6]) + (", ..." if card.clips.count > 6 else "")
     searched = ", ".join(dict.fromkeys(pattern for _, patterns in _layout_patterns(card, role) for pattern in patterns))
-    present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
+    present = clips.summarise_names(clips_by_name.values() if clips_by_name else visible_entries(root))
     detail = unusable_files.describe(root) or f"the folder contains {present}"
     advice = " (if they have other names, rename them or map them with --names)" if clips_by_name else ""
     return (
@@ -136,7 +138,7 @@ def _layout_patterns(card: DatasetCard, role: Role) -> list[tuple[Layout | None,
 
 def fetched_folder() -> Path:
     """Return the folder into which `oasis fetch` downloads test sets."""
-    return weights.weights_folder() / "testsets"
+    return weights_folder() / "testsets"
 
 
 def fetched_ground_truth_folder(name: str) -> Path:

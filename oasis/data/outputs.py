@@ -12,6 +12,7 @@ from oasis import files
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.video import containers, folders, stills
+from oasis.video.entries import visible_entries
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,7 +114,7 @@ def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_video: bo
         files.existing_path(path)
     if into_video and len(inputs) > 1:
         folder = inputs[0].parent
-        if {*inputs} == {*filter(folders.is_image, folders.visible_entries(folder))}:
+        if {*inputs} == {*filter(folders.is_image, visible_entries(folder))}:
             inputs = [folder]  # the shell expanded frame_*.png to all its frames
     photos = naming.photos and not into_video
     return {
@@ -226,7 +227,7 @@ def _is_folder_for_many_clips(target: Path, clip: Path, naming: OutputNaming, ev
         return not _has_file_suffix(target)
     # A clip's own folder has no suffix, and one that is named like a video was meant to be one.
     has_dotted_name = target.suffix != "" and not containers.is_video(target)
-    used = target.is_dir() and (even_empty or has_dotted_name or any(folders.visible_entries(target)))
+    used = target.is_dir() and (even_empty or has_dotted_name or any(visible_entries(target)))
     return used and not clips.is_single_clip(target, photos=True) and not naming.read_record(target)
 
 

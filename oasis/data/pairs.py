@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Literal
 from unicodedata import normalize
 
-from oasis import video
 from oasis.data import clips, fingerprints, prepare
-from oasis.data.cards import FrameSize
+from oasis.data.cards.dataset import FrameSize
 from oasis.errors import UserError
-from oasis.video import folders
+from oasis.video.entries import visible_entries
+from oasis.video.source import clip_info
 
 Role = Literal["gt", "lq", ""]
 DEPTH = 3
@@ -146,7 +146,7 @@ def spelled_as_on_disk(root: Path, pattern: str) -> str:
 
 def _entries_if_readable(folder: Path) -> list[Path]:
     try:
-        return folders.visible_entries(folder)
+        return visible_entries(folder)
     except OSError:
         return []
 
@@ -161,12 +161,12 @@ def clips_at(folder: Path, pattern: str) -> dict[str, Path]:
 
 def versions_in(folder: Path) -> list[Version]:
     """List the versions of clips in a folder: one for each subfolder, and one for each GT or LQ name within clips."""
-    entries = folders.visible_entries(folder)
+    entries = visible_entries(folder)
     single = [entry for entry in entries if clips.is_clip(entry)]
     groups = [entry for entry in entries if entry.is_dir() and entry not in single]
     versions = [version for group in groups for version in _versions_of_group(group)]
     versions += list(_unnamed_ground_truth(groups, versions))
-    inner = {entry.name for group in groups for entry in folders.visible_entries(group) if role_of_name(entry.name)}
+    inner = {entry.name for group in groups for entry in visible_entries(group) if role_of_name(entry.name)}
     roles = {f"{{clip}}/{name}": role_of_name(name) for name in sorted(inner)}
     versions += [Version(pattern, role, clips_at(folder, pattern)) for pattern, role in roles.items()]
     single_roles = {entry: role for entry in single if (role := role_of_name(entry.name))}
@@ -176,7 +176,7 @@ def versions_in(folder: Path) -> list[Version]:
 
 def _versions_of_group(group: Path) -> Iterator[Version]:
     role = role_of_name(group.name)
-    scales = [entry for entry in folders.visible_entries(group) if role == "lq" and _SCALE_FOLDER.fullmatch(entry.name)]
+    scales = [entry for entry in visible_entries(group) if role == "lq" and _SCALE_FOLDER.fullmatch(entry.name)]
     for folder in scales or [group]:
         pattern = f"{folder.relative_to(group.parent).as_posix()}/{{clip}}"
         yield Version(pattern, role, clips_at(folder, "{clip}") or (_nested(folder) if role else {}))
@@ -206,7 +206,7 @@ def _nested(group: Path) -> dict[str, Path]:
 def frame_size(clip: Path) -> FrameSize | None:
     """Return the size of a clip's first frame, or None if it cannot be read."""
     try:
-        info = video.clip_info(clip, frames=1)
+        info = clip_info(clip, frames=1)
     except (ValueError, OSError):
         return None
     return FrameSize(info.width, info.height)

@@ -20,7 +20,7 @@ from PIL import Image
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs, video
+from oasis import files
 from oasis.data import builtin, clips
 from oasis.data.clips import PixelHash, hash_pixels
 from oasis.data.degrade import recipes
@@ -29,6 +29,12 @@ from oasis.data.degrade.stages import Frames, Stage
 from oasis.data.outputs import OutputNaming, record_path, relative_source_path
 from oasis.errors import UserError
 from oasis.files import records
+from oasis.runs.store import log_cached
+from oasis.video.reading import frame_tensors
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.timestamps import FPS
 
 FORMAT = 1
 RECORD_FILE = "prepared.json"
@@ -61,7 +67,7 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
             prepared.add(name, clean, lq, recipe_record)
         else:
             cached += 1
-    runs.log_cached(out, cached, len(clips))
+    log_cached(out, cached, len(clips))
     return prepared.record
 
 
@@ -93,7 +99,7 @@ class _CleanClip:
 
     @classmethod
     def read(cls, source: Source, name: str) -> "_CleanClip":
-        first = next(video.frame_arrays(source)) if isinstance(source, Path) else source[0]
+        first = next(frame_arrays(source)) if isinstance(source, Path) else source[0]
         height, width, _ = first.shape
         if min(height, width) < recipes.SCALE:
             raise UserError(f"{name} is {width}x{height} pixels; it must be at least {recipes.SCALE}x{recipes.SCALE}")
@@ -179,7 +185,7 @@ class _PreparedFolder:
         self._save()  # before the first clip too, so that an interrupted run recognises its folder
         for part, frames in parts.items():
             with files.replacing_folder(self.out / part) as temporary:
-                video.write_clip(temporary / name, map(video.frames_to_tensor, frames), video.FPS)
+                write_clip(temporary / name, map(frames_to_tensor, frames), FPS)
         recipe = {}
         if sampled is not None:
             (self.out / "recipes").mkdir(exist_ok=True)
@@ -193,7 +199,7 @@ class _PreparedFolder:
             "width": content.width,
             "cropped_from": clean.cropped_from,
             "gt_sha256": content.sha256,
-            "lq_sha256": hash_pixels(video.frame_tensors(self.out / "lq" / name)).sha256,
+            "lq_sha256": hash_pixels(frame_tensors(self.out / "lq" / name)).sha256,
             **recipe,
             "versions": library_versions(),
         }
@@ -205,14 +211,14 @@ class _PreparedFolder:
 
 
 def _cropped_frames(source: Source, keep_depth: bool = False) -> Iterator[Pixels]:
-    frames: Iterable[Pixels] = video.frame_arrays(source, keep_depth=keep_depth) if isinstance(source, Path) else source
+    frames: Iterable[Pixels] = frame_arrays(source, keep_depth=keep_depth) if isinstance(source, Path) else source
     for frame in frames:
         height, width, _ = frame.shape
         yield frame[: height - height % recipes.SCALE, : width - width % recipes.SCALE]
 
 
 def _hash_cropped_pixels(source: Source) -> PixelHash:
-    return hash_pixels(map(video.frames_to_tensor, _cropped_frames(source)))
+    return hash_pixels(map(frames_to_tensor, _cropped_frames(source)))
 
 
 # How `oasis degrade` names its outputs and recognises them.
@@ -223,7 +229,7 @@ DEGRADED_OUTPUTS = OutputNaming(
 
 def _has_pixels(path: Path, sha256: str) -> bool:
     try:
-        return hash_pixels(video.frame_tensors(path)).sha256 == sha256
+        return hash_pixels(frame_tensors(path)).sha256 == sha256
     except (FileNotFoundError, ValueError):
         return False
 
@@ -290,7 +296,7 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
         "source_sha256": clean.content.sha256,
         "recipe": recipe,
     }
-    fps = video.clip_info(job.source).fps
+    fps = clip_info(job.source).fps
     is_image = job.out.suffix == ".png" and clean.content.frames == 1
     if job.out.suffix and not is_image:  # images have none
         record["fps"] = str(fps)
@@ -305,10 +311,10 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
         with files.replacing_file(job.out) as temporary:
             Image.fromarray(np.ascontiguousarray(next(lq))).save(temporary)
     else:
-        video.write_clip(job.out, map(video.frames_to_tensor, lq), fps)
+        write_clip(job.out, map(frames_to_tensor, lq), fps)
     # Write the record before the slow hashing: a resumed run may only replace outputs that have a record.
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
-    record["lq_sha256"] = hash_pixels(video.frame_tensors(job.out)).sha256
+    record["lq_sha256"] = hash_pixels(frame_tensors(job.out)).sha256
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
     return PreparedClip(job=job, record=record, new=True)
 

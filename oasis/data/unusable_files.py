@@ -5,6 +5,7 @@ from pathlib import Path
 
 from oasis.errors import UserError
 from oasis.video import folders
+from oasis.video.entries import visible_entries
 
 _POINTER = b"version https://git-lfs.github.com/spec/"
 _LARGEST_POINTER = 1024
@@ -27,7 +28,7 @@ def check_usable(clips: Iterable[Path]) -> None:
     r"""Raise ValueError if a video or an image of these clips is a pointer of Git LFS, or is called FOLDER\NAME."""
     for clip in clips:
         try:
-            files = [path for path in folders.visible_entries(clip) if folders.is_image(path)]
+            files = [path for path in visible_entries(clip) if folders.is_image(path)]
         except NotADirectoryError:
             files = [clip]
         except OSError:  # reported when the clip is read
@@ -51,7 +52,7 @@ def _describe_backslashes(paths: Iterable[Path]) -> str:
 def describe(folder: Path) -> str:
     """Describe a known kind of unusable content in a folder, such as an archive, or return ""."""
     try:
-        present = folders.visible_entries(folder)
+        present = visible_entries(folder)
     except OSError:
         return ""
     if databases := [path for path in (folder, *present) if (path / "data.mdb").is_file()]:

@@ -12,8 +12,7 @@ from typing import Any, Literal
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.files import weights_folder as weights_folder
+from oasis.files import records, weights_folder
 
 State = Literal["here", "missing", "wrong"]
 

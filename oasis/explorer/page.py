@@ -23,7 +23,7 @@ from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import IMPORTANCE
 from oasis.routing.layers import select_layers, shapes_of
 from oasis.routing.needs import Needs
-from oasis.routing.rules import STATISTICS, Choices, Rule, values_of_chosen
+from oasis.routing.rules import STATISTICS, Choices, Rule, default_rule, values_of_chosen
 
 MAX_PAGE_BYTES = 40_000_000
 """Larger maps are thinned to this size, and a second page in their folder shows all of them."""
@@ -69,7 +69,7 @@ def layer_groups(
     if statistic not in (*STATISTICS, IMPORTANCE) or statistic not in heads:
         statistic = "kl_mean"
     choices, needs = Choices.of(heads, statistic, heads_csv_sha256), Needs.of(heads)
-    table = table or decide.route(choices, decide.default_rule(choices))
+    table = table or decide.route(choices, default_rule(choices))
     tables = _tables_of_slider(choices, table)
     patterns = [{"name": name, "color": color} for name, color in plotting.series_colors(needs.names).items()]
     routings = [_routing(other, needs) for other in tables]

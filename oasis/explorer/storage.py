@@ -19,10 +19,7 @@ from jaxtyping import UInt8
 from PIL import Image
 
 from oasis import files
-from oasis.attention.map_format import LayerMaps as LayerMaps
-from oasis.attention.map_format import Placement as Placement
-from oasis.attention.map_format import compress
-from oasis.attention.map_format import spread as spread
+from oasis.attention.map_format import LayerMaps, compress
 from oasis.errors import UserError
 from oasis.files import records
 

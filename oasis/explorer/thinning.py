@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from oasis.attention.map_format import spread
 from oasis.explorer import storage
 from oasis.explorer.storage import Maps
 
@@ -55,7 +56,7 @@ def _kept_positions(lattice: Mapping[str, Any], share: float) -> list[list[int]]
     counts = list(lengths)
     while math.prod(counts) > max(share * math.prod(lengths), 1):
         counts[counts.index(max(counts))] -= 1
-    return [storage.spread(count, length) for count, length in zip(counts, lengths, strict=True)]
+    return [spread(count, length) for count, length in zip(counts, lengths, strict=True)]
 
 
 def _query_numbers(lattice: Mapping[str, Any]) -> np.ndarray:

@@ -18,12 +18,14 @@ from torch import Tensor, nn
 
 from oasis import files
 from oasis.attention.calls import AttentionCall
+from oasis.attention.map_format import Placement, spread
+from oasis.attention.maps import items_of
 from oasis.attention.statistics import QUERIES
 from oasis.errors import UserError
 from oasis.explorer import storage
-from oasis.explorer.storage import Placement, Recording
+from oasis.explorer.storage import Recording
 from oasis.heads.notebook import MAX_CELL_MAP_BYTES, html_of_explorer
-from oasis.heads.sampled_maps import add_images, image_of_frame, items_of, record_layer
+from oasis.heads.sampled_maps import add_images, image_of_frame, record_layer
 from oasis.heads.table import HeadTable
 from oasis.routing.heads import PATTERNS, read_heads
 
@@ -135,7 +137,7 @@ class HeadExplorer(HeadTable):
         items, clip = items_of(call), call.clip
         is_guided = clip is not None and len(clip) % 2 == len(items) % 2 == 0 and torch.equal(*clip.chunk(2))
         prompted = items[len(items) // 2 :] if is_guided else []
-        chosen = self._wanted_items or [items[index] for index in storage.spread(MAX_ITEMS, len(items))]
+        chosen = self._wanted_items or [items[index] for index in spread(MAX_ITEMS, len(items))]
         if unknown := set(chosen) - set(items):
             raise UserError(f"items= names batch item {min(unknown)}, but this forward pass has {len(items)} items")
         label = f"forward {forward}" + ("" if call.timestep is None else f", timestep {call.timestep:g}")

@@ -10,12 +10,15 @@ import pandas as pd
 import torch
 from torch import Tensor, nn
 
-from oasis.attention.calls import AttentionCall, Contents
+from oasis.attention.calls import AttentionCall
 from oasis.attention.capture.watching import watch
 from oasis.attention.costs import head_flops
+from oasis.attention.patterns import GLOBAL
+from oasis.attention.positions.tokens import Contents
 from oasis.attention.statistics import head_statistics
-from oasis.heads.adapters import ModelAdapter, parse_local_patterns
-from oasis.routing import GLOBAL, Pattern
+from oasis.heads.adapters import ModelAdapter
+from oasis.routing import Pattern
+from oasis.routing.heads import parse_local_patterns
 from oasis.runs.arguments import check_arguments
 from oasis.runs.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 

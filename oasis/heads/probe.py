@@ -12,13 +12,9 @@ from torch import Tensor
 from oasis.attention.calls import CombinedObserver, Observer
 from oasis.attention.statistics import QUERIES, HeadProbe, grid_columns
 from oasis.heads.adapters import ModelAdapter
-from oasis.heads.maps import QueryAttention, attention_maps
-from oasis.heads.table import HeadTable
 from oasis.routing import Pattern
 from oasis.routing.heads import COLUMNS, DENSITY
 from oasis.routing.layers import joined_rows
-
-__all__ = ["QUERIES", "HeadProbe", "HeadTable", "HeadTables", "QueryAttention", "attention_maps", "measure_heads"]
 
 
 class HeadTables(NamedTuple):

@@ -8,11 +8,11 @@ from einops import rearrange
 from torch import Tensor
 
 from oasis.attention.calls import AttentionCall
-from oasis.attention.maps import items_of as items_of
+from oasis.attention.map_format import Placement
 from oasis.attention.maps import layer_maps
 from oasis.attention.patterns import Pattern
 from oasis.explorer import storage
-from oasis.explorer.storage import Placement, Recording
+from oasis.explorer.storage import Recording
 
 
 def record_layer(

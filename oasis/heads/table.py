@@ -16,8 +16,8 @@ from torch import nn
 
 from oasis import files
 from oasis.attention.calls import AttentionCall
-from oasis.attention.capture.hooks import unwrap
 from oasis.attention.capture.omissions import Omissions
+from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import with_costs
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.statistics import QUERIES, head_statistics

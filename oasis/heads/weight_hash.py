@@ -7,8 +7,15 @@ from pathlib import Path
 
 from torch import Tensor, nn
 
-from oasis.attention.capture.hooks import unwrap
-from oasis.attention.capture.weights import different_tensor, hashes_of, loaded_from, state_of, weight_paths
+from oasis.attention.capture.weights import (
+    different_tensor,
+    hashes_of,
+    loaded_from,
+    sha256_of_state,
+    state_of,
+    weight_paths,
+)
+from oasis.attention.capture.wrappers import unwrap
 from oasis.errors import UserError
 from oasis.model import tensors
 
@@ -53,7 +60,7 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
 def check_weights_match(model: nn.Module, expected: str, weights: Path | str | None) -> None:
     """Raise UserError unless `expected` is the hash of a model's files or of its tensors."""
     actual = weights_sha256(model, weights)
-    if expected == actual or expected == tensors.sha256_of_state(state_of(model)):
+    if expected == actual or expected == sha256_of_state(state_of(model)):
         return
     if not weights and (location := loaded_from(model)):
         with contextlib.suppress(UserError, OSError):

@@ -14,7 +14,7 @@ from oasis.attention.kernels.cache import hold_cached_results
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
-from oasis.runs.failures import is_out_of_memory as is_out_of_memory
+from oasis.runs.failures import is_out_of_memory
 from oasis.runs.sections import report_sections_to
 
 WARM_UP = 3

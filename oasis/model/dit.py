@@ -16,11 +16,12 @@ from torch.utils.checkpoint import checkpoint
 
 from oasis.attention.kernels import attend
 from oasis.attention.kernels.masked import Heads
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
 from oasis.model.configs import DiTConfig
 from oasis.model.layers import MLP, LayerNorm, Projections, padding_key_bias, rotary_table, rotate, timestep_embedding
-from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing import Pattern, RoutingTable
 from oasis.runs.sections import section
 
 Probe = Callable[[int, Tensor, Tensor, Tensor], Tensor | None]

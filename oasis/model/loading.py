@@ -10,9 +10,9 @@ from urllib.request import url2pathname
 
 import torch
 
+from oasis.attention.capture.weights import sha256_of_state
 from oasis.errors import UserError
 from oasis.files import existing_path, weights_folder
-from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, LoadedWeights, load, read_config
 from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis
@@ -146,7 +146,7 @@ def _load_unrouted(source: str | Path) -> LoadedWeights[Oasis]:
         with torch.random.fork_rng(devices=[]):
             torch.default_generator.manual_seed(_SEED)  # torch.manual_seed would seed other devices too
             model = build(_random_config(str(source)))
-        return LoadedWeights(model, tensors.sha256_of_state(model.state_dict()), trained=False)
+        return LoadedWeights(model, sha256_of_state(model.state_dict()), trained=False)
     if not Path(source).is_dir():
         raise UserError(
             f"unknown model {str(source)!r}; choose from {', '.join(MODELS)}, or pass the folder of a checkpoint"

@@ -18,12 +18,9 @@ from torch.overrides import TorchFunctionMode
 from oasis.model.colour_correction import with_colours_of
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import Probe
-from oasis.model.network import Network, Tiles
-from oasis.model.skip import LinearSkip
+from oasis.model.network import Network
 from oasis.model.unshuffle import crop_clip, pad_clip, unshuffle
 from oasis.runs.sections import section
-
-__all__ = ["LinearSkip", "Oasis", "Tiles", "network_without_values"]
 
 
 class Oasis(Network):

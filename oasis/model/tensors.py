@@ -15,7 +15,6 @@ from torch import Tensor
 
 from oasis import files
 from oasis.attention.capture.weights import sha256_of_files
-from oasis.attention.capture.weights import sha256_of_state as sha256_of_state
 from oasis.errors import UserError
 from oasis.files.pth import read_pth
 from oasis.files.records import Field, parse_file

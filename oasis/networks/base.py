@@ -13,7 +13,8 @@ from torch import Tensor, nn
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.tiling import Tiling
 from oasis.networks import probes
-from oasis.networks.state import preserved_state, seeded
+from oasis.networks.state import preserved_state
+from oasis.runs.seeding import seeded
 from oasis.stack.build import upscale_frames
 from oasis.stack.capabilities import Capabilities
 

@@ -8,8 +8,8 @@ from torch import Tensor, nn
 
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork
-from oasis.networks.state import seeded
 from oasis.runs.failures import noting_out_of_memory
+from oasis.runs.seeding import seeded
 from oasis.stack.capabilities import capabilities_of
 
 

@@ -9,9 +9,9 @@ import torch
 from torch import nn
 
 from oasis import networks, runs
+from oasis.attention.capture.weights import sha256_of_state
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
-from oasis.model import tensors
 from oasis.model.loading import NO_ROUTING, load_model, select_routing
 from oasis.networks.key_frames import with_key_frames
 from oasis.networks.loaded import LoadedModel
@@ -21,13 +21,12 @@ from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of, with_absol
 from oasis.networks.loading.user_models import check_no_options, load_checkpoint, load_object, load_user_code
 from oasis.networks.published.basicvsr import from_mmagic
 from oasis.networks.spec import Convention, ModelSpec
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.results.observation import Observation
 from oasis.routing import RoutingTable
 from oasis.runs import user_code
 from oasis.runs.arguments import check_arguments
-
-__all__ = ["Convention", "LoadedModel", "Model", "ModelSpec", "kind_of", "load"]
+from oasis.runs.seeding import seeded
 
 Model: TypeAlias = str | Path | ModelSpec | LoadedModel | nn.Module | Callable[..., Any]
 Routing: TypeAlias = RoutingTable | str | Path
@@ -165,5 +164,5 @@ def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:
         model = networks.build(spec.source).eval().requires_grad_(False)
     line = load_checkpoint(model.network, path, spec.weights_key, from_mmagic)
     model.name = path.stem
-    sha256 = tensors.sha256_of_state(model.network.state_dict())
+    sha256 = sha256_of_state(model.network.state_dict())
     return LoadedModel(model, model.name, sha256, assumed=(f"{spec.source}: {line}",))

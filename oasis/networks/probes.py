@@ -14,8 +14,9 @@ from torch.overrides import TorchFunctionMode
 from oasis.deploy.dispatch import GraphCall, remove_graphs
 from oasis.deploy.runtime import running_crops
 from oasis.keyframes.selection import CONTEXT, MIN_CONTEXT
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.runs.failures import is_out_of_memory
+from oasis.runs.seeding import seeded
 from oasis.stack import drift
 
 _Result = TypeVar("_Result")

@@ -10,7 +10,7 @@ from typing import Any
 from oasis.errors import UserError
 from oasis.networks.loading import cells
 from oasis.runs.arguments import check_arguments
-from oasis.score.metric_conventions import RANGES as RANGES
+from oasis.score.metric_conventions import RANGES
 
 LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")
 _CHOICES = {

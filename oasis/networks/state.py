@@ -11,7 +11,6 @@ from typing import Any, TypeVar
 import torch
 from torch import Tensor, nn
 
-from oasis.runs.seeding import seeded as seeded
 from oasis.runs.user_code import SHARED_STATE, ImportScope
 
 _Module = TypeVar("_Module", bound=nn.Module)

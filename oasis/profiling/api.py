@@ -15,13 +15,15 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.profiling import breakdown, module_costs
-from oasis.profiling.clips import ShapeRecorder, Size, format_size, trace_clip, trace_on_shapes, trace_pass
+from oasis.profiling.clips import ShapeRecorder, Size, trace_clip, trace_on_shapes, trace_pass
 from oasis.profiling.gpu.api import naming_the_line
-from oasis.profiling.gpu.devices import Gpu, load_gpu
+from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.other_gpus import check_same_work
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
-from oasis.profiling.kinds import NO_KERNELS, expensive_operators
+from oasis.profiling.kinds import NO_KERNELS, expensive_operators, seconds_by_kind
 from oasis.profiling.latency import Latency, measure_latency, profile_call
+from oasis.profiling.module_costs import format_size
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
 from oasis.profiling.trace.model import Trace
 from oasis.runs.user_code import reporting_errors
@@ -314,7 +316,7 @@ def _with_times(
         reason = NO_KERNELS if events else "it compiled or another profiler was running"
         costs = costs.with_notes(f"Warning: the model's time is not split by layer or kind, because {reason}.")
         split = {}
-    kinds = breakdown.seconds_by_kind(split)
+    kinds = seconds_by_kind(split)
     total = costs.total._replace(seconds=latency.seconds, first_seconds=latency.first_call_seconds, kinds=kinds.get(""))
     rows = [row._replace(kinds=kinds.get(prefix + row.module)).with_share_of(total) for row in costs.rows]
     return replace(costs, rows=rows, total=total, answer=(*str(latency).splitlines(), *costs.answer))

@@ -22,7 +22,6 @@ from ..probe.patching import patched
 from ..versions.pytorch import is_dynamo_compiling, module_call, nanoseconds_of
 from . import kinds
 from .compiling import compilations, keep_from_compiler
-from .kinds import seconds_by_kind as seconds_by_kind
 
 MODULE = "module: "
 NORM = "norm: "

@@ -12,17 +12,17 @@ from torch import Tensor
 
 from oasis.errors import UserError, one_line
 from oasis.networks.loading.custom import CustomNetwork
-from oasis.profiling.flops import FlopCount, record_call
+from oasis.profiling.flops import record_call
 from oasis.profiling.gpu.api import record_on_gpu
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.device import SimulatedGpu
-from oasis.profiling.module_costs import count_trace
-from oasis.profiling.module_costs import format_size as format_size
+from oasis.profiling.module_costs import count_trace, format_size
 from oasis.profiling.recording.device import Device, NeedsValues
 from oasis.profiling.recording.meta_device import Answers, MetaDevice, TrialDevice
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.shapes import copy_sharing_weights, record_on_shapes, restoring_state
 from oasis.profiling.table import format_flops
+from oasis.profiling.trace.counts import FlopCount
 from oasis.profiling.trace.model import Metadata, Recording, Trace
 from oasis.runs import limits
 from oasis.stack.capabilities import capabilities_of

@@ -18,10 +18,8 @@ from oasis.attention.positions.state import reachable_tensors
 from oasis.errors import UserError
 from oasis.profiling.recording.modes import recording_dlpack, recording_thread, recording_triton
 from oasis.profiling.recording.recorder import Recorder
-from oasis.profiling.recording.recorder import is_external as is_external
 from oasis.profiling.recording.threads import InThread, following_threads
-from oasis.profiling.trace.counts import FlopCount as FlopCount
-from oasis.profiling.trace.counts import count_run
+from oasis.profiling.trace.counts import FlopCount, count_run
 from oasis.profiling.trace.model import Recording
 from oasis.profiling.trace.records import OTHER_THREAD, Caller
 

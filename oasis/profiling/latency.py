@@ -11,13 +11,14 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.profiling import breakdown
-from oasis.profiling.clips import Size, format_size, random_clip
-from oasis.profiling.flops import is_external
+from oasis.profiling.clips import Size, random_clip
+from oasis.profiling.module_costs import format_size
+from oasis.profiling.recording.recorder import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
 from oasis.runs.sections import report_sections_to
-from oasis.runs.timing import TOTAL, StoppingRule, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
+from oasis.runs.timing.rounds import TOTAL, StoppingRule, measure, wall_clock
 from oasis.stack.capabilities import capabilities_of
 
 ROUNDS = StoppingRule(spread=0.02, seconds=10.0)

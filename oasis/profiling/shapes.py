@@ -18,9 +18,7 @@ from oasis.networks.loading.custom import FunctionModule
 from oasis.probe.cuda_answers import Generator
 from oasis.probe.patching import patched
 from oasis.profiling.flops import record_call
-from oasis.profiling.recording.device import NeedsValues as NeedsValues
 from oasis.profiling.recording.meta_device import MetaDevice, MixedDevices, holds_meta
-from oasis.profiling.recording.meta_device import without_values as without_values
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.model import Recording
 

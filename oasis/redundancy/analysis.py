@@ -37,7 +37,9 @@ from oasis.redundancy.reducing.reduction import Reducer
 from oasis.redundancy.reducing.verification import HeldOut, Verifier
 from oasis.runs import dist
 from oasis.runs.code_hashes import hash_sources
+from oasis.runs.executor import LostJob
 from oasis.runs.precision import exact_float32
+from oasis.runs.store import Store, log_cached
 from oasis.runs.timing.machine import processor_name
 
 METHOD = 6
@@ -106,7 +108,7 @@ def run_analysis(
     model = loaded.model
     remove_graphs(use_key_frames(model, None))
     identity, data = _identity(loaded, options.device), data.divided(options)
-    options, cropping, profile = _with_defaults(loaded, data, options, Cache(runs.Store(work), identity))
+    options, cropping, profile = _with_defaults(loaded, data, options, Cache(Store(work), identity))
     calibration, held_out = load_samples(data.lq, data.gt, data.calibration, cropping)
     calibration += data.scenes[0].smooth_samples(cropping) if data.scenes else []
     held_out = held_out if is_frame_wise(model) else _longest(held_out)
@@ -120,7 +122,7 @@ def run_analysis(
     evaluator = _evaluator(network, held_out)
     record = identity | _record(network, evaluator)
     key = runs.hash_of_values(**record, folds=folds)[:12]
-    with runs.Store(work / key).opened(record, __name__) as store:
+    with Store(work / key).opened(record, __name__) as store:
         cache = Cache(store, {"analysis": key})
         stored = cache.record("plans", lambda: _plans_and_parts(network, profile), profile=profile)
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
@@ -263,7 +265,7 @@ def _execute(
     batches = [batch for plan in plans.values() for batch in plan.batches]
     missing = [[item for item in batch if cache.get("variant", **asdict(item)) is None] for batch in batches]
     variants, count = list(itertools.chain(*batches)), sum(map(len, missing))
-    runs.log_cached(cache.store.folder, len(variants) - count, len(variants))
+    log_cached(cache.store.folder, len(variants) - count, len(variants))
     tasks = [Batch.of(network, batch, evaluator) for batch in missing if batch]
     if workers.are_useful(len(tasks), network.options.device):
         outcomes = workers.run(network, tasks)
@@ -272,7 +274,7 @@ def _execute(
     with tqdm(total=count, desc="executing", unit="variant", leave=False) as bar:
         for index, outcome in outcomes:
             batch = tasks[index].variants
-            if isinstance(outcome, dist.LostJob):
+            if isinstance(outcome, LostJob):
                 bar.write(f"warning: {batch[0].axis}: {outcome}; use fewer --workers or a smaller --crop", sys.stderr)
                 outcome = [{"error": "its worker ran out of memory or was killed"}] * len(batch)
             for variant, result in zip(batch, outcome, strict=True):

@@ -8,6 +8,7 @@ from typing import Any
 
 from oasis import runs
 from oasis.runs import failures
+from oasis.runs.store import Store
 
 Record = dict[str, Any]
 
@@ -24,7 +25,7 @@ class Cache:
         context: What all results depend on: the model, the code, the libraries and the device. It is part of every key.
     """
 
-    store: runs.Store
+    store: Store
     context: Mapping[str, Any] = field(default_factory=dict)
     _failed: dict[str, Record] = field(default_factory=dict, repr=False)
 

@@ -3,8 +3,8 @@
 import math
 from dataclasses import dataclass
 
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError
-from oasis.routing import parse_pattern
 
 AXES = ("precision", "channels", "blocks", "heads", "frames", "regions")
 DEGRADATIONS = ("bicubic", "standard")

@@ -14,7 +14,6 @@ from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.data.weights import MissingWeights
 from oasis.keyframes.transfer import sharpness
 from oasis.redundancy import self_distance
@@ -23,6 +22,7 @@ from oasis.redundancy.options import Tolerance
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
 from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
+from oasis.video.tensors import from_network
 
 MAX_PSNR = 100.0
 """Reported for identical frames."""
@@ -56,7 +56,7 @@ def psnr_y(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"]) -> floa
     """Return the benchmark's psnr@y in dB of a clip in 0..1, rounded to 8 bits as it would be saved."""
     output, reference = (
         np.ascontiguousarray(rearrange(frames, "t c y x -> t y x c").numpy(force=True))
-        for frames in (video.from_network(2 * clip - 1), gt)
+        for frames in (from_network(2 * clip - 1), gt)
     )
     return measure_frames(pixel.make, "psnr@y", output, reference)
 

@@ -20,8 +20,8 @@ from matplotlib.textpath import text_to_path
 from matplotlib.ticker import FuncFormatter
 
 from oasis import files
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError, errors_as_warnings
-from oasis.routing import parse_pattern
 from oasis.video import luma
 
 WIDTH = 9.6

@@ -8,6 +8,7 @@ from typing import Any
 
 from oasis import runs
 from oasis.files.tables import Score
+from oasis.runs.store import Store
 
 CODE_HASHES = (  # perceptual, temporal, warping and DOVER; pixel; colour; boundary; seams; VMAF; custom metrics
     "45102ea6164ec0f78e20d4d63e69863cdc1c41123005f042fafcabd8a71da28d",  # 0adac6d
@@ -62,6 +63,6 @@ def made_by(identity: str | None, scores: Sequence[Score], align: str) -> str:
 
 def output_record(folder: Path, stem: str) -> dict[str, Any]:
     """Return the record of a clip in a method's folder of outputs, with the frame from which it drifts."""
-    records = runs.Store(folder / "checked")
+    records = Store(folder / "checked")
     drift = records.get(f"{stem}.drift") or {}
     return {"drift": drift.get("frame")} | (records.get(stem) or {})

@@ -19,6 +19,7 @@ from pathlib import Path
 from oasis import files, runs
 from oasis.results.file_hashes import hash_if_readable
 from oasis.results.store import FOLDER
+from oasis.runs.store import Store
 
 VERSIONS = ".versions"
 _DIGITS = 16
@@ -109,12 +110,12 @@ class OutputVersions:
 
     def _histories(self) -> dict[str, list[Path]]:
         """Return the versions that each name has had for this clip, the current one last."""
-        stored = runs.Store(self.work / FOLDER / "files").get(self._key) or {"names": {}}
+        stored = Store(self.work / FOLDER / "files").get(self._key) or {"names": {}}
         return {name: [self.work / path for path in paths] for name, paths in stored["names"].items()}
 
     def _save(self, histories: dict[str, list[Path]]) -> None:
         names = {name: [str(path.relative_to(self.work)) for path in paths] for name, paths in histories.items()}
-        runs.Store(self.work / FOLDER / "files").put(self._key, {"names": names})
+        Store(self.work / FOLDER / "files").put(self._key, {"names": names})
 
     def _stored_files(self, folder: Path | None = None) -> list[Path]:
         paths = (folder or versions_folder(self.label)).glob(f"{self.label.name}-*")

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from oasis import runs
 from oasis.results import file_hashes
 from oasis.results.records import NoteRecord, ResultRecord
+from oasis.runs.store import Store
 
 Record = TypeVar("Record", bound=ResultRecord)
 FOLDER = ".oasis-results"
@@ -29,7 +30,7 @@ class ResultStore:
 
     def _latest_first(self, kind: type[Record], key: str) -> Iterator[Record]:
         folder = self._folder(kind, key)
-        stored = (runs.Store(folder).get(path.stem) for path in sorted(folder.glob("[0-9]*.json"), reverse=True))
+        stored = (Store(folder).get(path.stem) for path in sorted(folder.glob("[0-9]*.json"), reverse=True))
         known = {field.name for field in fields(kind)}  # earlier versions had more
         return (kind(**{name: values[name] for name in known & values.keys()}) for values in stored if values)
 
@@ -37,7 +38,7 @@ class ResultStore:
         """Append a record. Records are numbered, because the clocks of machines differ."""
         folder = self._folder(type(record), key)
         number = len(list(folder.glob("[0-9]*.json")))
-        runs.Store(folder).put(f"{number:06d}-{secrets.token_hex(4)}", vars(record))
+        Store(folder).put(f"{number:06d}-{secrets.token_hex(4)}", vars(record))
 
     def _folder(self, kind: type[ResultRecord], key: str) -> Path:
         return self.work / FOLDER / kind.KIND / key[:2] / key[2:32]
@@ -67,7 +68,7 @@ class ResultStore:
 
     def load_hashes(self) -> None:
         """Take over the hashes of the files that earlier runs have read."""
-        file_hashes.remembered = (runs.Store(self.work / FOLDER).get("hashes") or {}) | file_hashes.remembered
+        file_hashes.remembered = (Store(self.work / FOLDER).get("hashes") or {}) | file_hashes.remembered
 
     @contextlib.contextmanager
     def opened(self) -> Iterator[None]:
@@ -79,4 +80,4 @@ class ResultStore:
         finally:
             self._is_open = False
             with contextlib.suppress(OSError):  # they only save time
-                runs.Store(self.work / FOLDER).put("hashes", file_hashes.remembered)
+                Store(self.work / FOLDER).put("hashes", file_hashes.remembered)

@@ -7,15 +7,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis import files
-from oasis.attention.patterns import DEFAULT_SUMMARY as DEFAULT_SUMMARY
 from oasis.attention.patterns import FRAME as FRAME
-from oasis.attention.patterns import GLOBAL as GLOBAL
-from oasis.attention.patterns import SUMMARY_KINDS as SUMMARY_KINDS
-from oasis.attention.patterns import Kind as Kind
-from oasis.attention.patterns import Pattern as Pattern
-from oasis.attention.patterns import Sides as Sides
-from oasis.attention.patterns import parse_pattern as parse_pattern
-from oasis.attention.patterns import window as window
+from oasis.attention.patterns import Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError

@@ -5,7 +5,6 @@ from jaxtyping import Bool, Int
 
 from oasis.attention.patterns import blocks
 from oasis.attention.patterns.axes import Axis, pattern_axes
-from oasis.attention.patterns.blocks import BLOCK as BLOCK
 from oasis.attention.patterns.grid import Grid
 from oasis.routing import Pattern
 

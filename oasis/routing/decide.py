@@ -16,14 +16,14 @@ import pandas as pd
 from jaxtyping import Float
 
 from oasis import __version__, files
+from oasis.attention.patterns import Kind
 from oasis.errors import UserError, prefixed
 from oasis.files import tables
 from oasis.files.tables import Harm, OutputChange, Timing
-from oasis.routing import Kind, Pattern, RoutingTable, rules
-from oasis.routing.heads import check_complete, column_array, read_heads
-from oasis.routing.rules import STATISTICS, Choices, Rule, default_rule, parse_rule, random_like
+from oasis.routing import Pattern, RoutingTable, rules
+from oasis.routing.heads import check_complete, column_array
+from oasis.routing.rules import Choices, Rule, random_like
 
-__all__ = ["STATISTICS", "Rule", "default_rule", "parse_rule", "random_like", "read_heads"]  # re-exported
 HARM_STATISTICS = ("latent_mse", "latent_mse_rel", "pixel_mse", "psnr_y_loss")
 """The head importance columns that a routing can minimise."""
 

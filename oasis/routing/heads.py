@@ -11,9 +11,10 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float
 
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError, prefixed
 from oasis.files import records
-from oasis.routing import Pattern, parse_pattern
+from oasis.routing import Pattern
 from oasis.routing.layers import LAYER_COLUMNS, MAX_FLOPS, by_head, check_layers, has_names, select_layers, shapes_of
 
 PATTERNS = ("frame", "window-8x8")

@@ -7,9 +7,10 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Shaped
 
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
-from oasis.routing import Part, parse_pattern
+from oasis.routing import Part
 
 LAYER_COLUMNS = ("part", "module", "dense_flops", "flops")
 """The columns of such a table: where a layer lies, and the FLOPs of one head on one clip, dense and restricted."""

@@ -16,10 +16,11 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Bool, Float, Int, Shaped
 
+from oasis.attention.patterns import GLOBAL, Kind, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError
-from oasis.routing import GLOBAL, Kind, Part, Pattern, RoutingTable, identity_of, parse_pattern
+from oasis.routing import Part, Pattern, RoutingTable, identity_of
 from oasis.routing.heads import IMPORTANCE, check_heads, worst_step_by_head
 from oasis.routing.layers import by_head, has_names, main_grid, parts_of
 

@@ -4,8 +4,9 @@ import string
 from fractions import Fraction
 from pathlib import Path
 
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError
-from oasis.routing import Pattern, RoutingTable, parse_pattern
+from oasis.routing import Pattern, RoutingTable
 from oasis.routing.rules import apportion, parse_value
 
 THIRDS = "global=1,frame=1,window-3x5x5=1"

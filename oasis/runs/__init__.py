@@ -8,10 +8,6 @@ import platform
 from typing import Any
 
 from oasis import files
-from oasis.runs.code_hashes import hash_sources
-from oasis.runs.store import SETTINGS_FILE, ClipPart, Store, log_cached
-
-__all__ = ["SETTINGS_FILE", "ClipPart", "Store", "device_name", "hash_of_values", "hash_sources", "log_cached"]
 
 
 def device_name(device: str) -> str:

@@ -12,10 +12,7 @@ from typing import Any, Literal, TypeVar
 from unittest import mock
 
 from oasis.errors import UserError
-from oasis.runs.executor import MAX_TRIES as MAX_TRIES
-from oasis.runs.executor import Executor, Task, local_resources
-from oasis.runs.executor import LostJob as LostJob
-from oasis.runs.executor import process_pool as process_pool
+from oasis.runs.executor import Executor, LostJob, Task, local_resources
 from oasis.runs.placement import Needs, Placement, Resources
 
 Job = TypeVar("Job")

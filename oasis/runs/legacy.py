@@ -23,5 +23,3 @@ def find_settings_file(path: Path) -> Path:
         beside.replace(f"{beside}.old")
     candidates = (*legacy, path, *(folder / name for name in SETTINGS_FILES))
     return next((candidate for candidate in candidates if candidate.is_file()), path)
-
-

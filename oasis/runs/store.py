@@ -19,10 +19,10 @@ from typing import Any
 from tqdm import tqdm
 
 from oasis import files
-from oasis.runs import legacy
 from oasis.errors import UserError
-from oasis.runs import dist
+from oasis.runs import dist, legacy
 from oasis.runs.code_hashes import hash_sources, library_versions
+from oasis.runs.executor import LostJob
 
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
@@ -212,7 +212,7 @@ class Store:
             total=len(jobs), initial=len(jobs) - len(missing), desc=self.folder.name, unit="chunk", disable=None
         ) as progress:
             for number, record in dist.run_jobs(function, missing, workers=workers, engine=engine, device=device):
-                if isinstance(record, dist.LostJob):
+                if isinstance(record, LostJob):
                     raise UserError(f"chunk {missing[number].name}: {record}")
                 self.put(missing[number].name, record)
                 progress.update()

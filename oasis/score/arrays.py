@@ -14,11 +14,14 @@ from jaxtyping import Shaped, UInt, UInt8
 from numpy import ndarray
 from PIL import Image
 
-from oasis import files, video
+from oasis import files
 from oasis.errors import UserError
 from oasis.runs.formatting import counted
 from oasis.score.metric_conventions import RANGES, parse_range
 from oasis.video.luma import BT601_LIMITED
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.timestamps import FPS
 
 OVERSHOOT = 0.5
 """How far floats may lie outside 0..1, as outputs of networks do; they are clamped."""
@@ -165,7 +168,7 @@ def _count_axes(clips: Any) -> int:
 def _write_clip(clip: Any, folder: Path, declared: ArrayFormat, is_deep: bool) -> None:
     folder.mkdir()
     if is_deep:  # Pillow cannot write 16-bit RGB
-        video.write_clip(folder, map(video.frames_to_tensor, _frames(clip, declared, np.uint16)), video.FPS)
+        write_clip(folder, map(frames_to_tensor, _frames(clip, declared, np.uint16)), FPS)
         return
     sizes = set()
     for number, frame in enumerate(_frames(clip, declared, np.uint8)):

@@ -14,8 +14,9 @@ from oasis import runs
 from oasis.files import records, tables
 from oasis.results import dependencies, legacy
 from oasis.runs.code_hashes import library_versions
+from oasis.runs.store import Store
 from oasis.score import provenance, registry, undefined_frames
-from oasis.score.accepted_code import ACCEPTED_CODE as ACCEPTED_CODE
+from oasis.score.accepted_code import ACCEPTED_CODE
 from oasis.score.request import ClipJob, has_untagged_video
 
 _OUTDATED_FAILURES = ("which is not a valid score", "with constant luma", "cannot be averaged over clips")
@@ -36,7 +37,7 @@ class ScoreCache:
     """
 
     def __init__(self, folder: Path, machine: Mapping[str, Any], weights: Mapping[str, str | None]) -> None:
-        self.store, self.machine, self.weights = runs.Store(folder), machine, weights
+        self.store, self.machine, self.weights = Store(folder), machine, weights
         self._state_of = functools.cache(dependencies.state_of)
         self._new_keys: dict[str, str] = {}
         self._missing: set[tuple[str, str]] = set()

@@ -17,7 +17,6 @@ from typing import Any, TypeVar
 
 from tqdm import tqdm
 
-from oasis import video
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
@@ -37,6 +36,7 @@ from oasis.score.pairing import PairedFrames
 from oasis.score.registry import Metric
 from oasis.score.request import ClipJob, Region, has_untagged_video
 from oasis.video import cuts, pixels
+from oasis.video.source import Info, clip_info, frame_arrays
 
 Item = TypeVar("Item")
 
@@ -142,7 +142,7 @@ def _decoded_clip(path: Path, number: int | None, mask: tuple[bool, ...] | None,
     def read() -> Iterator[Rgb]:
         if by_opencv:
             return itertools.compress(opencv.read_frames(path), mask or itertools.repeat(True))
-        return video.frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask)
+        return frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask)
 
     return DecodedClip(read, path, None if mask is None else sum(mask))
 
@@ -172,13 +172,13 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
 def _named_like(job: ClipJob, output: Path) -> Path:
     """Return the clip whose file names number an output's frames: its input, if only that shows the gaps."""
     if job.reference and job.lq and pairing.frame_numbers(job.lq) and not pairing.frame_numbers(output):
-        return job.lq if video.clip_info(output).frames == video.clip_info(job.lq).frames else output
+        return job.lq if clip_info(output).frames == clip_info(job.lq).frames else output
     return output
 
 
 def _check_sample(job: ClipJob, output: Path, sampled: PairedFrames) -> "_AlignedClips":
     """Run the alignment check on the beginning of a whole output, or on the frames of one that has only a sample."""
-    if job.reference and job.reference.is_dir() and video.clip_info(job.reference).frames != len(sampled.other):
+    if job.reference and job.reference.is_dir() and clip_info(job.reference).frames != len(sampled.other):
         raise UserError("the ground truth and the input have different frames; leave out --sample and --budget")
     if len(sampled.output) < len(sampled.other):
         return _AlignedClips(job, output, policy.parse_policy(job.policy), sampled)
@@ -227,7 +227,7 @@ class _AlignedClips:
         if job.lq:
             number = None if "reference" in clips else matrices.reference
             # The input may have the frames of the output, and not those of the ground truth.
-            is_like_output = self.paired and not job.sample and video.clip_info(job.lq).frames != len(self.paired.other)
+            is_like_output = self.paired and not job.sample and clip_info(job.lq).frames != len(self.paired.other)
             clips["lq"] = _decoded_clip(job.lq, number, output_mask if is_like_output else other_mask, job.opencv)
         return clips
 
@@ -555,7 +555,7 @@ def _part(frames: Iterable[Item], numbers: range) -> Iterator[Item]:
     return itertools.islice(frames, numbers.start, numbers.stop)
 
 
-def _check_frame_rates(clips: Sequence[video.Info | None], counts: Sequence[int]) -> None:
+def _check_frame_rates(clips: Sequence[Info | None], counts: Sequence[int]) -> None:
     """Reject clips whose frame rates differ by an integer factor, so that equal indices show different moments.
 
     Registration can miss this: with little motion, the wrong frames may even score better.
@@ -627,6 +627,6 @@ def _result_of_error(error: Exception) -> Result:
     return Result(status="unavailable" if isinstance(error, missing) else "failed", reason=text, lasting=lasting)
 
 
-def _describe_frame_rate(info: video.Info) -> str:
+def _describe_frame_rate(info: Info) -> str:
     notes = ["" if info.constant_rate else "the mean of a variable rate", "interlaced" if info.interlaced else ""]
     return "; ".join(filter(None, [str(info.fps), *notes]))

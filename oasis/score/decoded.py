@@ -5,9 +5,8 @@ import itertools
 from collections.abc import Iterator
 from pathlib import Path
 
-from oasis import video
 from oasis.score.align.inspection import FrameReader
-from oasis.video.source import has_high_bit_depth
+from oasis.video.source import Info, clip_info, has_high_bit_depth
 from oasis.video.upright import Pixels
 
 Rgb = Pixels
@@ -45,9 +44,9 @@ class DecodedClip:
         return itertools.chain(self.beginning, rest) if rest else self._read()
 
     @functools.cached_property
-    def info(self) -> video.Info | None:
+    def info(self) -> Info | None:
         """The properties of the file; None for a clip that was made in memory."""
-        return video.clip_info(self._path) if self._path else None
+        return clip_info(self._path) if self._path else None
 
     @functools.cached_property
     def lost_depth(self) -> bool:

@@ -7,10 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oasis.data import cards, clips, layout, pairs
-from oasis.data.cards import DatasetCard
+from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
 from oasis.score.output_matching import match_outputs
 from oasis.video import folders
+from oasis.video.entries import visible_entries
 
 BUILTIN = "built-in"
 
@@ -82,7 +83,7 @@ def _are_single_images(outputs: Path, gt: Path | None) -> bool:
 
 def _contains_images(path: Path) -> bool:
     """Return whether a folder, or the first one in it, holds single images, and not the frames of a clip."""
-    inner = [entry for entry in folders.visible_entries(path) if entry.is_dir()] if path.is_dir() else []
+    inner = [entry for entry in visible_entries(path) if entry.is_dir()] if path.is_dir() else []
     return any(len(clips.photographs_in_folder(folder)) > 1 for folder in [path, *inner][:2] if folder.is_dir())
 
 

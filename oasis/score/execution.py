@@ -11,11 +11,13 @@ from typing import Any
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs
+from oasis import files
 from oasis.files import cells, tables
 from oasis.files.redaction import clean_text
 from oasis.files.tables import Score
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
+from oasis.runs.store import log_cached
 from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.cache import ScoreCache
@@ -56,7 +58,7 @@ def run(
     jobs = state.load_cached()
     state.cache.adopt_legacy_records()
     total = sum(len(job.measures) for job in plan.jobs)
-    runs.log_cached(out, total - sum(len(job.measures) for job in jobs), total)
+    log_cached(out, total - sum(len(job.measures) for job in jobs), total)
     _warn_of_several_videos(jobs)
     jobs = _with_regions(jobs, state.hashes, workers, engine)
     try:
@@ -102,7 +104,7 @@ def _with_regions(
     results = dist.run_jobs(clip.find_region, list(missing.values()), workers=workers, engine=engine)
     progress = tqdm(results, desc="finding the common region", total=len(keys), unit="clip", delay=1, disable=None)
     for number, region in progress:
-        _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
+        _regions[keys[number]] = None if isinstance(region, LostJob) else region
     return [
         replace(job, regions=tuple(_regions[key] for key, _ in pairs)) if pairs else job
         for job, pairs in zip(jobs, others, strict=True)

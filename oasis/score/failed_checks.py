@@ -9,6 +9,7 @@ from pathlib import Path
 
 from oasis import files
 from oasis.data import weights
+from oasis.files import weights_folder
 from oasis.score import registry
 from oasis.score.registry import Metric
 
@@ -19,7 +20,7 @@ class FailedCheck(weights.MissingWeights):
 
 def _record_path(metric: Metric) -> Path:
     key = files.sha256_of_text(f"{metric.version} {metric.example} {version('torch')}")[:12]
-    return weights.weights_folder() / ".failed-checks" / f"{metric.name}.{key}.json"
+    return weights_folder() / ".failed-checks" / f"{metric.name}.{key}.json"
 
 
 def record(metric: Metric, failure: str | None) -> None:

@@ -9,6 +9,7 @@ import yaml
 import oasis
 from oasis import files
 from oasis.data import cards
+from oasis.data.cards.dataset import DatasetCard
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.score import registry
@@ -85,7 +86,7 @@ def _metric(mean: MetricMean) -> dict[str, Any]:
     }
 
 
-def _is_known_dataset(card: cards.DatasetCard) -> bool:
+def _is_known_dataset(card: DatasetCard) -> bool:
     try:
         return card.task != "own" and cards.load(card.name) == card
     except (OSError, ValueError):  # a user's own dataset

@@ -3,7 +3,7 @@
 import textwrap
 
 from oasis.data import weights
-from oasis.files import tables
+from oasis.files import tables, weights_folder
 from oasis.score import custom_metrics, registry
 from oasis.score.registry import Metric
 
@@ -27,7 +27,7 @@ def list_metrics() -> list[str]:
             f"among good: the same for pairs of two good upscalers ({', '.join(registry.HUMAN_STUDY['good'])})",
         ),
         "",
-        f"weights are stored in {weights.weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
+        f"weights are stored in {weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
         "",
         "suffixes, in this order: -cropN crops N pixels from every border (psnr, ssim); -pooled is the PSNR of the "
         "mean squared error;",
@@ -71,7 +71,7 @@ def _describe_metric(name: str) -> list[str]:
         f"  source {m.source}",
     ]
     for weight in (weights.WEIGHTS[part] for part in m.weights):
-        path = weights.weights_folder() / weight.file
+        path = weights_folder() / weight.file
         text += [
             *_wrap(f"  weights {weight.name}: {weights.weights_state(weight.name)} ({path}), {weight.licence}"),
             f"    from {' or '.join(map(str, weight.sources)) or 'no direct download'}",

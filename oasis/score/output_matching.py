@@ -10,11 +10,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from unicodedata import normalize
 
-from oasis import video
 from oasis.data import clips
 from oasis.data.pairs import ONLY_GT_WORDS, words_of
 from oasis.errors import UserError
 from oasis.video import folders
+from oasis.video.entries import visible_entries
+from oasis.video.source import clip_info
 
 _BY_RULE, _BY_NAME, _UNNAMED = range(3)
 _FORMAT_WORD = re.compile(r"(frame|image|img|png|video|mp4|preview|out|output|result)s?")
@@ -27,7 +28,7 @@ def find_outputs(folder: Path, above: tuple[Path, ...] = ()) -> Iterator[Path]:
     if clips.is_clip(folder) or (not above and folder.is_file()):
         yield folder
     elif folder.is_dir() and folder.resolve() not in above:
-        entries = folders.visible_entries(folder)
+        entries = visible_entries(folder)
         if any(map(folders.is_image, entries)) and not clips.photographs_in_folder(folder):
             yield folder
         for entry in entries:
@@ -147,7 +148,7 @@ def _choose(folder: Path, name: str, ranks: Mapping[Path, int]) -> Path:
 
 def _without_previews(paths: Sequence[Path]) -> list[Path]:
     """Drop the thumbnails next to a video, and the videos that show no more than the frames or a lossless file do."""
-    infos = {path: video.clip_info(path) for path in paths}
+    infos = {path: clip_info(path) for path in paths}
     thumbnails = {path.parent for path in paths if infos.get(path.parent, infos[path]).frames < infos[path].frames}
     paths = [path for path in paths if path not in thumbnails]
     lossless = [path for path in paths if not is_lossy(infos[path].decoder)] or paths

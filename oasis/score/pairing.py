@@ -10,9 +10,9 @@ from typing import NamedTuple
 import numpy as np
 from PIL import Image
 
-from oasis import video
 from oasis.data.pairs import words_of
 from oasis.video import folders
+from oasis.video.source import count_frames, frame_arrays
 
 BY_NAME = "paired by the numbers in their names"
 _CLEARLY_LESS = 0.8
@@ -60,8 +60,8 @@ def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames | None]:
     starts = [min(files or [0]) for files in (output_files, other_files)]
     if steps == ({1}, {1}) and abs(starts[0] - starts[1]) <= 1:  # a shorter clip is cut off, not a selection
         return []
-    one = list(output_files or range(video.count_frames(output)))
-    two = list(other_files or range(video.count_frames(other)))
+    one = list(output_files or range(count_frames(output)))
+    two = list(other_files or range(count_frames(other)))
     evenly_spaced = max(map(len, steps)) < 2
     if evenly_spaced and len(one) == len(two):
         return []
@@ -111,7 +111,7 @@ def closest_first(output: Path, other: Path, pairings: Sequence[PairedFrames | N
 
 def _difference(output: Path, other: Path, paired: PairedFrames) -> float:
     """Return the mean squared difference of the first three pairs of frames, at the smaller of their sizes."""
-    clips = video.frame_arrays(output, mask=paired.output), video.frame_arrays(other, mask=paired.other)
+    clips = frame_arrays(output, mask=paired.output), frame_arrays(other, mask=paired.other)
     errors = []
     for frames in itertools.islice(zip(*clips, strict=False), 3):
         images = [Image.fromarray(frame).convert("F") for frame in frames]

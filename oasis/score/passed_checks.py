@@ -5,13 +5,13 @@ from importlib.metadata import version
 from pathlib import Path
 
 from oasis import files
-from oasis.data import weights
+from oasis.files import weights_folder
 from oasis.score.registry import Example, Metric
 
 
 def input_path(example: Example) -> Path | None:
     """Return where the downloaded input of a self-check is kept; None if the input is built in."""
-    return weights.weights_folder() / example.address.rpartition("/")[2] if example.address else None
+    return weights_folder() / example.address.rpartition("/")[2] if example.address else None
 
 
 def has_passed(metric: Metric, hardware: str = "cpu") -> bool:
@@ -29,4 +29,4 @@ def record(metric: Metric, hardware: str = "cpu") -> None:
 
 def _record_path(metric: Metric, hardware: str) -> Path:
     key = files.sha256_of_text(f"{metric.version} {metric.example} {version('torch')} {hardware}")[:12]
-    return weights.weights_folder() / ".passed-checks" / f"{metric.name}.{key}"
+    return weights_folder() / ".passed-checks" / f"{metric.name}.{key}"

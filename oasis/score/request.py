@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from oasis.data import clips
-from oasis.data.cards import DatasetCard
+from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy

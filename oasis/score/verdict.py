@@ -11,19 +11,18 @@ import numpy as np
 from oasis.errors import UserError
 from oasis.score import comparability, intervals, prompts, registry
 from oasis.score.comparability import Reason, ScoreTable
-from oasis.score.equivalence import ALPHA as ALPHA
-from oasis.score.equivalence import MAX_CLIPS as MAX_CLIPS
-from oasis.score.equivalence import MIN_CLIPS_FOR_SAME as MIN_CLIPS_FOR_SAME
-from oasis.score.equivalence import POWER as POWER
-from oasis.score.equivalence import RESERVED_CLIPS, Answer, reserves_for_unseen_clips
-from oasis.score.equivalence import Verdict as Verdict
-from oasis.score.equivalence import answers_from_losses as answers_from_losses
-from oasis.score.equivalence import count_clips as count_clips
-from oasis.score.equivalence import count_missing_clips as count_missing_clips
-from oasis.score.equivalence import equivalence_test as equivalence_test
-from oasis.score.equivalence import margin_of as margin_of
-from oasis.score.equivalence import parse_margins as parse_margins
-from oasis.score.equivalence import with_unit as with_unit
+from oasis.score.equivalence import (
+    MAX_CLIPS,
+    RESERVED_CLIPS,
+    Answer,
+    Verdict,
+    answers_from_losses,
+    count_clips,
+    equivalence_test,
+    margin_of,
+    reserves_for_unseen_clips,
+    with_unit,
+)
 
 Against = Literal["truth", "repeat", "base"]
 """What the scores compare with: a ground truth, or the baseline itself, with or without a second run of it."""

@@ -4,16 +4,15 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from oasis import video
 from oasis.runs import dist
-from oasis.runs.placement import GPU_WORKER_BYTES as GPU_WORKER_BYTES
-from oasis.runs.placement import WORKER_BYTES as WORKER_BYTES
-from oasis.runs.placement import Needs
+from oasis.runs.executor import LostJob
+from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
 from oasis.score import clip, decoded, registry
 from oasis.score.clip import ClipScores
 from oasis.score.metrics import costs
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
+from oasis.video.source import clip_info
 
 _CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
@@ -88,13 +87,13 @@ def score_clips(
     needs = [Needs() if is_serial else _needs_of_job(part) for part in parts]
     for number, scores in dist.run_jobs(score_group, parts, workers=workers, engine=engine, device=device, needs=needs):
         part = parts[number]
-        yield part, failed_scores(part.measures, scores) if isinstance(scores, dist.LostJob) else scores
+        yield part, failed_scores(part.measures, scores) if isinstance(scores, LostJob) else scores
 
 
 def _needs_of_job(job: ClipJob) -> Needs:
     size = (1, 1, 1)
     with contextlib.suppress(OSError, ValueError):  # scoring reports what is wrong with the file
         if job.output is not None:
-            info = video.clip_info(job.output)
+            info = clip_info(job.output)
             size = (info.frames, info.height, info.width)
     return needs_of(job.measures, size, job.device, has_gt=job.has_reference)

@@ -8,6 +8,7 @@ from typing import Any
 import pandas as pd
 
 import oasis
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError
 from oasis.explorer.storage import Recording
 from oasis.files.redaction import clean_command
@@ -15,9 +16,10 @@ from oasis.heads.probe import HeadTables
 from oasis.heads.profile.comparison import Sample
 from oasis.heads.profile.pipeline import write_profile
 from oasis.heads.profile.plan import ProfileRequest
-from oasis.routing import RoutingTable, candidates, decide, parse_pattern
+from oasis.routing import RoutingTable, candidates
 from oasis.routing.heads import parse_local_patterns
 from oasis.routing.layers import main_grid
+from oasis.routing.rules import STATISTICS, parse_rule
 from oasis.scripts.head_tables import Runs, ScriptLayers
 from oasis.scripts.jobs import Job
 from oasis.scripts.programs import Program
@@ -41,10 +43,10 @@ class ScriptProfileRequest(ProfileRequest):
 
     def __post_init__(self) -> None:
         parse_local_patterns(self.patterns)
-        if self.statistic not in decide.STATISTICS:
-            raise UserError(f"--statistic is {self.statistic!r}; for a script, use {', '.join(decide.STATISTICS)}")
+        if self.statistic not in STATISTICS:
+            raise UserError(f"--statistic is {self.statistic!r}; for a script, use {', '.join(STATISTICS)}")
         super().__post_init__()
-        rule = decide.parse_rule(self.rule) if self.rule else None
+        rule = parse_rule(self.rule) if self.rule else None
         if self.summaries and rule:
             candidates.budget_of(rule)
 

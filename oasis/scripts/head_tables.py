@@ -11,11 +11,11 @@ from pathlib import Path
 import pandas as pd
 from torch import Tensor
 
-from oasis import video
+from oasis.attention.map_format import LayerMaps, Placement, spread
 from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
 from oasis.explorer import storage
-from oasis.explorer.storage import LayerMaps, Placement, Recording
+from oasis.explorer.storage import Recording
 from oasis.heads.probe import HeadTables
 from oasis.heads.profile.output_change import OUTPUT_CHANGE
 from oasis.heads.sampled_maps import add_images, image_of_frame
@@ -27,6 +27,8 @@ from oasis.routing.heads import COLUMNS, DENSITY, KEY_COLUMNS
 from oasis.routing.layers import joined_rows
 from oasis.scripts.jobs import Entry, Reports
 from oasis.scripts.programs import Program
+from oasis.video.reading import frame_tensors
+from oasis.video.source import clip_info
 
 MAX_ASPECT_ERROR = 0.2
 """Frames are not drawn behind maps whose aspect ratio differs by more than this, because those are of a tile."""
@@ -122,7 +124,7 @@ class ScriptLayers:
                 by_layer[_layer_of(entry)].append(entry)
             for index in range(max(map(len, by_layer.values())) if len(by_layer) == len(self._numbers) else 0):
                 choices.append((program, reports, [calls[: index + 1][-1] for calls in by_layer.values()]))
-        chosen = storage.spread(storage.MAX_RECORDINGS, len(choices)) if choices else []
+        chosen = spread(storage.MAX_RECORDINGS, len(choices)) if choices else []
         return [self._recording(*choices[index]) for index in chosen]
 
     def _recording(self, program: Program, reports: Reports, entries: Sequence[Entry]) -> Recording:
@@ -179,7 +181,7 @@ def _layer_maps(fields: Entry, note: str) -> LayerMaps:
 def _frames_behind(path: Path | None, extent: Sequence[float] | None) -> list[Tensor]:
     if path is None or not extent:
         return []
-    info = video.clip_info(path)
+    info = clip_info(path)
     if abs(math.log(extent[1] / extent[2] * info.width / info.height)) > MAX_ASPECT_ERROR:
         return []
-    return list(video.frame_tensors(path))
+    return list(frame_tensors(path))

@@ -15,7 +15,7 @@ import numpy as np
 from oasis import files
 from oasis.errors import UserError
 from oasis.probe import launch, models
-from oasis.profiling.gpu.devices import Gpu
+from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.trace import records
 from oasis.profiling.trace.file import decode
 from oasis.profiling.trace.model import Metadata, Recording, Trace

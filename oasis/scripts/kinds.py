@@ -6,8 +6,8 @@ from dataclasses import replace
 import numpy as np
 import pandas as pd
 
-from oasis.profiling.breakdown import Split, seconds_by_kind, without_overhead
-from oasis.profiling.kinds import ATTENTION, CONVOLUTION, PRODUCT
+from oasis.profiling.breakdown import Split, without_overhead
+from oasis.profiling.kinds import ATTENTION, CONVOLUTION, PRODUCT, seconds_by_kind
 from oasis.scripts.jobs import Entry, Job, Reports
 from oasis.scripts.rounds import Runner, timed_job
 from oasis.scripts.times import ScriptKinds, TimingPlan, model_calls

@@ -7,7 +7,6 @@ import torch
 from jaxtyping import Shaped
 from torch import Tensor
 
-from oasis import video
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.tiling import Tiling
 from oasis.stack.capabilities import Model, SlidingWindow, capabilities_of
@@ -22,6 +21,7 @@ from oasis.stack.restarts import with_restarts
 from oasis.stack.selection import only_chunks, only_frames, up_to_last_group
 from oasis.stack.tiles import in_tiles
 from oasis.stack.unchanged import skipping_unchanged
+from oasis.video.tensors import to_network
 
 
 class StackOptions(TypedDict, total=False):
@@ -155,7 +155,7 @@ def _on_device(inner: Stream, model: Model) -> Stream:
     """Convert levels to the range and the type of the model, move frames to its device, and turn gradients off."""
 
     def converted(pixels: Tensor) -> Tensor:
-        values = pixels if pixels.is_floating_point() else video.to_network(pixels).to(model.dtype)
+        values = pixels if pixels.is_floating_point() else to_network(pixels).to(model.dtype)
         return values.to(model.device)
 
     @torch.no_grad()

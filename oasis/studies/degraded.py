@@ -4,8 +4,8 @@ import numpy as np
 from jaxtyping import UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.data.degrade import recipes
+from oasis.video.tensors import frames_to_tensor
 
 
 def degrade(
@@ -30,4 +30,4 @@ def degrade(
         bad = sampled["drawn"].get("bad", [])
         if len({*bad[:mixed]}) != 1:
             lq = np.stack(list(recipes.apply_recipe(sampled, clean, noise_seed)))
-            return video.frames_to_tensor(lq), bad
+            return frames_to_tensor(lq), bad

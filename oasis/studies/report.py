@@ -13,13 +13,16 @@ from pathlib import Path
 from typing import Any
 
 import oasis
-from oasis import files, heads, runs, studies
+from oasis import files, runs, studies
 from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.errors import UserError
-from oasis.heads.adapters.dit import require_dense
+from oasis.heads.adapters import load
+from oasis.heads.adapters.dit import OasisAdapter, require_dense
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.report.sections import SECTION_FILE, read_section, write_report
 from oasis.results import code_version
 from oasis.runs import result_folders
+from oasis.runs.store import Store, log_cached
 from oasis.video.folders import hash_clip_files
 
 SECTION_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
@@ -39,7 +42,7 @@ class StudyRequest:
     cut: ClipSelection = field(default_factory=lambda: ClipSelection(clips=6))
     seed: int = 0
     device: str = "cpu"
-    diffusers: heads.DiffusersOptions | None = None
+    diffusers: DiffusersOptions | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,16 +89,16 @@ def write_study(report: Report) -> Path:
     path = report.out / "study.json"
     names = find_studies()
     if path.exists():
-        runs.Store(report.out).check_settings(settings)  # compares with study.json
+        Store(report.out).check_settings(settings)  # compares with study.json
     else:
         _check_section_weights(report, names, settings["weights_sha256"])
-    with runs.Store(report.work).opened(settings):  # each study checks the code of its own cache
+    with Store(report.work).opened(settings):  # each study checks the code of its own cache
         report.out.mkdir(parents=True, exist_ok=True)
         settings["oasis"] += f"+{code_version.current()[:12]}"
         if path.exists() and json.loads(path.read_text(encoding="utf-8")).get("oasis") != settings["oasis"]:
             _set_sections_aside(report, names)
         files.write_text(path, json.dumps(settings, indent=1) + "\n")
-        runs.log_cached(report.out, sum(map(report.has_chapter, names)), len(names))
+        log_cached(report.out, sum(map(report.has_chapter, names)), len(names))
         for name in names:
             report.chapter(name)
         return _write_index(report.out)
@@ -187,8 +190,8 @@ def _position(path: str) -> tuple[int, str]:
 
 def _study_settings(request: StudyRequest) -> dict[str, Any]:
     """Return the settings of a study as JSON values; raise `UserError` unless the model is dense."""
-    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
-    if isinstance(adapter, heads.OasisAdapter):
+    adapter = load(request.model, options=request.diffusers, device=request.device)
+    if isinstance(adapter, OasisAdapter):
         require_dense(adapter.loaded.model)
     description = adapter.description
     settings = {

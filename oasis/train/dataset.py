@@ -18,7 +18,6 @@ from torch import Tensor
 from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from tqdm import tqdm
 
-from oasis import video
 from oasis.data import builtin
 from oasis.data.builtin import BuiltinClip
 from oasis.data.degrade import recipes
@@ -28,6 +27,7 @@ from oasis.score.metrics.warping import occlusion_mask
 from oasis.train import objects
 from oasis.train.stages import FAMILIES, CropSize, check_batch_sizes
 from oasis.train.videos import Frames, LazyVideo, check_crop_sizes, holds_crops, read_videos, reduce_by_2
+from oasis.video.tensors import to_network
 
 Estimate = Callable[[Tensor, Tensor], np.ndarray]
 """Two frames "1 3 h w" in [0, 1] to the flow "h w 2" (dx, dy) in pixels of the first."""
@@ -271,7 +271,7 @@ def crop_motion(motion: Motion, region: CropRegion) -> Motion:
 
 
 def _to_network(frames: Frames) -> Float[Tensor, "3 t h w"]:
-    return rearrange(video.to_network(torch.from_numpy(rearrange(frames, "t h w c -> t c h w"))), "t c h w -> c t h w")
+    return rearrange(to_network(torch.from_numpy(rearrange(frames, "t h w c -> t c h w"))), "t c h w -> c t h w")
 
 
 def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:

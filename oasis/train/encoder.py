@@ -10,11 +10,11 @@ from einops import rearrange
 from jaxtyping import Float, Float32, UInt8
 from torch import Tensor, nn
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.model.checkpoint import Naming, load_vae_half, read_published
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
+from oasis.video.tensors import to_network
 
 
 class WanEncoder(nn.Module):
@@ -59,7 +59,7 @@ class WanEncoder(nn.Module):
 
     def encode_frames(self, frames: UInt8[np.ndarray, "t y x 3"]) -> Float32[np.ndarray, "c t4 h8 w8"]:
         """Return the normalised latents of clean frames; a CUDA device multiplies in bfloat16, as in training."""
-        clip = video.to_network(rearrange(torch.from_numpy(frames), "t y x c -> t c y x"))
+        clip = to_network(rearrange(torch.from_numpy(frames), "t y x c -> t c y x"))
         with torch.autocast(self.device.type, torch.bfloat16, enabled=self.device.type == "cuda"):
             latents = self.encode(rearrange(clip, "t c y x -> 1 c t y x").to(self.device))
         return latents[0].float().cpu().numpy()

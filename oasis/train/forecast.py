@@ -12,9 +12,10 @@ import torch.nn.functional as F
 
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B, OasisConfig
-from oasis.model.cost.operations import OperationCount
+from oasis.model.cost.operations import OperationCount, SumLevel, sums_by_level
 from oasis.routing import RoutingTable
-from oasis.runs.timing import TOTAL, StoppingRule, measure
+from oasis.runs.limits import free_disk
+from oasis.runs.timing.rounds import TOTAL, StoppingRule, measure
 from oasis.train import memory_estimate
 from oasis.train.encoder import encoder_config
 from oasis.train.memory_estimate import gigabytes
@@ -73,8 +74,8 @@ class Forecast:
     def _flops(self, stage: Stage, size: CropSize) -> float:
         config = self.config
         lq = (size.frames, size.height // config.scale, size.width // config.scale)
-        sums = cost.sums_by_level(cost.operations(config, lq, self.table))
-        dit, decoder = (sums.get(cost.SumLevel(phase), OperationCount()) for phase in ("dit", "decoder"))
+        sums = sums_by_level(cost.operations(config, lq, self.table))
+        dit, decoder = (sums.get(SumLevel(phase), OperationCount()) for phase in ("dit", "decoder"))
         flops = 0.0
         if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
             flops += dit.executed * (4 if self.preset.checkpointing else 3)
@@ -129,7 +130,7 @@ class Forecast:
     def _resource_lines(self, folder: Path, device: str) -> Iterator[str]:
         shards = "" if self.crops is None else f", and {gigabytes(self.shard_bytes())} of shards"
         needed = gigabytes(memory_estimate.disk_bytes(self.config, self.stages))
-        yield f"disk: {needed} for the run{shards}; {gigabytes(memory_estimate.free_disk(folder))} are free"
+        yield f"disk: {needed} for the run{shards}; {gigabytes(free_disk(folder))} are free"
         peak = max(self.peak_bytes.values())
         if device != "cpu":
             yield f"GPU memory: {gigabytes(peak)} on each; {gigabytes(memory_estimate.free_memory(device))} are free"

@@ -12,9 +12,9 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from oasis import runs
 from oasis.model.oasis import Oasis
 from oasis.runs import limits
+from oasis.runs.store import log_cached
 from oasis.train import memory_estimate
 from oasis.train import state as states
 from oasis.train.dataset import Batch, Corpus, CropSource
@@ -74,7 +74,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
     if state is not None:
         states.restore_weights(model, state.model)
         if run.processes.is_first:
-            runs.log_cached(run.folder, state.stage, len(run.stages))
+            log_cached(run.folder, state.stage, len(run.stages))
     for index, stage in enumerate(run.stages):  # validate all stages before hours of training
         Objective(model, stage, run.features, run.encoder)
         make_corpus(run, index)

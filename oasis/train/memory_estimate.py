@@ -11,7 +11,7 @@ import torch
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, OasisConfig
 from oasis.model.oasis import network_without_values
 from oasis.runs import limits
-from oasis.runs.limits import free_disk as free_disk
+from oasis.runs.limits import free_disk
 from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES
 from oasis.train.dataset import batches_ahead
 from oasis.train.parallel import SINGLE_PROCESS, Processes

@@ -17,23 +17,26 @@ from matplotlib.figure import Figure
 from scipy.fft import dctn, idctn
 from torch import Tensor
 
-from oasis import files, heads, upscale, video
+from oasis import files
 from oasis.data import builtin, clips
 from oasis.data.degrade import recipes
 from oasis.errors import UserError, errors_as_warnings
+from oasis.heads.adapters import load
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.checkpoint import save
 from oasis.model.configs import OasisConfig, with_stored_window
 from oasis.model.loading import load_model, mark_as_trained
 from oasis.model.oasis import Oasis, network_without_values
+from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
 from oasis.report import charts
 from oasis.report.html import render_template
 from oasis.routing import RoutingTable
-from oasis.routing.decide import parse_rule, route_heads
-from oasis.routing.heads import read_heads, share_of_specialised_heads
+from oasis.routing.decide import route_heads
+from oasis.routing.heads import parse_local_patterns, read_heads, share_of_specialised_heads
+from oasis.routing.rules import parse_rule
 from oasis.score import intervals
 from oasis.score.metrics import perceptual, pixel
 from oasis.score.metrics.meter import measure_frames
@@ -43,7 +46,9 @@ from oasis.train.run import read_run_record
 from oasis.train.shards import Shards
 from oasis.train.stages import CropSize
 from oasis.train.videos import holds_crops, reduce_by_2
-from oasis.video import frames_to_tensor
+from oasis.upscale.frames import upscale
+from oasis.video.source import count_frames, frame_arrays
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 SEGMENT = 17
 PROFILED_CROP = 48, 80
@@ -155,10 +160,10 @@ def _crops_of_tile(config: OasisConfig, shards: Path | None) -> list[tuple[str, 
 
 def _measure_heads(folder: Path, patterns: Sequence[str], crops: Sequence[tuple[str, Tensor]], device: str) -> None:
     """Write heads.csv for a model folder, from named LQ crops or, if there are none, the built-in clips."""
-    adapter = heads.load(str(folder), device=device)
+    adapter = load(str(folder), device=device)
     selection = clips.ClipSelection(frames=SEGMENT, crop=PROFILED_CROP)
     crops = crops or [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", selection)]
-    statistics = measure_heads(adapter, crops, heads.parse_local_patterns(patterns)).heads
+    statistics = measure_heads(adapter, crops, parse_local_patterns(patterns)).heads
     files.write_csv(folder / "heads.csv", statistics, 9)
 
 
@@ -169,9 +174,9 @@ def publish_decoder(model: Oasis, run: Path, check: Mapping[str, Path] | None, e
     decoder, patch = model.vae, (1, 1, 1)
 
     def decode_pair(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
-        lq, hr = (rearrange(video.to_network(x), "t c h w -> 1 c t h w").to(model.device) for x in (pair.lq, pair.hr))
+        lq, hr = (rearrange(to_network(x), "t c h w -> 1 c t h w").to(model.device) for x in (pair.lq, pair.hr))
         clip = decoder.decode(encoder.encode(pad_clip(hr, 1, patch)), pad_clip(lq, model.scale, patch))
-        return video.from_network(rearrange(crop_clip(clip, lq.shape[2:], model.scale), "1 c t h w -> t c h w").cpu())
+        return from_network(rearrange(crop_clip(clip, lq.shape[2:], model.scale), "1 c t h w -> t c h w").cpu())
 
     tensors.write_file(run / "decoder.safetensors", decoder.state_dict(), torch.float16)
     scored = score_methods({"bicubic": upscale_bicubically, "decoder": decode_pair}, list(held_out_pairs(check)))
@@ -195,7 +200,7 @@ def held_out_pairs(real: Mapping[str, Path] | None) -> Iterator[HeldOutPair]:
         clip = builtin.render_clip(name)
         yield HeldOutPair(group="built-in", name=name, lq=frames_to_tensor(clip.lq), hr=frames_to_tensor(clip.hr))
     for number, (clip_name, path) in enumerate((real or {}).items()):
-        length, frames, passed = video.count_frames(path), video.frame_arrays(path), 0
+        length, frames, passed = count_frames(path), frame_arrays(path), 0
         count = min(SEGMENTS, max(1, length // SEGMENT))
         for segment, start in enumerate(np.linspace(0, max(0, length - SEGMENT), count).astype(int)):
             # One segment at a time: a video of some minutes is larger than memory.
@@ -227,7 +232,7 @@ def score_methods(methods: Mapping[str, Callable[[HeldOutPair], Tensor]], pairs:
 
 def upscale_bicubically(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
     """Upscale by 4 with the bicubic filter (a = -0.75, torch's), pixel centres aligned as areas."""
-    return video.from_network(F.interpolate(video.to_network(pair.lq), scale_factor=4, mode="bicubic"))
+    return from_network(F.interpolate(to_network(pair.lq), scale_factor=4, mode="bicubic"))
 
 
 def remove_in_band_errors(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
@@ -237,8 +242,8 @@ def remove_in_band_errors(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
 
 def upscaling_method(model: Oasis) -> Callable[[HeldOutPair], Tensor]:
     """Return the model as a method, with the tiles that `oasis upscale` uses."""
-    tiling = upscale.Tiling() if model.config.tile is None else upscale.Tiling.of(*model.config.tile)
-    return lambda pair: torch.stack(list(upscale.upscale(model, pair.lq, tiling))).cpu()
+    tiling = Tiling() if model.config.tile is None else Tiling.of(*model.config.tile)
+    return lambda pair: torch.stack(list(upscale(model, pair.lq, tiling))).cpu()
 
 
 def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.DataFrame:

@@ -13,7 +13,7 @@ from typing import Any, Literal
 
 import torch
 
-from oasis import files, runs
+from oasis import files
 from oasis.errors import UserError
 from oasis.files.backups import keeping_replaced
 from oasis.model import tensors
@@ -23,6 +23,7 @@ from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.routing import RoutingTable
 from oasis.runs.arguments import check_arguments
+from oasis.runs.store import SETTINGS_FILE, Store
 from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
@@ -46,7 +47,7 @@ from oasis.train.stages import (
     write_stages,
 )
 from oasis.train.videos import fingerprints_of_videos, hashes_of_videos, holds_crops, map_videos
-from oasis.video import frame_arrays
+from oasis.video.source import frame_arrays
 
 SEED = 2026
 MAX_REPEATS = 50
@@ -129,7 +130,7 @@ class TrainingSettings:
         """Return whether the run in `folder`, or else the shards, were made with the legacy form of the preset."""
         if self.preset not in LEGACY_PRESETS:
             return False
-        if (folder / runs.SETTINGS_FILE).is_file():
+        if (folder / SETTINGS_FILE).is_file():
             return read_run_record(folder).get("plan") != _PLAN
         if self.shards is None or self.stages is not None:
             return False
@@ -178,7 +179,7 @@ def run_training(
         files.locked_folder(folder) if group.is_first else nullcontext(),
     ):
         if group.is_first:
-            runs.Store(folder).check_settings(
+            Store(folder).check_settings(
                 _settings_record(settings, preset, plan, source),
                 made_on=_machine_record(settings.device, group.world),
                 plan=None if settings.uses_legacy_preset(folder) else _PLAN,
@@ -380,4 +381,4 @@ def _machine_record(device: str, processes: int) -> dict[str, Any]:
 
 def read_run_record(folder: Path) -> dict[str, Any]:
     """Return the record of a run from its folder."""
-    return json.loads((folder / runs.SETTINGS_FILE).read_text(encoding="utf-8"))
+    return json.loads((folder / SETTINGS_FILE).read_text(encoding="utf-8"))

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
 from oasis.data import cards, clips, dataset_discovery, fingerprints, pairs
+from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.video import folders
@@ -143,12 +144,12 @@ def _test_sets_of(paths: Sequence[Path], folder: Path) -> dict[Path, str]:
     return titles
 
 
-def _is_called_training(path: Path, card: cards.DatasetCard) -> bool:
+def _is_called_training(path: Path, card: DatasetCard) -> bool:
     """Return whether a clip of a card without clip names lies in a training split, which discovery cannot tell."""
     return not card.clips.names and "train" in path.absolute().parent.name.lower()
 
 
-def _is_in_test_set(path: Path, card: cards.DatasetCard) -> bool:
+def _is_in_test_set(path: Path, card: DatasetCard) -> bool:
     """Return whether a clip lies in a folder with the name of a test set, and may be one of its clips."""
     names = _nearby_folders(path)
     depth = next((depth for depth, name in enumerate(names) if card.name in pairs.words_of(name)), None)
@@ -163,7 +164,7 @@ def _nearby_folders(path: Path) -> list[str]:
     return [name.lower() for name in reversed(path.absolute().parts[-_NEARBY_FOLDERS - 1 : -1])]
 
 
-def _is_among_training_clips(path: Path, card: cards.DatasetCard) -> bool:
+def _is_among_training_clips(path: Path, card: DatasetCard) -> bool:
     """Return whether a clip is, or was cut from, a test clip that is stored in a training split, as those of REDS4."""
     return any(
         _DERIVED_SUFFIX.sub("", name.stem) in (layout.names or card.clips.names or ())

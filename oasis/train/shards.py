@@ -23,10 +23,11 @@ from oasis.errors import UserError
 from oasis.files.backups import keeping_replaced
 from oasis.files.records import Field, parse_file
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.train.dataset import ClipCrops, CropPair, Motion, degrade_randomly, mirror_motion
 from oasis.train.stages import CropSize
 from oasis.train.videos import Frames
-from oasis.video import frames_to_tensor
+from oasis.video.tensors import frames_to_tensor
 
 FORMAT = 2
 INDEX = "shards.json"
@@ -116,7 +117,7 @@ def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | No
     name = jobs.size.name
     crops = dist.run_jobs(_degrade_crop, jobs, workers=workers)
     for position, crop in tqdm(crops, desc=name, total=len(jobs), unit="crop", dynamic_ncols=True):
-        if isinstance(crop, dist.LostJob):
+        if isinstance(crop, LostJob):
             raise UserError(f"shards of {name}: {crop}")
         if encoder is not None:
             crop["latents"] = encoder(crop["hr"]).astype(np.float16)

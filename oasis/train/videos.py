@@ -10,12 +10,12 @@ import numpy as np
 from jaxtyping import UInt8
 from tqdm import tqdm
 
-from oasis import video
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.train.selection import fingerprint_of, training_videos
 from oasis.train.stages import CropSize
 from oasis.video import folders
+from oasis.video.source import clip_info, frame_arrays
 
 Frames = UInt8[np.ndarray, "_t _h _w 3"]
 _Result = TypeVar("_Result")
@@ -72,7 +72,7 @@ def map_videos(
 
 
 def _check_header(path: Path, sizes: Sequence[CropSize]) -> None:
-    info = video.clip_info(path, frames=_frames_to_read(sizes))
+    info = clip_info(path, frames=_frames_to_read(sizes))
     if not FPS[0] <= info.fps <= FPS[1]:
         raise UserError(
             f"{path}: has {float(info.fps):.3g} frames per second, but training needs {FPS[0]} to {FPS[1]}; "
@@ -108,7 +108,7 @@ def first_frames(path: Path, sizes: tuple[CropSize, ...] = ()) -> Frames:
     """
     count = _frames_to_read(sizes)
     frames = []
-    for frame in itertools.islice(video.frame_arrays(path), count):
+    for frame in itertools.islice(frame_arrays(path), count):
         height, width, _ = frame.shape
         is_halved = min(height, width) > _LARGE_SIDE and holds_crops((count, height // 2, width // 2), sizes)
         frames.append(reduce_by_2(frame[None]) if is_halved else frame[None])

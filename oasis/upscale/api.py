@@ -38,7 +38,7 @@ def upscale_video(
     PosixPath('larger.mp4')
 
     An interrupted run resumes, and a finished output is not recomputed. For more options, use
-    `oasis.upscale.planning.upscale_file`; for frames in memory, use `oasis.upscale.upscale`.
+    `oasis.upscale.planning.upscale_file`; for frames in memory, use `oasis.upscale.frames.upscale`.
 
     Args:
         source: The input clip.

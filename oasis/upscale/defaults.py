@@ -7,13 +7,14 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-from oasis import networks, runs
+from oasis import networks
 from oasis.data import weights
 from oasis.data.outputs import record_path
 from oasis.errors import UserError
 from oasis.model.configs import LEGACY_MODELS, PRESETS, TRAINED
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
+from oasis.runs.store import SETTINGS_FILE
 from oasis.upscale.job import RECORD, FinishedSegments
 
 RECOMMENDED = "realesr-general-x4v3"
@@ -111,7 +112,7 @@ def _known_network(settings: Mapping[str, Any]) -> str | None:
 
 def _recorded_settings(out: Path) -> Mapping[str, Any]:
     """Return the recorded settings of a finished or partial output, or an empty mapping."""
-    records = [FinishedSegments.beside(out).folder / runs.SETTINGS_FILE]
+    records = [FinishedSegments.beside(out).folder / SETTINGS_FILE]
     if out.exists():
         records.append(record_path(out, RECORD))
     for path in records:

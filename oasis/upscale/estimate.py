@@ -20,7 +20,7 @@ from oasis.attention.kernels import sdpa
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.networks.spilling import memory_budget
-from oasis.runs.timing import TOTAL, measure, wall_clock
+from oasis.runs.timing.rounds import TOTAL, measure, wall_clock
 from oasis.stack import drift
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.unchanged import share_to_compute
@@ -33,7 +33,8 @@ from oasis.upscale.recurrent import feature_bytes
 from oasis.upscale.run import peak_memory_mib
 from oasis.upscale.worker import SegmentWorker
 from oasis.video.random_access import read_frames
-from oasis.video.source import Pixels, Source
+from oasis.video.source import Source
+from oasis.video.upright import Pixels
 
 SAMPLE = 96
 """Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""

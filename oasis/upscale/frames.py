@@ -7,13 +7,13 @@ from functools import partial
 from jaxtyping import UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.model.tiling import Tiling
 from oasis.stack import drift
 from oasis.stack.build import build_stack
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.interface import numbered
 from oasis.upscale.network import Network
+from oasis.video.tensors import from_network
 
 
 def upscale(
@@ -53,5 +53,5 @@ def upscale(
             warnings.warn(f"{message}; later drift is handled in the same way", stacklevel=2)
         if last is None or output.pixels is not last:
             last = output.pixels
-            levels = video.from_network(output.pixels)
+            levels = from_network(output.pixels)
         yield levels.clone()  # the caller may modify it

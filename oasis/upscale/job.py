@@ -12,21 +12,25 @@ from pathlib import Path
 from typing import Any, ClassVar, TypeAlias
 
 import oasis
-from oasis import files, runs, video
-from oasis.upscale import legacy
+from oasis import files
+from oasis.attention.patterns import parse_pattern
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.files.backups import keeping_replaced
 from oasis.model.tiling import Tiling
-from oasis.routing import Pattern, parse_pattern
+from oasis.routing import Pattern
+from oasis.runs.store import SETTINGS_FILE, Store
 from oasis.stack.build import plan_chunks
 from oasis.stack.capabilities import SlidingWindow
 from oasis.stack.chunking import Chunk
 from oasis.stack.drift import merge_spans
 from oasis.stack.interface import Frame
+from oasis.upscale import legacy
 from oasis.video import cuts, folders, pixels
 from oasis.video.remux import join_segments
-from oasis.video.source import Pixels, Source, upright_frames
+from oasis.video.source import Source, upright_frames
 from oasis.video.target import Target, write_segment
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.upright import Pixels
 
 CHUNKS_PER_SEGMENT = 2
 """Chunks in a segment. A stopped run repeats one segment at most, and each starts with a key frame."""
@@ -131,7 +135,7 @@ def segments(job: Job, observe: FrameObserver = iter, window: SlidingWindow | No
     clip_frames = islice(upright_frames(job.source), len(job.times))  # it may have grown since it was described
     marked_frames = cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)
     frames = (
-        Frame(video.frames_to_tensor(image), number, starts_scene)
+        Frame(frames_to_tensor(image), number, starts_scene)
         for number, (image, starts_scene) in enumerate(observe(marked_frames))
     )
     clip_chunks = plan_chunks(frames, job.tiling, window)
@@ -155,7 +159,7 @@ def format_time(seconds: float) -> str:
     return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes}:{rest:02}"
 
 
-class FinishedSegments(runs.Store):
+class FinishedSegments(Store):
     """The finished segments of a run, in the folder `.NAME.parts` beside its output.
 
     Every one has a file and a record, which marks it as finished; `run.json` also holds the attention kernels.
@@ -183,7 +187,7 @@ class FinishedSegments(runs.Store):
         with files.locked_folder(self.folder):
             try:
                 notes = self.notes()
-                path = self.folder / runs.SETTINGS_FILE
+                path = self.folder / SETTINGS_FILE
                 if not notes:
                     path.unlink(missing_ok=True)
                 legacy.upgrade_stopped_run(path, settings, source)
@@ -203,7 +207,7 @@ class FinishedSegments(runs.Store):
 
     def kernels(self) -> dict[Pattern, str]:
         """Return the recorded attention kernel of each pattern."""
-        names = json.loads((self.folder / runs.SETTINGS_FILE).read_text(encoding="utf-8")).get("kernels", {})
+        names = json.loads((self.folder / SETTINGS_FILE).read_text(encoding="utf-8")).get("kernels", {})
         return {parse_pattern(pattern): name for pattern, name in names.items()}
 
     def path(self, number: int) -> Path:

@@ -7,19 +7,20 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from oasis import video
 from oasis.attention.kernels import choice, sdpa, triton
 from oasis.attention.kernels.folded import fastest_backends
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.model.dit import Tokens
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.model.unshuffle import pad_clip
 from oasis.probe.patching import patched
-from oasis.routing import GLOBAL, Pattern
+from oasis.routing import Pattern
 from oasis.stack.capabilities import capabilities_of
 from oasis.stack.tiles import retry_in_smaller_tiles
 from oasis.upscale.job import Job
 from oasis.video.source import upright_frames
+from oasis.video.tensors import frames_to_tensor, to_network
 
 
 def fastest_kernels(model: Any, job: Job, log: Callable[[str], Any] = lambda text: None) -> dict[Pattern, str]:
@@ -66,8 +67,8 @@ def _central_tile(job: Job, size: tuple[int, int, int]) -> Tensor:
     frames, height, width = size
     top, left = (job.source.height - height) // 2, (job.source.width - width) // 2
     tiles = (frame[top : top + height, left : left + width].copy() for frame in upright_frames(job.source))
-    pixels = torch.stack([video.frames_to_tensor(tile) for tile in islice(tiles, frames)])
-    return video.to_network(pixels).transpose(0, 1)[None]
+    pixels = torch.stack([frames_to_tensor(tile) for tile in islice(tiles, frames)])
+    return to_network(pixels).transpose(0, 1)[None]
 
 
 @torch.no_grad()

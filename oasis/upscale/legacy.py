@@ -7,8 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from oasis import files, video
+from oasis import files
 from oasis.video import folders
+from oasis.video.source import count_frames
 
 
 def with_recorded_values(record: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -21,11 +22,7 @@ def with_recorded_values(record: Mapping[str, Any], settings: Mapping[str, Any])
     }
 
 
-def upgrade_stopped_run(
-    path: Path,
-    settings: Mapping[str, Any],
-    source: Path
-) -> None:
+def upgrade_stopped_run(path: Path, settings: Mapping[str, Any], source: Path) -> None:
     """Upgrade an interrupted upscaling run so that it can resume after an update, or after its source has grown.
 
     `path` is the run's settings file.
@@ -60,7 +57,7 @@ def _adopt_segments(folder: Path) -> None:
         frames = json.loads(note.read_text(encoding="utf-8"))
         for files_of_segment in set(folder.glob(f"{segment.name}.*")) - {note}:
             files_of_segment.rename(segment)
-        if "sha256" not in frames and video.count_frames(segment) == frames["frames"]:
+        if "sha256" not in frames and count_frames(segment) == frames["frames"]:
             files.write_text(note, json.dumps(frames | {"sha256": folders.hash_clip_files(segment)}) + "\n")
 
 
@@ -72,6 +69,6 @@ def _add_frame_numbers(folder: Path) -> None:
         for path in itertools.takewhile(Path.exists, notes):
             note = json.loads(path.read_text(encoding="utf-8"))
             if not isinstance(note.get("frames"), list):
-                note["frames"] = [first, first + video.count_frames(path.with_suffix(""))]
+                note["frames"] = [first, first + count_frames(path.with_suffix(""))]
                 files.write_text(path, json.dumps(note) + "\n")
             first = note["frames"][1]

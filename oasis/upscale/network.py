@@ -9,6 +9,7 @@ from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loader import LoadedModel
+from oasis.networks.loading.sources import kind_of
 
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
@@ -25,7 +26,7 @@ def load_network(
     """
     loaded = loader.load_observed(name, device=device, dtype=dtype, routing=routing)
     is_named = not isinstance(name, LoadedModel)
-    is_stored = is_named and loaded.spec and loader.kind_of(loaded.spec.source) in ("oasis", "reduced")
+    is_stored = is_named and loaded.spec and kind_of(loaded.spec.source) in ("oasis", "reduced")
     if dtype is None and is_stored and (default := default_dtype(loaded.model, device)):
         loaded.model.to(default)
     return loaded

@@ -19,8 +19,9 @@ from oasis.upscale import defaults
 from oasis.upscale.job import Job
 from oasis.upscale.network import LoadedNetwork, Network
 from oasis.upscale.run import UpscaledClip, upscale_clip
-from oasis.video.source import FPS, Source, describe_source
+from oasis.video.source import Source, describe_source
 from oasis.video.target import choose_target
+from oasis.video.timestamps import FPS
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -5,10 +5,9 @@ from functools import partial
 
 import torch
 
-from oasis.networks.loading.detection import trial_clip
+from oasis.networks.loading.trial import trial_clip
 from oasis.networks.state import copy_module
-from oasis.runs.timing import TOTAL, measure
-from oasis.runs.timing.rounds import MIN_ROUNDS
+from oasis.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network

@@ -12,7 +12,6 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
 from oasis.stack import drift
@@ -26,7 +25,9 @@ from oasis.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.upscale.memory import tiles_that_fit
 from oasis.upscale.network import Network
 from oasis.upscale.processes import ProcessRank
-from oasis.video.source import Pixels, upright_frames
+from oasis.video.source import upright_frames
+from oasis.video.tensors import frames_to_tensor, from_network
+from oasis.video.upright import Pixels
 
 
 class SegmentWorker:
@@ -157,7 +158,7 @@ class SegmentWorker:
 
     def _levels(self, output: Output) -> Pixels:
         frame = downscale(output.pixels[None], self.model.scale // self.job.scale)
-        levels = video.from_network(frame, torch.uint8 if self.job.target.bits == 8 else torch.uint16)
+        levels = from_network(frame, torch.uint8 if self.job.target.bits == 8 else torch.uint16)
         return levels[0].permute(1, 2, 0).cpu().numpy()
 
     def _outputs(self, segment: Segment) -> Iterator[Output]:
@@ -186,7 +187,7 @@ class SegmentWorker:
             recurrent.check_memory(model, source, stop - first)
             self.log(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
         for number, frame in enumerate(islice(upright_frames(source), first, stop), first):
-            yield Frame(video.frames_to_tensor(frame), number, state=state)
+            yield Frame(frames_to_tensor(frame), number, state=state)
             state = None
 
 

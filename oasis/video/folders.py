@@ -12,7 +12,7 @@ from av.video.frame import VideoFrame
 from oasis import files
 from oasis.errors import UserError
 from oasis.video import containers, stills
-from oasis.video.entries import visible_entries as visible_entries
+from oasis.video.entries import visible_entries
 from oasis.video.numbering import FrameSequence, order_images
 
 _IMAGE_SUFFIXES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}

@@ -13,7 +13,8 @@ from oasis import files
 from oasis.video import containers, ffmpeg
 from oasis.video.colour import colour_of_frame, convert_pixel_format, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
-from oasis.video.source import Pixels, chroma_location_of_clip, upright_pixels
+from oasis.video.source import chroma_location_of_clip
+from oasis.video.upright import Pixels, upright_pixels
 
 
 def write_with_changed_frames(

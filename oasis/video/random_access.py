@@ -10,7 +10,8 @@ import av
 
 from oasis.errors import UserError
 from oasis.video import containers, ffmpeg, folders, pixels
-from oasis.video.source import Pixels, Source, count_frames, describe_source, upright_frames, upright_pixels
+from oasis.video.source import Source, count_frames, describe_source, upright_frames
+from oasis.video.upright import Pixels, upright_pixels
 
 FRAMES = 16
 """Frames read at once: the minimum that `colour@drift` needs to measure colour drift."""

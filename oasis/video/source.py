@@ -21,10 +21,8 @@ from oasis.video import containers, decoding, folders, stills, timestamps
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import OpenVideo
 from oasis.video.side_data import read_side_data
-from oasis.video.timestamps import FPS as FPS
-from oasis.video.upright import Pixels as Pixels
-from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
-from oasis.video.upright import upright_pixels as upright_pixels
+from oasis.video.timestamps import FPS
+from oasis.video.upright import Pixels, sample_bits, top_level, turn_upright, turned_alike, upright_pixels
 
 _MAX_REORDERED = 16  # maximum frame reordering depth of codecs
 

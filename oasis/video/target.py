@@ -22,9 +22,10 @@ from oasis.errors import UserError
 from oasis.video import ffmpeg, spherical
 from oasis.video.colour import MATRICES, UNSPECIFIED_MATRICES
 from oasis.video.side_data import PROFILE, STEREO
-from oasis.video.source import Pixels, Source, Tags
+from oasis.video.source import Source, Tags
 from oasis.video.stills import encode_png_chunk
 from oasis.video.streams import choose_other_streams, container_timestamps
+from oasis.video.upright import Pixels
 
 # Codecs of each container; the first is the default.
 _CODECS = {".mp4": ("h264", "h265"), ".mkv": ("ffv1", "h264", "h265"), ".mov": ("prores", "h264", "h265"), "": ("png",)}

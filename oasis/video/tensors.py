@@ -1,10 +1,4 @@
-"""Clips as PyTorch tensors. The rest of `oasis.video` does not need torch."""
-
-import itertools
-from collections.abc import Iterator
-from dataclasses import dataclass
-from fractions import Fraction
-from pathlib import Path
+"""Convert frames between NumPy, torch and the range of networks."""
 
 import torch
 from einops import rearrange
@@ -13,35 +7,11 @@ from numpy import ndarray
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.video.colour import Colour
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip as write_clip
-
-
-@dataclass(frozen=True, kw_only=True)
-class Clip:
-    """A clip in memory, RGB 0..255."""
-
-    frames: UInt8[Tensor, "t 3 h w"]
-    fps: Fraction
-    colour: Colour
-
-
-def frame_tensors(path: Path | str) -> Iterator[UInt8[Tensor, "3 h w"]]:
-    """Yield the frames of a clip as tensors; otherwise like `frame_arrays`."""
-    return map(frames_to_tensor, frame_arrays(path))
 
 
 def frames_to_tensor(pixels: Shaped[ndarray, "*t h w 3"]) -> Shaped[Tensor, "*t 3 h w"]:
     """Convert one or more frames from NumPy to torch."""
     return rearrange(torch.from_numpy(pixels), "... h w c -> ... c h w").contiguous()
-
-
-def read_clip(path: Path | str, frames: int | None = None) -> Clip:
-    """Read a clip, or its first `frames`, into memory; errors as in `frame_arrays`, as far as it is read."""
-    properties = clip_info(path, frames=frames)
-    pixels = torch.stack(list(itertools.islice(frame_tensors(path), frames)))
-    return Clip(frames=pixels, fps=properties.fps, colour=properties.colour)
 
 
 def to_network(frames: UInt8[Tensor, "t 3 h w"] | UInt16[Tensor, "t 3 h w"]) -> Float[Tensor, "t 3 h w"]:

@@ -20,9 +20,11 @@ import pytest
 import skimage.data
 from PIL import Image
 
-from oasis import files, video
+from oasis import files
 from oasis.benchmark.folder_checks import WORK_ENTRIES
 from oasis.data.weights import WEIGHTS
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
@@ -56,7 +58,7 @@ def mirror(tmp_path: Path, published: Callable[..., Path]) -> Iterator[Threading
             (served / weight.file).symlink_to(real / weight.file)
     (tmp_path / "DOVER.pth").write_bytes(b"stands in for 240 MB")
     dover.symlink_to(tmp_path / "DOVER.pth")
-    video.write_clip(tmp_path / "17734.mp4", video.frames_to_tensor(np.zeros((2, 224, 224, 3), np.uint8)), 25)
+    write_clip(tmp_path / "17734.mp4", frames_to_tensor(np.zeros((2, 224, 224, 3), np.uint8)), 25)
     (served / "17734.mp4").symlink_to(tmp_path / "17734.mp4")
     with ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(Mirror, directory=served)) as server:
         server.answered = []

@@ -18,12 +18,15 @@ import torch
 from messages import assert_mentions, raises_about
 from PIL import Image
 
-from oasis import bench, load_model, video
+from oasis import bench, load_model
 from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets import inputs
 from oasis.benchmark.methods import stopwatch
 from oasis.cli import main
 from oasis.data.degrade import recipes
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 LENGTHS = {"beach": 5, "my city": 3, "night.v2": 4, "still": 1, "walk": 2}
 MY_VSR = """
@@ -59,7 +62,7 @@ def clip(frames: int, seed: int = 0, height: int = 64, width: int = 80) -> np.nd
 def save(path: Path, frames: np.ndarray) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.suffix == ".mkv":
-        video.write_clip(path, video.frames_to_tensor(frames), 25)
+        write_clip(path, frames_to_tensor(frames), 25)
         return
     path.mkdir()
     for number, frame in enumerate(frames):
@@ -279,7 +282,7 @@ def test_a_video_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empt
     )
     for matrix, code in ((601, 6), (709, 1)):
         shortened = inputs.first_frames(Path("a.mp4"), 2, Path("cut/a"), matrix)
-        assert np.array_equal(list(video.frame_arrays(shortened)), list(video.frame_arrays("a.mp4", untagged=code))[:2])
+        assert np.array_equal(list(frame_arrays(shortened)), list(frame_arrays("a.mp4", untagged=code))[:2])
 
 
 @pytest.mark.slow

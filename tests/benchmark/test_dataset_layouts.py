@@ -10,14 +10,16 @@ import pytest
 import torch
 from PIL import Image
 
-from oasis import bench, video
+from oasis import bench
 from oasis.benchmark.datasets import discovery as datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data import cards, fingerprints
-from oasis.data.cards import DatasetCard, Layout
+from oasis.data.cards.dataset import DatasetCard, Layout
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 LUMA = np.array([65.481, 128.553, 24.966]) / 255
 PUBLISHED = [card for card in map(cards.load, cards.card_names()) if card.task != "built-in"]
@@ -89,7 +91,7 @@ class Download:
                 path = folder / path_pattern.format(clip=name)
                 if "Video/" in path_pattern:
                     path.parent.mkdir(exist_ok=True)
-                    video.write_clip(path.with_suffix(".mkv"), video.frames_to_tensor(frame[None]), 25)
+                    write_clip(path.with_suffix(".mkv"), frames_to_tensor(frame[None]), 25)
                 else:
                     written[role][name] = save(path, frame)
         return written

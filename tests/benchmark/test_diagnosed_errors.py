@@ -11,13 +11,13 @@ from scipy.ndimage import gaussian_filter
 from skimage import data
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.score.align import colour
 from oasis.video import ffmpeg
+from oasis.video.source import clip_info
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("only_tables", "in_empty_folder")]
 UPSCALE = """
@@ -52,7 +52,7 @@ def save_untagged(path, frames, matrix="bt601"):
     filters = f"scale=out_color_matrix={matrix},format=yuv444p,setparams=colorspace=unknown"
     command = [ffmpeg.program(), "-v", "error", *source, "-vf", filters, "-c:v", "libx264", "-crf", "0", path]
     subprocess.run(command, input=frames.tobytes(), check=True)
-    assert video.clip_info(Path(path)).colour.assumed
+    assert clip_info(Path(path)).colour.assumed
 
 
 def each(function, frames):

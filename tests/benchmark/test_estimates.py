@@ -16,7 +16,6 @@ import skimage
 import torch
 
 import oasis
-from oasis import video
 from oasis.benchmark import runner
 from oasis.benchmark.execution import jobs as execution
 from oasis.benchmark.execution import sampling
@@ -30,6 +29,9 @@ from oasis.files import tables
 from oasis.report.board.cells import UNDECIDED
 from oasis.results.records import OutputRecord
 from oasis.score.sampling import clip_order, frame_order, sample_pairs
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.usefixtures("no_alignment_check")
 FRAMES = 20
@@ -44,11 +46,11 @@ def write_clips(names, frames=FRAMES):
         Path("clips", role).mkdir(parents=True, exist_ok=True)
     for index, name in enumerate(names):
         crops = [photo[30 * index :, 150 + 3 * number :][: 4 * HEIGHT, : 4 * WIDTH] for number in range(frames)]
-        gt = video.frames_to_tensor(np.stack(crops))
+        gt = frames_to_tensor(np.stack(crops))
         noise = generator.normal(size=(frames, 3, HEIGHT, WIDTH)) * generator.uniform(0, 4, (frames, 1, 1, 1))
         lq = torch.nn.functional.avg_pool2d(gt.float(), 4) + torch.from_numpy(noise)
-        video.write_clip(f"clips/gt/{name}.mkv", gt, 25)
-        video.write_clip(f"clips/lq/{name}", lq.round().clamp(0, 255).byte(), 25)
+        write_clip(f"clips/gt/{name}.mkv", gt, 25)
+        write_clip(f"clips/lq/{name}", lq.round().clamp(0, 255).byte(), 25)
 
 
 @pytest.fixture(autouse=True)
@@ -131,7 +133,7 @@ def test_a_larger_sample_and_the_full_run_compute_each_frame_once():
     assert not list(Path("runs/bench/results/estimates").iterdir())
     means = []
     for clip in "ab":
-        lq, gt = (video.read_clip(f"clips/{path}").frames.double() for path in (f"lq/{clip}", f"gt/{clip}.mkv"))
+        lq, gt = (read_clip(f"clips/{path}").frames.double() for path in (f"lq/{clip}", f"gt/{clip}.mkv"))
         error = torch.nn.functional.interpolate(lq, scale_factor=4, mode="bilinear").round() - gt
         psnr = (10 * torch.log10(255**2 / error.square().mean((1, 2, 3)))).tolist()
         expected = {frame: psnr[frame] for frame in frame_order(FRAMES, 3, clip)[:5]}
@@ -349,7 +351,7 @@ def test_a_custom_metric_is_sampled_briefly_and_scored_again_after_an_edit(capsy
     assert _values(samples("bicubic")["a", "error@own-lower"]) == pytest.approx(100 * _values(errors), rel=1e-3)
 
     values = run(["bicubic"], metrics={"brightness": lambda output: output.mean()}).values
-    brightness = video.read_clip("clips/gt/a.mkv").frames.float().mean().item() / 255
+    brightness = read_clip("clips/gt/a.mkv").frames.float().mean().item() / 255
     assert values["value"].item() == pytest.approx(brightness, rel=0.01)
     assert main([*command, "--metrics", "own.py:missing"]) == 2
 

@@ -9,10 +9,10 @@ import pytest
 import torch
 
 import oasis
-from oasis import video
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.network_choices import NetworkChoice
 from oasis.errors import UserError
+from oasis.video.target import write_clip
 
 NET = """
 import os, torch
@@ -34,7 +34,7 @@ def clips(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("clips").mkdir()
     for seed, name in enumerate("ab"):
-        video.write_clip(f"clips/{name}", mini_models.moving(3, 64, 64, seed=seed), 25)
+        write_clip(f"clips/{name}", mini_models.moving(3, 64, 64, seed=seed), 25)
     Path("net.py").write_text(NET)
     Path("metric.py").write_text(METRIC)
     monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])

@@ -14,13 +14,14 @@ import torch
 from messages import assert_mentions, raises_about
 
 import oasis
-from oasis import video
 from oasis.benchmark.execution import cluster as cluster_checks
 from oasis.cli import main
 from oasis.data import opencv
 from oasis.runs import dist
 from oasis.runs.executor import local_resources
 from oasis.score import workload
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 NET = """
 import os, pathlib, psutil, torch
@@ -48,8 +49,8 @@ def clips(tmp_path, monkeypatch, undrawn):
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     Path("clips").mkdir()
     for seed, name in enumerate("abc"):
-        photo = video.frames_to_tensor(skimage.data.chelsea())[:, 80 + 10 * seed : 152 + 10 * seed]
-        video.write_clip(f"clips/{name}.mkv", (photo.narrow(2, 130 + 2 * t, 88) for t in range(3 + seed)), 25)
+        photo = frames_to_tensor(skimage.data.chelsea())[:, 80 + 10 * seed : 152 + 10 * seed]
+        write_clip(f"clips/{name}.mkv", (photo.narrow(2, 130 + 2 * t, 88) for t in range(3 + seed)), 25)
     Path("net.py").write_text(NET)
 
 
@@ -190,10 +191,10 @@ def test_left_out_frames_and_missing_metrics_reach_every_table(monkeypatch, publ
         raise opencv.OpenCVMissing("libGL.so.1 is missing")
 
     published("niqe_basicsr")
-    frames = video.frames_to_tensor(skimage.data.chelsea()[:192:4, :288:4].copy()).repeat(3, 1, 1, 1)
+    frames = frames_to_tensor(skimage.data.chelsea()[:192:4, :288:4].copy()).repeat(3, 1, 1, 1)
     frames[2] = 0
     Path("real/LQ").mkdir(parents=True)
-    video.write_clip("real/LQ/fade.mkv", frames, 25)
+    write_clip("real/LQ/fade.mkv", frames, 25)
     plain = recording([])
     methods = {"plain": plain, "noisy": lambda lq: plain(lq + 0.02 * torch.rand_like(lq))}
     result = run(methods, data="real", metrics="niqe@basicsr")

@@ -5,11 +5,11 @@ from pathlib import Path
 import pytest
 
 import oasis
-from oasis import runs
 from oasis.benchmark import folder_checks
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.files.ownership import holds_results
+from oasis.runs.store import Store
 
 
 def create(folder: Path, *names: str, text: str = "mine\n") -> Path:
@@ -53,7 +53,7 @@ def test_an_interrupted_run_resumes_on_a_scratch_disk_that_is_in_use(tmp_path: P
 
 def test_a_work_folder_without_hidden_files_is_recognised_by_its_records(tmp_path: Path) -> None:
     scratch = create(tmp_path / "scratch", "outputs/reds4/mine/000.mkv")
-    runs.Store(scratch / "pictures").put("frame", {"sha256": "0"})
+    Store(scratch / "pictures").put("frame", {"sha256": "0"})
     folder_checks.check_folders(tmp_path / "out", scratch)
 
 

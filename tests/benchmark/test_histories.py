@@ -25,8 +25,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
 import oasis
-from oasis import files, video
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis import files
+from oasis.attention.patterns import GLOBAL, window
+from oasis.routing import FRAME, RoutingTable
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("no_alignment_check")
 STEPS = int(os.environ.get("OASIS_HISTORY_STEPS", 80))
@@ -91,7 +94,7 @@ def write(path, text):
 def save_clip(path, frames):
     shutil.rmtree(path, ignore_errors=True)
     Path(path).parent.mkdir(parents=True, exist_ok=True)
-    video.write_clip(path, frames, 25)
+    write_clip(path, frames, 25)
 
 
 def save_checkpoint(exists):
@@ -139,7 +142,7 @@ def write_method(kind, state):
         return "net.onnx"
     if kind == "outputs":
         for name in "ab":
-            small = F.avg_pool2d(video.read_clip(f"data/{name}").frames.float(), 2)
+            small = F.avg_pool2d(read_clip(f"data/{name}").frames.float(), 2)
             save_clip(
                 f"outputs/{name}_x4",
                 F.interpolate(small, scale_factor=2, mode=["nearest", "bilinear"][state["outputs"]]).byte(),
@@ -285,7 +288,9 @@ def full_length(kind):
 @pytest.mark.parametrize(("kind", "length"), [*map(full_length, EDITS), *((kind, 3) for kind in SHORT)])
 def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, monkeypatch, record_property):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8))
+    monkeypatch.setattr(
+        "oasis.benchmark.costs.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8)
+    )
     monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
     steps = []

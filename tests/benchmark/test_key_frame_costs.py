@@ -6,7 +6,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis import video
 from oasis.benchmark.costs import timing
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.deployment import OPENVINO, Deployment
@@ -14,6 +13,7 @@ from oasis.deploy.quantization import Int8Forward, quantize
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.report.board.measured import scored_datasets
+from oasis.video.target import write_clip
 
 
 class Net(nn.Module):
@@ -35,7 +35,7 @@ def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
     noise = torch.rand(1, 3, 3, 5, generator=torch.Generator().manual_seed(0))
     scene = (50 + 150 * F.interpolate(noise, scale_factor=64, mode="bicubic")[0]).byte()
     (tmp_path / "gt").mkdir()
-    video.write_clip(tmp_path / "gt/pan.mkv", torch.stack([scene.narrow(2, speed * t, 256) for t in range(9)]), 25)
+    write_clip(tmp_path / "gt/pan.mkv", torch.stack([scene.narrow(2, speed * t, 256) for t in range(9)]), 25)
     models = {name: oasis.load_model(Net(), value_range="0..1", key_frames=name == "keys") for name in ("all", "keys")}
     for _ in range(2):  # the second run is cached
         result = oasis.bench(models, data=tmp_path / "gt", metrics=["psnr"], out=tmp_path / "out", version="1")
@@ -54,7 +54,7 @@ def test_flops_and_time_follow_the_dataset(speed, share, tmp_path, monkeypatch):
 def test_the_caption_names_the_runtime_and_the_int8_layers_of_a_reduced_model(tmp_path):
     (tmp_path / "gt").mkdir()
     frames = torch.randint(256, (2, 3, 64, 64), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
-    video.write_clip(tmp_path / "gt/noise.mkv", frames, 25)
+    write_clip(tmp_path / "gt/noise.mkv", frames, 25)
     models = {name: oasis.load_model(Net(), value_range="0..1") for name in ("eager", "lossless", "fast")}
     lossless = models["lossless"].model
     Deployment(OPENVINO, [frame_graph(lossless, export_frame(lossless))]).install(lossless)

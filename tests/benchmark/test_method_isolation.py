@@ -10,7 +10,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from oasis import bench, video
+from oasis import bench
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.method_selection import choose_methods
@@ -21,6 +21,8 @@ from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
 from oasis.runs.formatting import format_duration
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(x, scale_factor=4)\n"
 
@@ -31,7 +33,7 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[BenchClip]:
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     result = []
     for seed, name in enumerate("ab"):
-        video.write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)
+        write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)
         shared = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
         result.append(BenchClip(name=name, stem=name, lq=lq, size=InputSize(3, 12, 16), **shared))
     return result
@@ -42,7 +44,7 @@ def choose_method(source: MethodSource, name: str = "mine", **options: object) -
 
 
 def output(method: Method, clip: BenchClip) -> Tensor:
-    return video.read_clip(method.output(clip, print).path).frames
+    return read_clip(method.output(clip, print).path).frames
 
 
 def nearest(frames: Tensor) -> Tensor:
@@ -50,7 +52,7 @@ def nearest(frames: Tensor) -> Tensor:
 
 
 def expected(clip: BenchClip) -> Tensor:
-    return nearest(video.read_clip(clip.lq).frames)
+    return nearest(read_clip(clip.lq).frames)
 
 
 @pytest.mark.slow
@@ -172,11 +174,11 @@ class Net(torch.nn.Module):
 
 @pytest.mark.slow
 def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[BenchClip]) -> None:
-    gain, lq = torch.tensor([0.03, -0.02, 0.01])[:, None, None], video.read_clip(clips[0].lq).frames / 255
+    gain, lq = torch.tensor([0.03, -0.02, 0.01])[:, None, None], read_clip(clips[0].lq).frames / 255
     gt = F.interpolate(lq, scale_factor=4, mode="bilinear").mul(255).round()
     for folder, frames in (("lq", lq.mul(255).round()), ("gt", gt)):
         Path("data", folder).mkdir(parents=True)
-        video.write_clip(Path("data", folder, "a.mkv"), frames.byte(), 25)
+        write_clip(Path("data", folder, "a.mkv"), frames.byte(), 25)
     plain = nearest(lq + gain * (lq + lq.roll(1, 0) / 2).cos()).mul(255).clamp(0, 255).round()
     psnr = float((10 * torch.log10(255**2 / (plain - gt).square().mean(dim=(1, 2, 3)))).mean())
     Path("net.py").write_text(HEADER + GRID)

@@ -9,13 +9,13 @@ import mini_models
 import pytest
 from messages import raises_about
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.data import cards
 from oasis.errors import UserError
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.score.request import ScoreRequest, plan
+from oasis.video.target import write_clip
 
 Match = Callable[..., list[str]]
 
@@ -24,7 +24,7 @@ Match = Callable[..., list[str]]
 def samples(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("samples")
     for suffix in ("", ".mp4", ".mkv"):
-        video.write_clip(folder / f"clip{suffix}", mini_models.moving(3, 32, 32), 25)
+        write_clip(folder / f"clip{suffix}", mini_models.moving(3, 32, 32), 25)
     shutil.copy(min((folder / "clip").iterdir()), folder / "clip.png")
     return folder
 

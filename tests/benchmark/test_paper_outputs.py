@@ -19,8 +19,8 @@ from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion,
 from oasis.errors import UserError
 from oasis.report import paper_table
 from oasis.report.board import figures
-from oasis.video.regions import Box
 from oasis.report.reported_rows import read_reported
+from oasis.video.regions import Box
 
 TIMED = (8, 180, 320)
 

@@ -7,10 +7,12 @@ import numpy as np
 import pytest
 from mini_models import moving
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.score.align.policy import MATRICES, parse_policy
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 
 def reds4(folder, frames, inputs="bi"):
@@ -28,13 +30,13 @@ def reds4(folder, frames, inputs="bi"):
 @pytest.mark.parametrize("inputs", ["bi", "real"])
 def test_generated_input_follows_the_stated_colour_matrix(inputs, limit, matrix, tmp_path):
     untagged = reds4(tmp_path, 3, inputs)
-    frames = video.frame_arrays(untagged.gt_paths["011"], untagged=MATRICES[matrix])
+    frames = frame_arrays(untagged.gt_paths["011"], untagged=MATRICES[matrix])
     (tmp_path / "rgb/REDS4/GT").mkdir(parents=True)
-    video.write_clip(tmp_path / "rgb/REDS4/GT/011.mkv", map(video.frames_to_tensor, frames), 25)
+    write_clip(tmp_path / "rgb/REDS4/GT/011.mkv", map(frames_to_tensor, frames), 25)
     (expected,) = PreparedDataset(find_datasets(tmp_path / "rgb", inputs=inputs)[0], limit, tmp_path / "a").clips
     (clip,) = PreparedDataset(untagged, limit, tmp_path / "b", parse_policy(f"matrix:reference={matrix}").matrix).clips
     for path, expected_path in ((clip.gt, expected.gt), (clip.lq, expected.lq)):
-        assert np.array_equal(list(video.frame_arrays(path)), list(video.frame_arrays(expected_path)))
+        assert np.array_equal(list(frame_arrays(path)), list(frame_arrays(expected_path)))
 
 
 def test_a_short_limit_gets_no_first_estimates(tmp_path):

@@ -11,7 +11,6 @@ import torch
 from messages import assert_mentions, raises_about
 
 import oasis
-from oasis import runs, video
 from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
@@ -19,8 +18,13 @@ from oasis.benchmark.legacy_outputs import adopt_legacy_output
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
+from oasis.runs.store import Store
 from oasis.upscale.planning import UpscaleOptions, upscale_file
 from oasis.video.cuts import find_scene_cuts
+from oasis.video.reading import read_clip
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import to_network
 
 NETS = """
 import torch
@@ -83,8 +87,8 @@ def data(tmp_path_factory):
     gt = torch.cat([mini_models.moving(38, 128, 160) // 2, 255 - mini_models.moving(9, 128, 160, seed=1) // 2])
     for folder, frames in (("gt", gt), ("lq", torch.nn.functional.avg_pool2d(gt.float(), 4).round().byte())):
         (root / folder).mkdir()
-        video.write_clip(root / folder / "a.mkv", frames, 25)
-    assert list(find_scene_cuts(video.frame_arrays(root / "lq/a.mkv"))) == [38]
+        write_clip(root / folder / "a.mkv", frames, 25)
+    assert list(find_scene_cuts(frame_arrays(root / "lq/a.mkv"))) == [38]
     return root
 
 
@@ -114,7 +118,7 @@ def assert_all_give(sources, expected):
     methods = [method_of(source, cache=False) for source in sources]
     assert len({method.protocol for method in methods}) == 1
     for source, method in zip(sources, methods, strict=True):
-        output = video.read_clip(method.output(CLIP, print).path).frames
+        output = read_clip(method.output(CLIP, print).path).frames
         assert (output - expected.clamp(0, 1).mul(255).round()).abs().max() <= 1, source
 
 
@@ -124,7 +128,7 @@ def assert_all_give(sources, expected):
 @torch.no_grad()
 def test_every_way_to_name_a_model_gives_the_pixels_of_plain_torch(nets, kind, monkeypatch):
     network = nets[kind]()
-    lq = video.read_clip(CLIP.lq).frames / 255
+    lq = read_clip(CLIP.lq).frames / 255
     windows = (torch.arange(len(lq))[:, None] + torch.arange(-2, 3)).clamp(0, len(lq) - 1)
     expected = network({"Single": lq, "Window": lq[windows]}.get(kind, lq[None])).squeeze(0)
     options = {"layout": "bchw" if kind == "Single" else "btchw"} | ({"window": 5} if kind == "Window" else {})
@@ -151,7 +155,7 @@ def test_every_way_to_name_a_model_gives_the_pixels_of_plain_torch(nets, kind, m
 def test_every_way_to_name_a_published_network_gives_its_output_for_the_whole_clip(nets, published, name):
     published(name)
     loaded = oasis.load_model(name)
-    expected = loaded.model(video.to_network(video.read_clip(CLIP.lq).frames).transpose(0, 1)[None])
+    expected = loaded.model(to_network(read_clip(CLIP.lq).frames).transpose(0, 1)[None])
     torch.save(loaded.model.network.state_dict(), "net.pth")
     by_file = oasis.ModelSpec(name, weights="net.pth") if name.startswith("basicvsr") else loaded
     assert_all_give([name, loaded.model, by_file], expected[0].transpose(0, 1) / 2 + 0.5)
@@ -231,7 +235,7 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
     export(nets[kind](), kind)
     out = CLIP.output_path("mine")
     upscale_file(oasis.load_model("net.onnx"), CLIP.lq, out, UpscaleOptions(streams="none", restarts=False))
-    runs.Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
+    Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
     adopt_legacy_output(method := method_of("net.onnx"), CLIP)
     output = method.output(CLIP, print)
     assert output.cached == (output.elapsed.seconds == 7) == is_reused
@@ -264,14 +268,14 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
         mini_models.checkpoint(Path(kind), layers=1)
     source = oasis.load_model(nets[kind](), key_frames=bool(key_frames), **options) if kind in nets else kind
     method = method_of(source, tiles=(("", tile),) if tile else ())
-    expected = video.read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames
+    expected = read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames
     for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
         output = method.sampled_output(CLIP, wanted, print)
         stored = list(output.frames or range(47))
         assert set(wanted) <= set(stored)
         assert len(stored) == needed_for_last or len(wanted) > 1
-        assert torch.equal(video.read_clip(output.path).frames, expected[stored])
-    assert torch.equal(video.read_clip(method.output(CLIP, print).path).frames, expected)
+        assert torch.equal(read_clip(output.path).frames, expected[stored])
+    assert torch.equal(read_clip(method.output(CLIP, print).path).frames, expected)
 
 
 @pytest.mark.slow
@@ -280,13 +284,13 @@ def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, 
     noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))
     scene = (50 + 150 * torch.nn.functional.interpolate(noise, scale_factor=16, mode="bicubic")[0]).byte()
     clip = replace(CLIP, lq=Path("pan.mkv"), size=InputSize(47, 48, 64))
-    video.write_clip(clip.lq, torch.stack([scene.narrow(2, number // repeats, 64) for number in range(47)]), 25)
+    write_clip(clip.lq, torch.stack([scene.narrow(2, number // repeats, 64) for number in range(47)]), 25)
     calls = []
     network = nets["Single"]()
     network.conv.register_forward_hook(lambda *_: calls.append(1))
     method = method_of(oasis.load_model(network, key_frames=True))
     whole = method.output(replace(clip, work=Path("full")), print)
-    expected = video.read_clip(whole.path).frames
+    expected = read_clip(whole.path).frames
     assert whole.record.computed < 0.9 / repeats
     assert not method.needs_whole_clips
     counts = []
@@ -296,6 +300,6 @@ def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, 
         counts.append(len(calls))
         assert output.frames == list(needed)
         assert method.frames_computed(wanted, 47) == len(needed)
-        assert torch.equal(video.read_clip(output.path).frames, expected[output.frames])
+        assert torch.equal(read_clip(output.path).frames, expected[output.frames])
     assert 0 < counts[0] < counts[2]
-    assert torch.equal(video.read_clip(method.output(clip, print).path).frames, expected)
+    assert torch.equal(read_clip(method.output(clip, print).path).frames, expected)

@@ -14,12 +14,14 @@ import torch.nn.functional as F
 from messages import assert_mentions, raises_about
 
 import oasis
-from oasis import files, video
+from oasis import files
 from oasis.benchmark.costs import timing
 from oasis.benchmark.methods import inference, model_summary
 from oasis.benchmark.planning import scores
 from oasis.report.board import rows
 from oasis.results import file_hashes
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 FRAMES = 12
 NET = """
@@ -52,7 +54,7 @@ def gt(tmp_path, monkeypatch):
     clips = {name: mini_models.moving(FRAMES, 64, 64, seed=seed) for seed, name in enumerate("ab")}
     Path("clips").mkdir()
     for name, frames in clips.items():
-        video.write_clip(f"clips/{name}", frames, 25)
+        write_clip(f"clips/{name}", frames, 25)
     return clips
 
 
@@ -87,7 +89,7 @@ def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(
     with mock.patch.object(scores, "score", side_effect=AssertionError):
         assert value(run({"other": code(8)})) == first
     assert Path("loads.log").read_text().split() == ["loaded"]  # to identify it
-    assert len(video.read_clip("runs/bench/work/outputs/clips/other/a.mkv").frames) == FRAMES
+    assert len(read_clip("runs/bench/work/outputs/clips/other/a.mkv").frames) == FRAMES
 
 
 @pytest.mark.slow
@@ -171,7 +173,7 @@ def test_blank_frames_count_by_their_share_whatever_the_seed(gt, suffix):
     frames = gt["a"][:1].repeat(FRAMES, 1, 1, 1)
     frames[:3] = 0
     Path("blank").mkdir()
-    video.write_clip(f"blank/a{suffix}", frames, 25)
+    write_clip(f"blank/a{suffix}", frames, 25)
     exact = value(run("bicubic", data="blank", out="full"))
     for seed in range(3):
         assert value(run("bicubic", data="blank", sample=2, seed=seed)) == pytest.approx(exact)
@@ -246,7 +248,7 @@ def test_supplied_outputs_that_change_during_the_run_get_no_score(gt, monkeypatc
         shutil.rmtree("theirs", ignore_errors=True)
         Path("theirs").mkdir()
         for name, frames in gt.items():
-            video.write_clip(f"theirs/{name}", frames ^ bit, 25)
+            write_clip(f"theirs/{name}", frames ^ bit, 25)
 
     supply(1)
     score = scores.score

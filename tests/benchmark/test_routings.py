@@ -9,12 +9,14 @@ import torch
 from messages import raises_about
 
 import oasis
-from oasis import video
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.heads import adapters
 from oasis.model.loading import mark_as_trained, trained_routing
-from oasis.routing import GLOBAL, RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 NET = """
 import torch
@@ -38,7 +40,7 @@ def lq(tmp_path, monkeypatch, undrawn):
     frames = mini_models.moving(2, 32, 32)
     for role, scale in (("lq", 1), ("gt", 4)):
         Path("data", role).mkdir(parents=True)
-        video.write_clip(f"data/{role}/a", frames.repeat_interleave(scale, 2).repeat_interleave(scale, 3), 25)
+        write_clip(f"data/{role}/a", frames.repeat_interleave(scale, 2).repeat_interleave(scale, 3), 25)
     return frames
 
 
@@ -50,7 +52,7 @@ def routing_of(adapter, pattern):
 
 
 def output(name):
-    return video.read_clip(f"runs/bench/work/outputs/data/{name}/a.mkv").frames
+    return read_clip(f"runs/bench/work/outputs/data/{name}/a.mkv").frames
 
 
 def flops(result):
@@ -70,7 +72,7 @@ def test_each_routing_of_an_oasis_model_gets_a_row_with_its_pixels_flops_and_tim
     assert flops(result)[names[0]] > flops(result)[names[1]] > flops(result)[names[2]]
     assert result.values["value"].nunique() == 3
     assert main(["upscale", "data/lq/a", "up.mkv", "--model", "model", "--routing", routings[2]]) == 0
-    assert (video.read_clip("up.mkv").frames.int() - output(names[2])).abs().max() <= 1
+    assert (read_clip("up.mkv").frames.int() - output(names[2])).abs().max() <= 1
 
 
 @pytest.mark.slow

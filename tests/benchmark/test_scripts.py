@@ -13,7 +13,7 @@ import pytest
 import torch
 from messages import assert_mentions, raises_about
 
-from oasis import ScriptSpec, bench, video
+from oasis import ScriptSpec, bench
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.command import CommandMethod
@@ -22,6 +22,8 @@ from oasis.benchmark.methods.script_spec import RECIPES, begins_with_variable, l
 from oasis.cli import _MainParser, main
 from oasis.cli.bench import _named_methods
 from oasis.results.store import ResultStore
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
 PLACEHOLDERS = " {input} {output}"
@@ -58,7 +60,7 @@ def method_of(source: str, **options: object) -> CommandMethod:
 def assert_copies(method: CommandMethod, *clips: BenchClip) -> None:
     method.expect(clips)
     for clip in clips:
-        assert torch.equal(video.read_clip(method.output(clip, print).path).frames, video.read_clip(clip.lq).frames)
+        assert torch.equal(read_clip(method.output(clip, print).path).frames, read_clip(clip.lq).frames)
 
 
 def calls() -> list[str]:
@@ -102,7 +104,7 @@ def test_a_failed_call_keeps_its_complete_outputs_and_the_other_clips_run_alone(
 def test_padding_is_given_to_the_script_and_removed_from_its_output() -> None:
     write("copy.sh", COPY + '; cp -r "$1" given')
     assert_copies(method_of("copy.sh {input} {output}", frame_multiple="8n+5", size_multiple=16), make_clip("a"))
-    assert video.read_clip("given").frames.shape == (5, 3, 32, 32)
+    assert read_clip("given").frames.shape == (5, 3, 32, 32)
 
 
 def test_a_command_runs_in_its_clone_and_environment() -> None:
@@ -151,7 +153,7 @@ def test_untagged_hd_video_is_read_with_the_matrix_of_its_recipe() -> None:
     command = "ffmpeg -pattern_type glob -i {input}/*.png -pix_fmt yuv420p -crf 0 {output}/out.mp4"
     write("mine.yaml", f"command: env {command}\nuntagged_bt601: true")
     Path("clone").mkdir()
-    frames = video.read_clip(method_of("mine.yaml", clone="clone").output(clip, print).path).frames
+    frames = read_clip(method_of("mine.yaml", clone="clone").output(clip, print).path).frames
     assert frames[0, :, 0, 0].tolist() == pytest.approx([40, 200, 40], abs=2)
 
 
@@ -206,10 +208,10 @@ def test_the_benchmark_scores_the_chosen_frames_of_a_script_and_of_a_folder(undr
         Path(folder).mkdir(parents=True)
     for seed in range(2):
         gt = mini_models.moving(3, 64, 80, seed=seed).clamp(max=250)
-        video.write_clip(f"clips/clip000{seed}", gt, 25)
+        write_clip(f"clips/clip000{seed}", gt, 25)
         for offset in (1, 2):
-            video.write_clip(f"clone/made/frame/clip000{seed}_n{offset}", gt + offset, 25)
-            video.write_clip(f"clone/made/video/clip000{seed}_n{offset}.mp4", gt + offset, 25)
+            write_clip(f"clone/made/frame/clip000{seed}_n{offset}", gt + offset, 25)
+            write_clip(f"clone/made/video/clip000{seed}_n{offset}.mp4", gt + offset, 25)
     write("clone/run.sh", 'echo call >> ../calls; cp -r made/* "$2"')
     command = "run.sh {input_videos} {output}"
     arguments = ["bench", "--data", "clips", "--metrics", "psnr@rgb"]

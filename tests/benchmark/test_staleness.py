@@ -10,8 +10,9 @@ from pathlib import Path
 import mini_models
 import pytest
 
-from oasis import video
 from oasis.results import dependencies, file_hashes
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 SETTINGS = """
 import os
@@ -74,7 +75,7 @@ def write(path, text):
 def change(name, version, variables):
     if name == "clip":
         Path("data").mkdir(exist_ok=True)
-        video.write_clip(Path("data/a.mkv"), mini_models.moving(2, 32, 32, seed=version) // 2, 25)
+        write_clip(Path("data/a.mkv"), mini_models.moving(2, 32, 32, seed=version) // 2, 25)
     elif name == "variable" and version:
         variables["MY_GAIN"] = f"{version}-{SECRET}"
     elif name == "code":
@@ -188,9 +189,9 @@ def test_an_upscaled_clip_is_not_taken_for_finished_after_a_dependency_changed(t
     assert Path("up.mkv").stat().st_mtime_ns == written
     for name in ("weights", "package", "variable"):
         change(name, 1, variables)
-        before = video.read_clip("up.mkv").frames.float().mean()
+        before = read_clip("up.mkv").frames.float().mean()
         assert upscale().returncode == 0
-        assert video.read_clip("up.mkv").frames.float().mean() > before, name
+        assert read_clip("up.mkv").frames.float().mean() > before, name
 
 
 LIBRARY = """

@@ -17,7 +17,6 @@ from code_edits import edited_code, with_statement
 from messages import raises_about
 
 import oasis
-from oasis import video
 from oasis.benchmark import progress
 from oasis.benchmark.costs import timing
 from oasis.benchmark.methods import command, inference, script_profiler
@@ -27,6 +26,8 @@ from oasis.results import legacy
 from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.results.store import ResultStore
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 OUTPUTS = Path("runs/bench/work/outputs")
 CONVENTION = {"layout": "bchw", "value_range": "0..1", "scale": 4, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -41,7 +42,7 @@ def clips(tmp_path, monkeypatch):
     monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
     Path("clips").mkdir()
     for seed, (name, frames) in enumerate({"a": 2, "b": 3}.items()):
-        video.write_clip(f"clips/{name}", mini_models.moving(frames, 32, 32, seed=seed), 25)
+        write_clip(f"clips/{name}", mini_models.moving(frames, 32, 32, seed=seed), 25)
 
 
 def run(version=0, **options):
@@ -96,7 +97,7 @@ def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_ou
     Path("run.sh").write_text('echo called >> calls.log; cp "$1"/* "$2"')
     for role, bit in {"gt": 0, "lq": 1}.items():
         Path("pairs", role).mkdir(parents=True)
-        video.write_clip(f"pairs/{role}/a", video.read_clip("clips/a").frames ^ bit, 25)
+        write_clip(f"pairs/{role}/a", read_clip("clips/a").frames ^ bit, 25)
     monkeypatch.setattr(command.Reports, "obstacle", "")
     before = flops("1000")
     with edited_code({"scripts/costs.py": with_statement}):
@@ -148,7 +149,7 @@ def test_outputs_are_ordinary_files_and_the_users_files_beside_them_stay(has_lin
     with pytest.warns(UserWarning, match="b.mkv"):
         run(8)
     assert sorted(os.listdir(folder)) == ["a.mkv", "a.mp4", "b.mkv", "b.mkv.replaced-1"]
-    new, old = (video.read_clip(Path(path, "a.mkv")).frames for path in (folder, "sent"))
+    new, old = (read_clip(Path(path, "a.mkv")).frames for path in (folder, "sent"))
     assert torch.equal(new, (old.int() + 8).clamp(max=255).byte())
     shutil.rmtree(OUTPUTS / ".versions")
     assert run(8, metrics="ssim")[1] == ""

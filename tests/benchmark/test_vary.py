@@ -9,9 +9,9 @@ import pytest
 from messages import assert_mentions
 from mini_models import moving
 
-from oasis import video
 from oasis.benchmark.execution.sampling import Sampling
 from oasis.cli import main
+from oasis.video.target import write_clip
 
 NET = """
 from torch import nn
@@ -47,7 +47,7 @@ def in_folder(tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_each_setting_scores_as_the_method_written_out_and_keeps_its_options(undrawn):
     Path("clips").mkdir()
-    video.write_clip(Path("clips/a.mkv"), moving(2, 64, 96), 25)
+    write_clip(Path("clips/a.mkv"), moving(2, 64, 96), 25)
     varied = ["--method", "up=net.py:Net(mode='{MODE}')", "--tile", "2x12x12", "--vary", "MODE=nearest,bicubic"]
     plain = ["--method", "whole=net.py:Net(mode='bicubic')", "--method", "tiled=net.py:Net(mode='bicubic')"]
     options = ["--tile", "2x12x12", "--data", "clips", "--metrics", "psnr", "--no-timing", "--workers", "1"]
@@ -67,7 +67,7 @@ def test_the_settings_of_a_command_get_rows_and_replace_nothing_in_a_new_folder(
 
     monkeypatch.setattr(Sampling, "run_round", run_first_setting)
     Path("clips").mkdir()
-    video.write_clip(Path("clips/a.mkv"), moving(16, 64, 96), 25)
+    write_clip(Path("clips/a.mkv"), moving(16, 64, 96), 25)
     Path("resize.py").write_text(SCRIPT)
     Path("settings.py").write_text("SCALE = 4")  # the first run shows that it belongs to the method
     command = f"{sys.executable} resize.py {{input}} {{output}} {{FILTER}}"

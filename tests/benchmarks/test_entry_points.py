@@ -10,12 +10,12 @@ import pytest
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis import video
 from oasis.files import tables
 from oasis.model import cost
-from oasis.model.cost import SumLevel
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing import TOTAL
+from oasis.runs.timing.rounds import TOTAL
+from oasis.video.target import write_clip
 
 PROFILERS = Path(__file__).parents[2] / "benchmarks" / "profilers"
 
@@ -145,13 +145,13 @@ def test_methods_side_by_side_begin_with_what_they_are_not_and_ours_are_counted_
     for total, *steps in zip(*[iter(rows)] * 4, strict=True):
         assert sum(row.p50 for row in steps) == pytest.approx(total.p50, rel=0.5)
     for name, table in zip(names, (None, read_or_build_table(THIRDS, profile_peers.SMALL.name, 2, 12)), strict=False):
-        counted = cost.sums_by_level(cost.operations(profile_peers.SMALL, (9, 8, 12), table))
+        counted = sums_by_level(cost.operations(profile_peers.SMALL, (9, 8, 12), table))
         assert fingerprint["flops"][name] == {
             step: counted[SumLevel(phase)].executed for step, phase in expected.items()
         }
 
 
 def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "clip.mkv", moving(3, 16, 16), fps=25)
+    write_clip(tmp_path / "clip.mkv", moving(3, 16, 16), fps=25)
     frames, _, peak = profile_scoring.score_pair((tmp_path / "clip.mkv", tmp_path / "clip.mkv"))
     assert frames == 3 and peak > 0

@@ -9,12 +9,13 @@ import scripts
 from messages import raises_about
 from mini_models import moving
 
-from oasis import cli, video
+from oasis import cli
 from oasis.keyframes.settings import KeyFrameSettings
 from oasis.networks import loader
 from oasis.networks.reduced.recipe import add_key_frames, save_reduced
 from oasis.report.board import rows
 from oasis.report.board.measured import measured_tables
+from oasis.video.target import write_clip
 
 
 def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(published, tmp_path, monkeypatch):
@@ -23,7 +24,7 @@ def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(publishe
     monkeypatch.chdir(tmp_path)
     Path("data/testsets/vid4").mkdir(parents=True)
     for path in ("data/011.mkv", "data/testsets/vid4/city.mkv"):
-        video.write_clip(path, moving(1, 192, 256).expand(6, -1, -1, -1), 25)
+        write_clip(path, moving(1, 192, 256).expand(6, -1, -1, -1), 25)
     small = {"files": {"REDS4/GT/011.mkv": "011.mkv"}, "networks": ["rlfn"], "metrics": "psnr", "outputs": {}}
     known = board_of_parts.PARTS | board_of_parts.SMALLER_PARTS
     parts = {name: replace(known[name], **small) for name in ("reds4-bi", "reds4-real")}

@@ -19,14 +19,15 @@ from profiler import Profile
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.model.cost import attended_pairs
+from oasis.attention.patterns.pairs import attended_pairs
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, window
+from oasis.routing import FRAME
 from oasis.routing.rules import Choices, quota
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing import TOTAL
 from oasis.runs.timing.results import TimingSetting
+from oasis.runs.timing.rounds import TOTAL
 
 CLIP = (9, 8, 12)
 ONCE = TimingSetting(rounds=2)

@@ -17,16 +17,16 @@ from profiler import Profile
 from torch import Tensor
 from trends import fit_growth
 
-from oasis import video
 from oasis.attention.patterns.grid import Grid
 from oasis.files import tables
 from oasis.model import fp8
 from oasis.model.oasis import Oasis
+from oasis.model.tiling import Tiling
 from oasis.routing.shares import THIRDS, patterns_by_shares
 from oasis.runs import sections
-from oasis.runs.timing import TOTAL
 from oasis.runs.timing.results import TimingSetting
-from oasis.upscale import Tiling
+from oasis.runs.timing.rounds import TOTAL
+from oasis.video.target import write_clip
 
 ONCE = TimingSetting(rounds=2)
 COMPILED = pytest.mark.skipif("standin_gpu" in sys.modules, reason="the stand-in device runs no compiled code")
@@ -130,7 +130,7 @@ def test_fewer_layers_are_for_random_weights_only() -> None:
 
 def test_the_pipeline_is_timed_as_decode_network_encode(tmp_path: Path) -> None:
     folder, clip = checkpoint(tmp_path / "model"), tmp_path / "in.mkv"
-    video.write_clip(clip, moving(7, 16, 24), fps=25)
+    write_clip(clip, moving(7, 16, 24), fps=25)
     networks = model.networks_to_time(str(folder), ONCE, routings=["frame"])
     result = pipeline.time_pipeline(Profile(setting=ONCE), networks, clip, suffix=".mkv", tiling=Tiling.of(5, 16, 24))
     assert [row.phase for row in result.rows] == [TOTAL, "decode", "network", "encode"] * 2

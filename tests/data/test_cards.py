@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from messages import raises_about
 
 from oasis.data import builtin, cards
-from oasis.data.cards import DatasetCard, FrameSize
+from oasis.data.cards.dataset import DatasetCard, FrameSize
 from oasis.data.degrade import recipes
 
 FOLDER = Path(__file__).parents[2] / "datasets"

@@ -14,10 +14,11 @@ from hypothesis import strategies as st
 from messages import assert_mentions
 from PIL import Image
 
-from oasis import video
 from oasis.data import cards, clips, layout
-from oasis.data.cards import Clips, DatasetCard, FrameSize, Layout
+from oasis.data.cards.dataset import Clips, DatasetCard, FrameSize, Layout
 from oasis.data.check import ClipFiles, Flaw, check_dataset_copy, inspect_clip
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
 
 CARD = dataclasses.replace(
     cards.load("builtin"),
@@ -86,7 +87,7 @@ def test_the_pixels_of_vid4_are_known_in_any_lossless_container(shared: Callable
     (tmp_path / "video/city.mkv").symlink_to(original)
     assert check_dataset_copy(card, tmp_path / "video") == []
     (tmp_path / "png").mkdir()
-    video.write_clip(tmp_path / "png/city", video.frame_tensors(original), 25)
+    write_clip(tmp_path / "png/city", frame_tensors(original), 25)
     changed = tmp_path / "png/city/00000007.png"
     with Image.open(changed) as image:
         image.putpixel((3, 5), tuple(255 - level for level in image.getpixel((3, 5))))
@@ -194,7 +195,7 @@ def test_a_set_without_ground_truth_is_lq_only(root: Path) -> None:
 
 def test_videos_are_counted(tmp_path: Path) -> None:
     for clip, count in (("a", 3), ("b", 2)):
-        video.write_clip(tmp_path / f"{clip}.mkv", torch.zeros((count, 3, 8, 16), dtype=torch.uint8), 25)
+        write_clip(tmp_path / f"{clip}.mkv", torch.zeros((count, 3, 8, 16), dtype=torch.uint8), 25)
     (finding,) = check_dataset_copy(CARD, tmp_path, "outputs")
     assert short([finding]) == [("outputs", "b", "frames")]
     assert_mentions(finding.message, f"{tmp_path}/b.mkv 2 card 3")
@@ -300,7 +301,7 @@ def test_any_damage_is_reported_and_never_raised(tmp_path: Path) -> None:
 
 def test_videos_are_decoded(tmp_path: Path) -> None:
     path = tmp_path / "clip.mkv"
-    video.write_clip(path, torch.zeros((5, 3, 16, 24), dtype=torch.uint8), 25)
+    write_clip(path, torch.zeros((5, 3, 16, 24), dtype=torch.uint8), 25)
     assert inspect_clip(path) == ClipFiles(path, 5, 0, (FrameSize(24, 16),), ())
     path.write_bytes(path.read_bytes()[:-100])
     assert kinds(inspect_clip(path)) == ["damaged"]

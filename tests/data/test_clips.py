@@ -10,10 +10,13 @@ import torch
 from messages import raises_about
 from PIL import Image
 
-from oasis import video
 from oasis.data import builtin, clips
 from oasis.data.clips import ClipSelection
 from oasis.video import decoding, upright
+from oasis.video.reading import read_clip
+from oasis.video.source import count_frames
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 
 @pytest.fixture
@@ -39,7 +42,7 @@ def test_builtin_clips_come_in_order_with_their_originals(small):
 
 def test_a_folder_may_be_called_like_the_built_in_clips(tmp_path, frames, small, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    video.write_clip(tmp_path / "builtin", frames, 25)
+    write_clip(tmp_path / "builtin", frames, 25)
     with pytest.warns(UserWarning, match=r"built-in.*\./builtin"):
         assert next(clips.load_clips("builtin")).hr is not None
     assert [clip.name for clip in clips.load_clips("./builtin")] == ["builtin"]
@@ -47,19 +50,19 @@ def test_a_folder_may_be_called_like_the_built_in_clips(tmp_path, frames, small,
 
 def test_a_folder_of_clips_is_sorted(tmp_path, frames):
     for name in ("b.mkv", "a.mp4", "c"):
-        video.write_clip(tmp_path / name, frames, 30)
+        write_clip(tmp_path / name, frames, 30)
     (tmp_path / "notes.md").write_text("not a clip")
     with pytest.warns(UserWarning, match=r"skipped.*notes\.md"):
         loaded = list(clips.load_clips(tmp_path))
     assert [clip.name for clip in loaded] == ["a", "b", "c"]
-    assert [clip.fps for clip in loaded] == [Fraction(30), Fraction(30), video.FPS]
+    assert [clip.fps for clip in loaded] == [Fraction(30), Fraction(30), FPS]
     assert all(clip.hr is None for clip in loaded)
     assert torch.equal(loaded[1].lq, frames)
 
 
 @pytest.mark.parametrize("name", ["one.mkv", "pngs"])
 def test_one_clip(tmp_path, frames, name):
-    video.write_clip(tmp_path / name, frames, 30)
+    write_clip(tmp_path / name, frames, 30)
     (clip,) = clips.load_clips(str(tmp_path / name))
     assert clip.name == name.removesuffix(".mkv")
     assert torch.equal(clip.lq, frames)
@@ -68,7 +71,7 @@ def test_one_clip(tmp_path, frames, name):
 @pytest.mark.parametrize("name", ["long.mkv", "long.mp4"])
 def test_of_a_long_video_only_the_first_frames_are_read(tmp_path, monkeypatch, name):
     video_file = torch.arange(200, dtype=torch.uint8)[:, None, None, None].expand(-1, 3, 16, 16).contiguous()
-    video.write_clip(tmp_path / name, video_file, 30)
+    write_clip(tmp_path / name, video_file, 30)
     whole = next(clips.load_clips(tmp_path / name))
     decoded = []
     pixels_of = upright.frame_to_rgb
@@ -160,7 +163,7 @@ def held(root: Path, *names: str) -> Path:
 def test_clips_of_a_folder(tmp_path, recwarn, names, expected, left_out):
     clips_found = clips.find_clips(held(tmp_path, *names))
     assert tuple(clips_found) == tuple(tmp_path.name if name == "." else name for name in expected)
-    assert all(video.count_frames(path) for path in clips_found.values())
+    assert all(count_frames(path) for path in clips_found.values())
     assert ", ".join(str(item.message).split(": ")[-1] for item in recwarn) == left_out
 
 
@@ -174,7 +177,7 @@ def test_links_are_followed_but_not_in_a_circle_and_those_to_nothing_fail_by_nam
     assert {name for name in result if "back" not in name} == {"more/three", "one", "self", "two", "unmounted"}
     assert {name for name in result if "back" in name} == {"back/elsewhere/three"}
     with raises_about("unmounted file", FileNotFoundError):
-        video.read_clip(result["unmounted"])
+        read_clip(result["unmounted"])
 
 
 def test_missing_frames_are_reported(tmp_path, recwarn):
@@ -260,13 +263,13 @@ def test_a_folder_of_clean_clips_is_the_ground_truth(tmp_path: Path) -> None:
     (tmp_path / "lq").mkdir()
     (tmp_path / "gt").mkdir()
     for name in ("a", "b"):
-        video.write_clip(tmp_path / "lq" / name, clean[:, :, ::4, ::4], 25)
-    video.write_clip(tmp_path / "gt" / "a", clean, 25)
+        write_clip(tmp_path / "lq" / name, clean[:, :, ::4, ::4], 25)
+    write_clip(tmp_path / "gt" / "a", clean, 25)
     selection = ClipSelection(frames=3, crop=(8, 8), truth=str(tmp_path / "gt"))
     clip = clips.load_selected_clip(str(tmp_path / "lq"), selection, 0)
     assert clip.hr is not None and torch.equal(clip.hr[:, :, ::4, ::4], clip.lq)
     with raises_about("gt clip 'b'"):
         clips.load_selected_clips(str(tmp_path / "lq"), selection)
-    video.write_clip(tmp_path / "gt" / "b", clean[:, :, :60], 25)
+    write_clip(tmp_path / "gt" / "b", clean[:, :, :60], 25)
     with pytest.raises(ValueError, match=r"3 frames of 96x60.* 96x64"):
         clips.load_selected_clips(str(tmp_path / "lq"), selection)

@@ -4,8 +4,9 @@ import numpy as np
 import pytest
 import torch
 
-from oasis import video
 from oasis.data import clips
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
 
 
 def frames(*shape, seed=0):
@@ -24,8 +25,8 @@ def test_the_hash_is_of_all_pixels_and_the_sizes():
 def test_a_lossless_copy_has_the_same_hash(tmp_path):
     clip = frames(3, 3, 8, 10)
     for name in ("a.mkv", "pngs"):
-        video.write_clip(tmp_path / name, clip, 25)
-        assert clips.hash_pixels(video.frame_tensors(tmp_path / name)).sha256 == clips.hash_pixels(clip).sha256
+        write_clip(tmp_path / name, clip, 25)
+        assert clips.hash_pixels(frame_tensors(tmp_path / name)).sha256 == clips.hash_pixels(clip).sha256
 
 
 def test_what_is_no_clip_is_refused():

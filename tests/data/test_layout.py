@@ -9,7 +9,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis.data import cards, clips, layout
-from oasis.data.cards import DatasetCard, Layout
+from oasis.data.cards.dataset import DatasetCard, Layout
 
 REDS4 = ("000", "011", "015", "020")
 UDM10 = ("archpeople", "archwall", "auditorium", "band", "caffe", "camera", "clap", "lake", "photography", "polyflow")

@@ -6,9 +6,10 @@ import pytest
 import torch
 from messages import raises_about
 
-from oasis import video
 from oasis.data import builtin, clips, prepare
 from oasis.data.degrade import recipes, stages
+from oasis.video.reading import frame_tensors, read_clip
+from oasis.video.target import write_clip
 
 
 def clip(frames=3, height=24, width=32, seed=0):
@@ -20,7 +21,7 @@ def tensor(pixels):
 
 
 def read(path):
-    return video.read_clip(path).frames.permute(0, 2, 3, 1).numpy()
+    return read_clip(path).frames.permute(0, 2, 3, 1).numpy()
 
 
 def stored(folder):
@@ -36,7 +37,7 @@ def run(out, recipe="bi", seed=0, dataset="set", **clips):
 @pytest.mark.slow
 @pytest.mark.parametrize("recipe", recipes.NAMES)
 def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
-    video.write_clip(tmp_path / "a.mkv", tensor(clip()), 25)
+    write_clip(tmp_path / "a.mkv", tensor(clip()), 25)
     record = run(tmp_path / "out", recipe, a=tmp_path / "a.mkv")
     result = read(tmp_path / "out/lq/a")
     if recipe in recipes.FIXED:
@@ -64,11 +65,11 @@ def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
 
 
 def test_sides_that_do_not_fit_are_cropped_at_the_right_and_bottom(tmp_path):
-    video.write_clip(tmp_path / "odd", tensor(clip(2, 27, 33)), 25)
+    write_clip(tmp_path / "odd", tensor(clip(2, 27, 33)), 25)
     entry = run(tmp_path / "out", odd=tmp_path / "odd")["clips"]["odd"]
     assert (entry["height"], entry["width"], entry["cropped_from"]) == (24, 32, [27, 33])
     np.testing.assert_array_equal(read(tmp_path / "out/gt/odd"), clip(2, 27, 33)[:, :24, :32])
-    assert entry["gt_sha256"] == clips.hash_pixels(video.frame_tensors(tmp_path / "out/gt/odd")).sha256
+    assert entry["gt_sha256"] == clips.hash_pixels(frame_tensors(tmp_path / "out/gt/odd")).sha256
     assert read(tmp_path / "out/lq/odd").shape == (2, 6, 8, 3)
 
 
@@ -93,7 +94,7 @@ def test_what_is_done_is_left_alone_and_what_is_not_is_made(tmp_path):
     assert unchanged == whole
 
     (out / "lq/a/00000001.png").unlink()
-    video.write_clip(out / "lq/b", tensor(clip(3, 6, 8, seed=5)), 25)
+    write_clip(out / "lq/b", tensor(clip(3, 6, 8, seed=5)), 25)
     run(out, "consistent", a=clip(), b=clip(seed=1))
     assert {name: result[0] for name, result in stored(out).items()} == {
         name: result[0] for name, result in whole.items()
@@ -106,7 +107,7 @@ def test_what_is_done_is_left_alone_and_what_is_not_is_made(tmp_path):
 
 
 def test_a_clip_that_fails_leaves_nothing_and_the_others_stay(tmp_path):
-    video.write_clip(tmp_path / "bad", tensor(clip(4)), 25)
+    write_clip(tmp_path / "bad", tensor(clip(4)), 25)
     (tmp_path / "bad/00000003.png").write_bytes(b"no picture")
     with pytest.raises(ValueError, match=r"bad/00000003\.png: not a valid PNG"):
         run(tmp_path / "out", a=clip(), bad=tmp_path / "bad")
@@ -171,7 +172,7 @@ def test_what_does_not_fit_is_refused(tmp_path):
 @pytest.mark.parametrize(("part", "height"), [("gt", 27), ("lq", 24)])
 def test_ground_truth_is_never_overwritten(tmp_path, part, height):
     (tmp_path / part).mkdir()
-    video.write_clip(tmp_path / part / "a", tensor(clip(2, height)), 25)
+    write_clip(tmp_path / part / "a", tensor(clip(2, height)), 25)
     before = stored(tmp_path)
     with raises_about("truth overwritten"):
         run(tmp_path, a=tmp_path / part / "a")
@@ -180,7 +181,7 @@ def test_ground_truth_is_never_overwritten(tmp_path, part, height):
 
 def test_lq_may_lie_beside_its_ground_truth(tmp_path):
     (tmp_path / "gt").mkdir()
-    video.write_clip(tmp_path / "gt/a", tensor(clip()), 25)
+    write_clip(tmp_path / "gt/a", tensor(clip()), 25)
     run(tmp_path, a=tmp_path / "gt/a")
     np.testing.assert_array_equal(read(tmp_path / "gt/a"), clip())
     np.testing.assert_array_equal(read(tmp_path / "lq/a"), stages.downscale_bicubic(clip(), "uint8"))

@@ -5,8 +5,9 @@ from pathlib import Path
 import pytest
 from messages import raises_about
 
-from oasis import compat, files
+from oasis import files
 from oasis.data import weights
+from oasis.files import weights_folder
 from oasis.score.registry import METRICS
 
 
@@ -25,11 +26,11 @@ def known(monkeypatch: pytest.MonkeyPatch, sha256: str | None) -> weights.Weight
 
 
 def test_the_folder_is_the_variable_or_the_cache(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert weights.weights_folder() == folder
+    assert weights_folder() == folder
     monkeypatch.setenv("OASIS_WEIGHTS", "~/weights")  # as in a file of variables
-    assert weights.weights_folder() == Path.home() / "weights"
+    assert weights_folder() == Path.home() / "weights"
     monkeypatch.setenv("OASIS_WEIGHTS", "")
-    assert weights.weights_folder() == Path.home() / ".cache" / "oasis-vsr"
+    assert weights_folder() == Path.home() / ".cache" / "oasis-vsr"
 
 
 def test_missing_weights_are_named_with_the_command_that_brings_them(
@@ -66,7 +67,7 @@ def test_a_file_that_earlier_versions_took_is_found_until_the_new_one_is_here(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known(monkeypatch, hashlib.sha256(b"right").hexdigest())
-    monkeypatch.setitem(compat.WEIGHTS, "toy", [("toy-1.pth", hashlib.sha256(b"whole").hexdigest())])
+    monkeypatch.setitem(weights._COMPLETE_NETWORKS, "toy", [("toy-1.pth", hashlib.sha256(b"whole").hexdigest())])
     (folder / "toy-1.pth").write_bytes(b"whole")
     assert (
         weights.find_weights("toy") == folder / "toy-1.pth"

@@ -13,12 +13,12 @@ from empty_folder import SCRIPTS, Machine
 from page_examples import ROOT, read_page
 from user_files import copy_of_set
 
-from oasis import video
 from oasis.model import tensors
 from oasis.model.configs import SMALL_WAN, WAN_SMALL
 from oasis.model.loading import trained_routing
 from oasis.routing import RoutingTable
 from oasis.train import state
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +41,7 @@ def write_training_videos(folder: Path) -> None:
     for seed in range(2):
         patches = 255 * torch.rand(1, 1, 3, 8, 8, generator=torch.Generator().manual_seed(seed)).round()
         grey = torch.nn.functional.interpolate(patches, (9, 128, 128), mode="trilinear")[0].transpose(0, 1)
-        video.write_clip(folder / f"{seed}.mkv", grey.repeat(1, 3, 1, 1).byte(), 25)
+        write_clip(folder / f"{seed}.mkv", grey.repeat(1, 3, 1, 1).byte(), 25)
 
 
 @pytest.fixture(scope="module")

@@ -22,8 +22,8 @@ import torch
 from mini_models import moving
 from PIL import Image
 
-from oasis import video
 from oasis.data import cards
+from oasis.video.target import write_clip
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -42,7 +42,7 @@ def frames(count: int = 5, height: int = 64, width: int = 64, *, seed: int = 0, 
 def write_video(path: Path, count: int = 9, height: int = 24, width: int = 32, **look: int) -> None:
     """Write a video, or without a suffix a folder of PNG."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    video.write_clip(path, frames(count, height, width, **look), 25)
+    write_clip(path, frames(count, height, width, **look), 25)
 
 
 def clips(folder: Path, names: Sequence[str] = CLIPS, *, count: int = 5, size: int = 64, noise: int = 0) -> None:
@@ -56,7 +56,7 @@ def reduced_clips(folder: Path, names: Sequence[str] = CLIPS, *, count: int = 5,
     folder.mkdir(parents=True)
     for seed, name in enumerate(names):
         small = torch.nn.functional.avg_pool2d(frames(count, size, size, seed=seed).float(), 4)
-        video.write_clip(folder / f"{name}.mkv", small.round().to(torch.uint8), 25)
+        write_clip(folder / f"{name}.mkv", small.round().to(torch.uint8), 25)
 
 
 def scored_clips(folder: Path, noise: int = 0) -> None:

@@ -21,13 +21,15 @@ from explorer_pages import (
 )
 from PIL import Image
 
-from oasis import heads, video
+from oasis import heads
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import main
 from oasis.data import builtin
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
+from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 MODEL = PlantedModel()
@@ -219,7 +221,7 @@ def test_dinov2_shows_the_attention_that_transformers_returns(read, tmp_path) ->
         model = AutoModel.from_pretrained("facebook/dinov2-small", attn_implementation="eager")
     except OSError as error:
         pytest.skip(f"DINOv2 is not available: {error}")
-    image = video.frames_to_tensor(builtin.render_clip("china-pan", frames=1, height=84, width=112, degraded=False).hr)
+    image = frames_to_tensor(builtin.render_clip("china-pan", frames=1, height=84, width=112, degraded=False).hr)
     explorer = heads.HeadExplorer(model, "window-2x2", frames=image)
     with heads.watch(model, explorer), torch.no_grad():
         attentions = model(image / 64 - 2, output_attentions=True).attentions

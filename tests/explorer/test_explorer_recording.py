@@ -1,6 +1,5 @@
 """What the explorer stores: its size, its clip, the position of windows, and the arguments of `HeadExplorer`."""
 
-from oasis.attention.maps import encode_head
 import base64
 import json
 import math
@@ -14,8 +13,10 @@ from mini_models import moving
 from PIL import Image
 
 from oasis import heads
-from oasis.attention.map_format import choose_lattice
+from oasis.attention.map_format import Placement, choose_lattice
+from oasis.attention.maps import encode_head
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.positions.tokens import Tokens
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
 from oasis.explorer import storage
@@ -40,11 +41,11 @@ def test_noise_fits_into_the_size_of_a_head(sides: tuple[int, int, int]) -> None
 def test_a_thumbnail_is_centred_on_the_query() -> None:
     key = torch.eye(32)[None, None]
     query = key.view(2, 4, 4, 32).roll((1, -1), (0, 2)).view_as(key)  # one column to the right, in the other frame
-    tokens, recording = heads.Tokens.of({"video": (2, 4, 4)}), storage.Recording("")
+    tokens, recording = Tokens.of({"video": (2, 4, 4)}), storage.Recording("")
     call = heads.AttentionCall(
         module="", layer=0, query=query, key=key, value=key, tokens=tokens, scale=30, compute=None
     )
-    record_layer(recording, call, [FRAME], storage.Placement(), [])
+    record_layer(recording, call, [FRAME], Placement(), [])
     thumbnail = np.frombuffer(base64.b64decode(recording.layers[0].thumbnails[0]), np.uint8).reshape(2, 7, 7)
     assert (np.argwhere(thumbnail) - (0, 3, 3)).tolist() == [[1, 0, -3], [1, 0, 1]]
 

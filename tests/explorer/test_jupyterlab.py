@@ -13,8 +13,8 @@ import pytest
 from explorer_pages import PlantedModel, Reader, assert_rounded, explore
 from mini_models import checkpoint, moving
 
-from oasis import video
 from oasis.cli import main
+from oasis.video.target import write_clip
 
 nbformat = pytest.importorskip("nbformat", reason="JupyterLab is not installed")
 pytestmark = pytest.mark.slow
@@ -44,7 +44,7 @@ def served(tmp_path_factory, undrawn) -> Path:
     """Return a folder with the page of `oasis profile`, but without the other files of its run, and a notebook."""
     run, folder = tmp_path_factory.mktemp("run"), tmp_path_factory.mktemp("served")
     checkpoint(run / "model", heads=4)
-    video.write_clip(run / f"{NAME}.mkv", moving(5, 16, 24), 25)
+    write_clip(run / f"{NAME}.mkv", moving(5, 16, 24), 25)
     paths = [f"--model={run / 'model'}", f"--data={run / NAME}.mkv", f"--out={run / 'out'}"]
     assert main(["profile", *paths, "--frames=5", "--patterns=frame,window-4x4", "--rounds=0"]) == 0
     for name in ("index.html", "routing.json"):

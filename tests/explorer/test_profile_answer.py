@@ -11,14 +11,16 @@ import torch
 from explorer_pages import assert_rounded
 from mini_models import checkpoint, moving
 
-from oasis import heads, video
 from oasis.cli import main
 from oasis.data import clips
+from oasis.heads.adapters import load
 from oasis.heads.profile.answer import read_answer
 from oasis.heads.profile.comparison import find_sample
 from oasis.heads.profile.page import write_page
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable
+from oasis.video.target import write_clip
+from oasis.video.tensors import to_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn")]
 NAME = "<img src=x onerror=window.executed=1>'{{7*7}}"
@@ -34,7 +36,7 @@ def profile(root: Path, out: Path, options: str = "") -> int:
 def root(tmp_path_factory, undrawn) -> Path:
     folder = tmp_path_factory.mktemp("answer")
     checkpoint(folder / "my model", heads=4)
-    video.write_clip(folder / f"{NAME}.mkv", CLIP, 25)
+    write_clip(folder / f"{NAME}.mkv", CLIP, 25)
     with contextlib.chdir(folder):
         assert profile(folder, folder / "run", "--steps 900 --statistic out_err") == 0
     return folder
@@ -43,7 +45,7 @@ def root(tmp_path_factory, undrawn) -> Path:
 def test_psnr_is_that_of_the_loaded_models_on_the_following_frames(root, tmp_path) -> None:
     routed, random = root / "run/routing.json", tmp_path / "random.json"
     assert main(["route", str(root / "run/heads.csv"), f"--rule=random:seed=0,like={routed}", f"--out={random}"]) == 0
-    lq = video.to_network(CLIP[5:]).transpose(0, 1)[None]
+    lq = to_network(CLIP[5:]).transpose(0, 1)[None]
     dense = load_model(root / "my model").model(lq)
     for row, path in zip(read_answer(root / "run").rows[2:], (routed, random), strict=True):
         output = load_model(root / "my model", RoutingTable.load(path)).model(lq)
@@ -55,7 +57,7 @@ def test_psnr_is_that_of_the_loaded_models_on_the_following_frames(root, tmp_pat
 def test_the_printed_command_scores_both_models(root, tmp_path, capsys, monkeypatch) -> None:
     monkeypatch.chdir(root)
     (tmp_path / "gt").mkdir()
-    video.write_clip(tmp_path / "gt/clip.mkv", moving(5, 64, 96), 25)
+    write_clip(tmp_path / "gt/clip.mkv", moving(5, 64, 96), 25)
     _, *words = shlex.split(read_answer(root / "run").command)
     options = [f"--data={tmp_path / 'gt'}", f"--out={tmp_path / 'out'}", "--metrics=psnr", "--no-timing", "--workers=1"]
     assert main([*words, *options]) == 0
@@ -68,7 +70,7 @@ def test_the_page_shows_the_answer_and_the_model_at_each_timestep(root, read, tm
     rows = [tuple(row.split("\t")) for row in reader.find(".comparison tr").all_inner_texts()]
     assert rows == read_answer(root / "run").rows
     assert NAME in reader.text("#storage-note") and reader.text("body").count("local") == 1
-    adapter = heads.load(str(root / "my model"))
+    adapter = load(str(root / "my model"))
     for index, timestep in enumerate((399, 900)):
         calls = []
         with adapter.at_timestep(timestep), torch.no_grad():

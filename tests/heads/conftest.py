@@ -7,7 +7,7 @@ import pytest
 import torch
 from mini_pipelines import frames, pipeline
 
-from oasis import video
+from oasis.video.target import write_clip
 
 
 @pytest.fixture(scope="session")
@@ -26,7 +26,7 @@ def clips(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Two clips that no test may change."""
     folder = tmp_path_factory.mktemp("clips")
     for seed, name in enumerate(("a.mkv", "b.mkv")):
-        video.write_clip(folder / name, frames(9, 32, 48, seed=seed), 25)
+        write_clip(folder / name, frames(9, 32, 48, seed=seed), 25)
     return folder
 
 

@@ -10,12 +10,14 @@ import pytest
 import torch
 from mini_models import checkpoint, moving
 
-from oasis import files, video
+from oasis import files
 from oasis.files.manifest import MANIFEST
-from oasis.heads.profile.measure import ProfileRequest, profile, select_typical_heads
+from oasis.heads.profile.measure import profile
+from oasis.heads.profile.plan import ProfileRequest
+from oasis.heads.profile.typical_heads import select_typical_heads
 from oasis.routing import RoutingTable, densities
-from oasis.routing.decide import read_heads
-from oasis.routing.heads import COLUMNS, DENSITY
+from oasis.routing.heads import COLUMNS, DENSITY, read_heads
+from oasis.video.target import write_clip
 
 WRITTEN = ("heads.csv", "looks.npz", "profiles.csv", "routing.json", "run.json")
 BANNER = "UNTRAINED WEIGHTS"
@@ -30,7 +32,7 @@ def model(tmp_path_factory):
 def clips(tmp_path_factory):
     folder = tmp_path_factory.mktemp("clips")
     for seed, name in enumerate(("a.mkv", "b.mkv")):
-        video.write_clip(folder / name, moving(5, 16, 16, seed=seed), 25)
+        write_clip(folder / name, moving(5, 16, 16, seed=seed), 25)
     return folder
 
 
@@ -121,7 +123,7 @@ def test_a_checkpoint_says_whether_it_was_trained(clips, tmp_path, no_page):
 @pytest.mark.slow
 def test_one_head_one_frame_one_pixel(tmp_path):
     model = checkpoint(tmp_path / "model", layers=1, heads=1)
-    video.write_clip(tmp_path / "dot", moving(1, 1, 1), 25)
+    write_clip(tmp_path / "dot", moving(1, 1, 1), 25)
     table = profile(ProfileRequest(model=str(model), data=str(tmp_path / "dot")), tmp_path / "run")
     heads = read_heads(tmp_path / "run" / "heads.csv")
     assert tuple(heads.loc[0, ["T", "H", "W"]]) == (1, 1, 1)

@@ -20,6 +20,7 @@ from torch import Tensor, nn
 from oasis import adapters, heads
 from oasis.attention.patterns.grid import Grid
 from oasis.routing import decide
+from oasis.routing.rules import parse_rule
 
 Size = tuple[int, int, int]
 NAMES = ["Wan", "SkyReelsV2", "CogVideoX", "HunyuanVideo", "MotifVideo", "LTXVideo", "Mochi", "EasyAnimate"]
@@ -188,7 +189,7 @@ def test_temporal_attention_is_the_last_layer_and_is_routed_by_its_name(frames: 
     table = heads.HeadTable(model, "frame", queries=1)
     with heads.watch(model, table):
         model(**inputs)
-    routing = decide.route_heads(table.dataframe(), decide.parse_rule("uniform:pattern=frame"), heads_csv_sha256="")
+    routing = decide.route_heads(table.dataframe(), parse_rule("uniform:pattern=frame"), heads_csv_sha256="")
     assert routing.layer_names == ["spatial", "temporal"]
     assert routing.ratio == pytest.approx((16 + 1) / (16 + frames))
     with heads.watch(model, lambda call: call.value if call.module == "temporal" else None):

@@ -7,6 +7,7 @@ from test_concurrent_calls import WIDE, Network
 import oasis
 from oasis import heads
 from oasis.errors import UserError
+from oasis.heads.adapters import load
 from oasis.heads.routing.routed import route, unroute
 from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable
@@ -56,8 +57,8 @@ def test_wrong_layouts(options):
         (lambda: heads.HeadTable(MODEL, None), "pattern"),
         (lambda: heads.HeadTable(MODEL, queries=0), "queries"),
         (lambda: heads.HeadTable(MODEL, queries=0.5), "queries"),
-        (lambda: heads.load(MODEL), "watch"),
-        (lambda: heads.load("tiny", backend="flash"), "flash"),
+        (lambda: load(MODEL), "watch"),
+        (lambda: load("tiny", backend="flash"), "flash"),
         (lambda: unroute("tiny"), "module"),
         (lambda: count_flops("tiny", WIDE), "module"),
         (lambda: oasis.profile_model("tiny", 64), "size"),

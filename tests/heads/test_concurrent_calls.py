@@ -10,11 +10,12 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis import heads
+from oasis.attention.patterns import window
 from oasis.errors import UserError
 from oasis.heads.routing.routed import route, unroute
 from oasis.heads.weight_hash import weights_sha256
 from oasis.profiling.flops import count_flops
-from oasis.routing import FRAME, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 
 WIDE, TALL = (torch.randn(1, 4, 2, *size, generator=torch.Generator().manual_seed(0)) for size in ((4, 8), (8, 4)))
 

@@ -10,7 +10,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from oasis.cli import main
-from oasis.heads import HeadTable, default_patterns, watch
+from oasis.heads import HeadTable, watch
+from oasis.heads.adapters import default_patterns
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 

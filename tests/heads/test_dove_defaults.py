@@ -11,14 +11,17 @@ import torch
 from mini_pipelines import TEXT, frames
 from safetensors.torch import save_file
 
-from oasis import heads, video
 from oasis.cli import main
 from oasis.data.clips import ClipSelection, crop_centre
+from oasis.heads.adapters import load
 from oasis.heads.profile.comparison import find_sample
 from oasis.heads.profile.plan import ProfileRequest, make_plans
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.published import dove
-from oasis.routing.decide import read_heads
+from oasis.routing.heads import read_heads
 from oasis.studies.stability import conditions
+from oasis.video.target import write_clip
+from oasis.video.tensors import to_network
 
 pytestmark = pytest.mark.slow
 PROMPT = torch.randn(1, TEXT, 6, generator=torch.Generator().manual_seed(0))
@@ -32,9 +35,9 @@ def folder(folder_of, tmp_path: Path) -> Path:
 
 
 def test_the_transformer_reads_clean_latents_at_399_with_the_prompt_file(folder: Path) -> None:
-    adapter, clip = heads.load(f"diffusers:{folder}"), frames(5, 32, 48)
+    adapter, clip = load(f"diffusers:{folder}"), frames(5, 32, 48)
     arguments = adapter.arguments(clip)
-    clean = heads.load(f"diffusers:{folder}", options=heads.DiffusersOptions(clean=True)).arguments(clip)
+    clean = load(f"diffusers:{folder}", options=DiffusersOptions(clean=True)).arguments(clip)
     assert arguments["timestep"].tolist() == [399]
     assert torch.equal(arguments["encoder_hidden_states"], PROMPT)
     assert torch.equal(arguments["hidden_states"], clean["hidden_states"])
@@ -45,11 +48,11 @@ def test_profiled_and_held_out_frames_are_what_dove_encodes_when_it_upscales(fol
     lq = frames(9, 16, 32)
     network = dove.load(folder, "float32")
     with mock.patch.object(network.vae, "encode", wraps=network.vae.encode) as encode:
-        network(video.to_network(lq).transpose(0, 1)[None])
+        network(to_network(lq).transpose(0, 1)[None])
     encoded = (encode.call_args.args[0][0].transpose(0, 1) + 1) * 127.5
     expected = crop_centre(encoded, ClipSelection(crop=(crop[0] // 4, crop[1] // 4)), 4)
 
-    video.write_clip(tmp_path / "lq.mkv", lq, 24)
+    write_clip(tmp_path / "lq.mkv", lq, 24)
     request = ProfileRequest(
         model=f"diffusers:{folder}", data=str(tmp_path / "lq.mkv"), frames=5, crop=crop, patterns=("window-1x1",)
     )

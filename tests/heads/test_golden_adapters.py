@@ -17,12 +17,14 @@ from test_routed_pipelines import GRIDS, attending, text_of
 from torch import Tensor, nn
 from wan_golden import DIT_CASES, read
 
+from oasis.attention.capture.watching import attention_modules
+from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.statistics import HeadProbe
 from oasis.heads import watch
-from oasis.heads.probe import HeadProbe, HeadTables
-from oasis.heads.routing.routed import attention_modules
+from oasis.heads.probe import HeadTables
 from oasis.networks.pipelines.cogvideox import rotary_positions
-from oasis.routing import FRAME, parse_pattern, window
+from oasis.routing import FRAME
 
 Shared = Callable[[str], Path]
 WAN_TOLERANCE = 6e-5  # of the references' README, for a sinusoid in float32

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 
 from oasis import heads
 from oasis.cli import main
-from oasis.heads.routing.routed import weights_sha256
+from oasis.heads.weight_hash import weights_sha256
 from oasis.routing import FRAME, RoutingTable
 
 CLIP = torch.randn(1, 4, 4, 4, 4, generator=torch.Generator().manual_seed(0))

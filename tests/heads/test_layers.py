@@ -17,7 +17,7 @@ from torch import Tensor, nn
 
 from oasis import adapters, heads
 from oasis.heads.adapters import pipelines
-from oasis.heads.routing.routed import weights_sha256
+from oasis.heads.weight_hash import weights_sha256
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads
 

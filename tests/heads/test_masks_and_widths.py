@@ -12,8 +12,8 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from oasis import heads
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import parse_pattern
 
 GRID, TEXT, HEADS = Grid(3, 3, 5), 4, 2
 COUNT = GRID.tokens + TEXT

@@ -14,19 +14,20 @@ from safetensors.torch import save_file
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 from transformers import PreTrainedTokenizerFast, T5Config, T5EncoderModel, UMT5Config, UMT5EncoderModel
 
-from oasis import heads, video
 from oasis.attention.patterns.grid import Grid
-from oasis.heads import DiffusersOptions
+from oasis.heads import adapters
 from oasis.heads.adapters import pipelines
 from oasis.model import tensors
 from oasis.networks.pipelines.cogvideox import rotary_positions
+from oasis.networks.pipelines.loading import DiffusersOptions
+from oasis.video.tensors import to_network
 
 pytestmark = pytest.mark.slow
 Folder = Callable[[str], Path]
 
 
 def load(folder: Path, **options: Any) -> Any:
-    return heads.load(f"diffusers:{folder}", options=DiffusersOptions(**options))
+    return adapters.load(f"diffusers:{folder}", options=DiffusersOptions(**options))
 
 
 @pytest.mark.parametrize("kind", ["wan", "vace"])
@@ -34,7 +35,7 @@ def test_wan_reads_normalised_latents_at_its_timestep(kind: str, folder_of: Fold
     model = load(folder_of(kind), timestep=250.0)
     clip = frames(9, 48, 64)
     inputs = model.arguments(clip)
-    pixels = video.to_network(clip).transpose(0, 1)[None]
+    pixels = to_network(clip).transpose(0, 1)[None]
     pipe = diffusers.AutoencoderKLWan.from_pretrained(folder_of(kind) / "vae")
     mean = torch.tensor(pipe.config.latents_mean).view(1, 4, 1, 1, 1)
     std = torch.tensor(pipe.config.latents_std).view(1, 4, 1, 1, 1)
@@ -76,7 +77,7 @@ def test_cogvideox_reads_scaled_latents_with_the_first_repeated(kind: str, lengt
     inputs = model.arguments(clip)
     pipe = diffusers.AutoencoderKLCogVideoX.from_pretrained(folder_of(kind) / "vae")
     with torch.no_grad():
-        latents = pipe.encode(video.to_network(clip).transpose(0, 1)[None]).latent_dist.mode() * 0.7
+        latents = pipe.encode(to_network(clip).transpose(0, 1)[None]).latent_dist.mode() * 0.7
     scheduler = diffusers.CogVideoXDPMScheduler.from_pretrained(folder_of(kind) / "scheduler")
     noise = torch.randn(latents.shape, generator=torch.Generator().manual_seed(0))
     noised = scheduler.add_noise(latents, noise, torch.tensor([399])).transpose(1, 2)
@@ -106,7 +107,7 @@ def test_padding_repeats_what_is_last() -> None:
     clip = frames(6, 17, 30)
     padded = pipelines.padded_network_input(clip, (4, 8), (1, 2, 2))
     assert padded.shape == (1, 3, 9, 32, 32) and padded.min() >= -1 and padded.max() <= 1
-    assert torch.equal(padded[0, :, :6, :17, :30], video.to_network(clip).transpose(0, 1))
+    assert torch.equal(padded[0, :, :6, :17, :30], to_network(clip).transpose(0, 1))
     assert torch.equal(padded[0, :, 8], padded[0, :, 5]) and torch.equal(padded[..., 31, :], padded[..., 16, :])
 
 

@@ -12,7 +12,8 @@ from safetensors.torch import load_file, save_file
 from test_pipeline_inputs import load
 
 from oasis import adapters, files
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.attention.patterns import parse_pattern
+from oasis.routing import RoutingTable
 
 Folder = Callable[[str], Path]
 WEIGHTS = "diffusion_pytorch_model.safetensors"

@@ -7,12 +7,12 @@ import pytest
 import torch
 from mini_pipelines import frames, pipeline, transformer
 
-from oasis import video
+from oasis.attention.capture.watching import attention_modules
 from oasis.cli import main
 from oasis.files import tables
-from oasis.heads.routing.routed import attention_modules
 from oasis.report.sections import read_section
 from oasis.routing.heads import read_heads
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 PLANTED = {"frame": {(0, 1), (1, 2)}, "window-2x2": {(0, 2), (1, 0)}}
@@ -62,7 +62,7 @@ def planted(
     for folder, seed in (("decide", 1), ("judge", 3)):
         (root / folder).mkdir()
         for number in range(2):
-            video.write_clip(root / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
+            write_clip(root / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
     here = ["--model", f"diffusers:{root / 'model'}", "--device", "cpu", "--workers", "1"]
     size = ["--data", str(root / "decide"), "--patterns", "frame,window-2x2", "--pairs", "4", "--timestep", "300"]
     assert main(["harm", str(root / "work"), *here, *size]) == 0

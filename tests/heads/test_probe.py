@@ -7,14 +7,17 @@ import pytest
 import torch
 from reference_statistics import check_statistics
 
+from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import uniform_kl
+from oasis.attention.statistics import HeadProbe
 from oasis.heads import probe, watch
 from oasis.heads.adapters.dit import OasisAdapter, network_input
+from oasis.heads.maps import attention_maps
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.configs import TINY
-from oasis.model.cost import uniform_kl
 from oasis.model.loading import build, load_model
-from oasis.routing import FRAME, RoutingTable, parse_pattern, window
+from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import check_heads
 
 PATTERNS = (FRAME, window(2, 3), window(2, 3, shift=True), parse_pattern("sliding-r1x1"), parse_pattern("neighbour-1"))
@@ -74,7 +77,7 @@ def test_uniform_attention_scores_one_relative_to_itself(loaded: LoadedWeights) 
 @pytest.mark.parametrize("returns_output", [False, True])
 def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None:
     adapter = OasisAdapter(load_model("random-tiny"))
-    recorder = probe.HeadProbe(PATTERNS, returns_output=returns_output)
+    recorder = HeadProbe(PATTERNS, returns_output=returns_output)
     assert torch.equal(adapter.run(clip(h=16, w=16)), adapter.run(clip(h=16, w=16), recorder))
     assert {row["layer"] for row in recorder.head_rows} == set(range(8))
 
@@ -94,7 +97,7 @@ def test_a_routed_model_is_refused(loaded: LoadedWeights) -> None:
 
 def test_attention_rows_are_the_rows_of_the_matrix(loaded: LoadedWeights) -> None:
     layers = projections(loaded)
-    rows = probe.attention_maps(OasisAdapter(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
+    rows = attention_maps(OasisAdapter(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
     for row, (layer, head) in zip(rows, [(1, 2), (0, 3)], strict=True):
         query, key, _ = layers[layer]
         whole = (query[0, head] @ key[0, head].T / 12**0.5).softmax(-1).view(3, 5, 7, 3, 5, 7)
@@ -107,7 +110,7 @@ def test_a_head_that_looks_at_the_next_frame_has_its_mass_there() -> None:
         def forward(self, x: torch.Tensor) -> torch.Tensor:  # the last frame has no next one, and looks at the first
             return torch.nn.functional.scaled_dot_product_attention(x, x.roll(1, dims=2), x)
 
-    recorder, model = probe.HeadProbe((FRAME,)), Attention()
+    recorder, model = HeadProbe((FRAME,)), Attention()
     with watch(model, recorder, tokens={"video": (3, 1, 1)}):
         model(99 * torch.eye(3)[None, None])
     assert {row["dt"]: row["mass"] for row in recorder.profile_rows} == pytest.approx({-2: 1, -1: 0, 0: 0, 1: 1, 2: 0})

@@ -22,7 +22,7 @@ from oasis.heads.profile import plan
 from oasis.heads.profile.results import read_run
 from oasis.model import tensors
 from oasis.routing import RoutingTable
-from oasis.routing.decide import read_heads
+from oasis.routing.heads import read_heads
 
 pytestmark = pytest.mark.slow
 Folder = Callable[[str], Path]

@@ -26,8 +26,9 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 
 from oasis import adapters, heads
 from oasis.attention.capture.numbering import FIRST_AXIAL
-from oasis.heads.routing.routed import weights_sha256
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
+from oasis.attention.patterns import GLOBAL, window
+from oasis.heads.weight_hash import weights_sha256
+from oasis.routing import FRAME, Pattern, RoutingTable
 
 Inputs = Mapping[str, Any]
 

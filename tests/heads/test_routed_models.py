@@ -20,12 +20,13 @@ from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from oasis import adapters, heads
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError
-from oasis.heads.routing.routed import weights_sha256
 from oasis.heads.routing.transformers_attention import GRID_LAST
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.heads.weight_hash import weights_sha256
+from oasis.routing import RoutingTable
 
 NAMES = {"G": "global", "F": "frame", "W": "window-2x2", "C": "window-2x2x3-shift", "N": "neighbour-1"}
 NAMES |= {"S": "sliding-r1x2", "B": "window-1x4"}

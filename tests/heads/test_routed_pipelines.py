@@ -17,12 +17,13 @@ from mini_pipelines import KINDS, LAYERS, TEXT, forward, transformer
 from torch import Tensor, nn
 
 from oasis import adapters
+from oasis.attention.capture.watching import attention_modules
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.heads import AttentionCall, watch
-from oasis.heads.routing.routed import attention_modules
 from oasis.model import tensors
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
 
 NAMES = {
     "G": "global",

@@ -10,12 +10,14 @@ from mini_models import network
 from test_routed_models import IDS, LANGUAGE, METHODS, VISION, build_model, case, run, table_of
 
 from oasis import adapters, heads
+from oasis.attention.patterns import SUMMARY_KINDS
 from oasis.errors import UserError
 from oasis.model import cost
+from oasis.model.cost.operations import total
 from oasis.model.oasis import Oasis
 from oasis.model.sequence_parallel import set_attention_backend
 from oasis.profiling.flops import count_flops
-from oasis.routing import SUMMARY_KINDS, RoutingTable
+from oasis.routing import RoutingTable
 from oasis.routing.shares import read_or_build_table
 
 CLIP = torch.rand(1, 3, 5, 14, 18, generator=torch.Generator().manual_seed(0)) * 2 - 1
@@ -106,7 +108,7 @@ def test_written_out_attention_other_backends_and_kl_are_refused() -> None:
 def test_both_flop_counts_of_oasis_include_the_clustering() -> None:
     routed, dense = routed_oasis(), network(layers=1)
     dense.fold_constants()
-    priced = cost.total(cost.operations(routed.config, (5, 14, 18), TABLE))
+    priced = total(cost.operations(routed.config, (5, 14, 18), TABLE))
     saved = count_flops(dense, CLIP).total - count_flops(routed, CLIP).total
     assert saved == pytest.approx(priced.dense - priced.executed, rel=0.001)  # the price lacks the seeds' offsets
     assert saved > 0

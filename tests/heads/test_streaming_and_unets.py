@@ -15,13 +15,14 @@ from mini_models import moving
 from torch import Tensor, nn
 
 import oasis
-from oasis import adapters, heads, video
+from oasis import adapters, heads
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.routing.layers import LAYER_COLUMNS
+from oasis.video.target import write_clip
 
 SIDE, PLACES, FRAMES = 4, 16, 10
 CHUNKS = [range(4), range(4, 6), range(6, 8), range(8, 10)]
@@ -218,7 +219,7 @@ def test_a_unet_with_a_frozen_config_is_counted_from_shapes() -> None:
 def test_one_command_profiles_all_resolutions_of_a_unet(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     model, frames, out = UNet().eval(), moving(2, 16, 24), tmp_path / "out"
     torch.save(model.state_dict(), tmp_path / "net.pth")
-    video.write_clip(tmp_path / "clip.mkv", frames, 25)
+    write_clip(tmp_path / "clip.mkv", frames, 25)
     options = ["--weights", str(tmp_path / "net.pth"), "--layout", "bchw", "--value-range", "0..1", "--device", "cpu"]
     assert (
         main(

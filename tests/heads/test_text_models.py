@@ -9,8 +9,9 @@ from torch import Tensor, nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
 from oasis import adapters, heads
+from oasis.attention.patterns import parse_pattern
 from oasis.extras.recall.measure import RecallTable
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
 
 TEXTS = torch.randint(0, 30, (2, 12), generator=torch.Generator().manual_seed(0))
 NEAR = parse_pattern("sliding-r0x2")

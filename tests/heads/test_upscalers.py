@@ -14,14 +14,18 @@ from spandrel.architectures.DRCT import DRCT
 from spandrel.architectures.SwinIR import SwinIR
 from torch import Tensor, nn
 
-from oasis import heads, video
+from oasis import heads
+from oasis.attention.patterns import window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import keep_positions
 from oasis.cli import main
+from oasis.heads.adapters import load
 from oasis.heads.probe import measure_heads
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.spec import ModelSpec
-from oasis.routing import RoutingTable, window
+from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
+from oasis.video.target import write_clip
 
 SIZES: dict[str, Any] = {
     **{"img_size": 64, "embed_dim": 12, "window_size": 8, "upscale": 4, "mlp_ratio": 2, "upsampler": "pixelshuffle"},
@@ -42,7 +46,7 @@ def write_weights(folder: Path, network: type[nn.Module], **sizes: Any) -> str:
 
 @pytest.fixture(scope="module")
 def adapter(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    return heads.load(write_weights(tmp_path_factory.mktemp("upscaler"), SwinIR))
+    return load(write_weights(tmp_path_factory.mktemp("upscaler"), SwinIR))
 
 
 def test_layers_are_windows_of_pixels(adapter: Any) -> None:
@@ -79,7 +83,7 @@ def test_a_change_is_what_the_layer_says_that_it_writes(adapter: Any) -> None:
 
 @pytest.mark.slow
 def test_uneven_layers_are_cut_into_equal_ones(tmp_path: Path) -> None:
-    adapter = heads.load(write_weights(tmp_path, DRCT, gc=4))
+    adapter = load(write_weights(tmp_path, DRCT, gc=4))
     assert adapter.description.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
     dense = adapter.dense(FRAMES[:1])
     assert not torch.equal(dense.changed({(4, 0): window(1, 1)}), dense.latents)
@@ -136,10 +140,10 @@ def test_others_are_refused(adapter: Any, tmp_path: Path) -> None:
     for name, message, options in (
         ("realesr-general-x4v3", "realesr-general-x4v3", {}),
         ("dat-light", r"--backend flex .* dat-light", {"backend": "flex"}),
-        ("dat-light", r"--timestep.* 'dat-light'", {"options": heads.DiffusersOptions()}),
+        ("dat-light", r"--timestep.* 'dat-light'", {"options": DiffusersOptions()}),
     ):
         with pytest.raises((ValueError, FileNotFoundError), match=message):
-            heads.load(name, **options)
+            load(name, **options)
     with pytest.raises(ValueError, match=r"little .* 5; .*--steps"), adapter.at_timestep(5):
         pass
     with pytest.raises(ValueError, match="video transformers"):
@@ -187,7 +191,7 @@ class PatchedBlocks(FlatBlocks):
 
 @pytest.mark.parametrize("network", ["FlatBlocks", "PatchedBlocks"])
 def test_changed_heads_of_a_custom_model_give_the_output_of_a_whole_forward(network: str) -> None:
-    adapter = heads.load(ModelSpec(f"{__file__}:{network}", value_range="0..1"))
+    adapter = load(ModelSpec(f"{__file__}:{network}", value_range="0..1"))
     dense = adapter.dense(FRAMES)
     for layer in (1, 0):
         changes = {(layer, 0): window(1, 1)}
@@ -215,7 +219,7 @@ class FrameWindows(nn.Module):
 @pytest.mark.usefixtures("no_page")
 def test_windows_of_several_frames_get_frame_as_a_candidate(tmp_path: Path) -> None:
     torch.save(FrameWindows().state_dict(), tmp_path / "net.pth")
-    video.write_clip(tmp_path / "clip.mkv", moving(3, 16, 24), 25)
+    write_clip(tmp_path / "clip.mkv", moving(3, 16, 24), 25)
     options = ["--weights", str(tmp_path / "net.pth"), "--layout", "btchw", "--value-range", "0..1", "--device", "cpu"]
     options += ["--data", str(tmp_path / "clip.mkv"), "--out", str(tmp_path / "out"), "--rounds", "0"]
     assert main(["profile", "--model", f"{__file__}:FrameWindows", *options]) == 0
@@ -228,7 +232,7 @@ def test_windows_of_several_frames_get_frame_as_a_candidate(tmp_path: Path) -> N
     "hook", [lambda x: x if x.isfinite().all() else None, lambda x: x[x[:, 0, 0, 0].isnan().long()]]
 )
 def test_a_network_that_is_traced_in_every_pass_is_ablated(tmp_path, hook):
-    adapter = heads.load(write_weights(tmp_path, SwinIR))
+    adapter = load(write_weights(tmp_path, SwinIR))
     adapter.network.network.conv_first.register_forward_hook(lambda *call: hook(call[2]))
     dense, changes = adapter.dense(FRAMES[:1]), {(1, 0): window(1, 1)}
     assert not torch.equal(dense.changed(changes), dense.latents)

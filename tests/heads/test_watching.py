@@ -13,9 +13,10 @@ from tiny_transformers import TRANSFORMERS, VIDEO
 from torch import Tensor, nn
 
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import parse_pattern, window
 from oasis.attention.patterns.grid import Grid
 from oasis.heads import AttentionCall, change, watch
-from oasis.routing import FRAME, Pattern, parse_pattern, window
+from oasis.routing import FRAME, Pattern
 
 SWIN: Mapping[str, Any] = {
     **{"img_size": 16, "embed_dim": 12, "depths": (2,), "num_heads": (3,), "window_size": 8, "upscale": 2},

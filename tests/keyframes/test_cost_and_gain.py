@@ -10,13 +10,14 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from oasis import video
 from oasis.keyframes import flow, matching, overhead
 from oasis.keyframes.amplification import Amplification
 from oasis.keyframes.backoff import MATCHING_SHARE
 from oasis.keyframes.settings import SELF_FITTING
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.keyframes.transfer import KeyFrame
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 SCRIPT = Path(__file__).parents[2] / "benchmarks" / "experiments" / "key_frame_artefacts.py"
 
@@ -131,8 +132,8 @@ def test_the_script_measures_and_fits_a_published_network(shared, published, mon
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     monkeypatch.chdir(tmp_path)
     Path("lq").mkdir()
-    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 96:160]
-    video.write_clip("lq/clip.mkv", lq, 25)
+    lq = read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 96:160]
+    write_clip("lq/clip.mkv", lq, 25)
     for flags in ([], ["--fit"]):
         monkeypatch.setattr(sys, "argv", [SCRIPT.name, "--lq", "lq", *flags])
         runpy.run_path(str(SCRIPT), run_name="__main__")

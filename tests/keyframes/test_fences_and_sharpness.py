@@ -7,12 +7,13 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis import video
 from oasis.keyframes import fences
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.networks.key_frames import key_frames_of
 from oasis.redundancy.quality import sharpness_ratio
+from oasis.video.reading import read_clip
+from oasis.video.tensors import from_network, to_network
 
 
 def pan(speed=3):
@@ -81,7 +82,7 @@ def test_loading_with_key_frames_needs_no_calibration():
 @pytest.mark.slow
 def test_real_esrgan_stays_sharp_on_real_footage(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
-    lq = video.to_network(video.read_clip(shared("data/testsets/videolq/033.mp4"), 9).frames)
+    lq = to_network(read_clip(shared("data/testsets/videolq/033.mp4"), 9).frames)
     top, left = (lq.shape[2] - 96) // 2, (lq.shape[3] - 128) // 2
     lq = lq[..., top : top + 96, left : left + 128]
     with torch.no_grad():
@@ -89,7 +90,7 @@ def test_real_esrgan_stays_sharp_on_real_footage(shared, published, monkeypatch)
     ratios = []
     for adaptive in (False, True):
         frames, computed = run(lq, known, KeyFrameSettings(tolerance=2, adaptive=adaptive))
-        ratios.append(sharpness_ratio(*(video.from_network(clip[computed < 1]) for clip in (frames, known))))
+        ratios.append(sharpness_ratio(*(from_network(clip[computed < 1]) for clip in (frames, known))))
     assert ratios[0] + 0.02 < ratios[1] and 0.95 < ratios[1] < 1.05
 
 

@@ -10,7 +10,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.deploy import runtime
@@ -27,13 +26,17 @@ from oasis.networks.key_frames import key_frames_of, use_key_frames
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.stack.build import upscale_frames
-from oasis.upscale import job, upscale
+from oasis.upscale import job
+from oasis.upscale.frames import upscale
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 
 @functools.cache
 def scene(name="china-pan", side=384):
     frames = builtin.render_clip(name, frames=1, height=side, width=side, degraded=False).hr
-    return video.to_network(video.frames_to_tensor(frames))[0]
+    return to_network(frames_to_tensor(frames))[0]
 
 
 def pan(length=9, scale=2, side=48, name="china-pan", speed=1):
@@ -124,7 +127,7 @@ def test_shadows_and_shapes_on_black_are_no_bars():
 
 @pytest.mark.slow
 def test_the_receptive_field_is_measured_once_for_all_chunks():
-    frames = video.from_network(downscaled(pan(70, speed=0)))
+    frames = from_network(downscaled(pan(70, speed=0)))
     frames[:, :, 0, 0] = torch.arange(70)[:, None]
     model = oasis.load_model("bicubic", key_frames=True).model
     with mock.patch.object(probes, "_radius_along_strip", return_value=2) as measure:
@@ -242,7 +245,7 @@ def test_regions_get_no_graph_for_their_size_which_a_resumed_run_might_lack():
     lq[3, :, 30:50, 40:42] = -lq[3, :, 30:50, 40:42].mean().sign()
     graphs = runtime._CompiledGraphs
     with mock.patch.object(graphs, "_compile", autospec=True, side_effect=graphs._compile) as compile_graph:
-        list(upscale(model, video.from_network(lq), model.tiling(*lq.shape[2:])))
+        list(upscale(model, from_network(lq), model.tiling(*lq.shape[2:])))
         forward_clip(model, lq.transpose(0, 1)[None])
     assert [call.args[1] for call in compile_graph.call_args_list] == [None, (lq[:1].shape,)]
 
@@ -287,7 +290,7 @@ def test_gradients_and_recurrent_networks_get_every_frame():
 def test_a_resumed_upscale_gives_the_same_bytes_and_names_the_share(model, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     torch.save({} if "Window" in model else Convolution().state_dict(), "net.pth")
-    video.write_clip(tmp_path / "in.mkv", video.from_network(downscaled(pan(80, side=32))), 25)
+    write_clip(tmp_path / "in.mkv", from_network(downscaled(pan(80, side=32))), 25)
     options = ["--model", model, "--key-frames", "--device", "cpu"]
     options += ["--layout", "btchw", "--window", "3"] * ("Window" in model) + ["--weights", "net.pth"] * (
         "Conv" in model
@@ -323,8 +326,8 @@ def test_the_transfer_runs_on_cuda():
 @pytest.mark.parametrize("name", ["test/fixed_camera_360p.mp4", "testsets/vid4/city.mkv"])
 def test_span_transfers_frames_of_real_video_and_loses_little(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
-    gt = video.to_network(video.read_clip(shared(f"data/{name}"), 17).frames[:, :, 52:308, 160:480])
-    lq = video.from_network(downscaled(gt, 4))
+    gt = to_network(read_clip(shared(f"data/{name}"), 17).frames[:, :, 52:308, 160:480])
+    lq = from_network(downscaled(gt, 4))
     every, keys = (list(upscale_frames(oasis.load_model("span-48", key_frames=on).model, lq)) for on in (False, True))
     transferred = [output.source.number for output in keys if output.made == "transferred"]
     before, after = (

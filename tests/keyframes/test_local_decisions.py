@@ -9,12 +9,12 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis import video
 from oasis.keyframes import amplification, covering, resampling
 from oasis.keyframes.flow import blur
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.keyframes.stream import KeyFrameStream
 from oasis.redundancy.reducing import fresh_process
+from oasis.video.reading import read_clip
 
 FORMAT_4 = KeyFrameSettings(adaptive=True)
 FORMAT_5 = KeyFrameSettings(adaptive=True, local=True)
@@ -72,7 +72,7 @@ def test_an_occlusion_gets_a_network_that_sharpens_and_the_rest_is_transferred()
 def test_aliasing_gets_a_network_that_invents_texture(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     model = oasis.load_model("realesr-general-x4v3", device="cpu").model
-    lq = video.read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 64:192]
+    lq = read_clip(shared("data/lq_real/dove_demo_004.mp4"), 29).frames[20:, :, :, 64:192]
 
     def luma(frames, settings=None):
         outputs = fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames

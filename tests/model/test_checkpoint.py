@@ -13,12 +13,13 @@ from small_models import SMALL_VAE, WAN_VAE, randomised, small_oasis
 from torch import Tensor
 
 from oasis import files
+from oasis.attention.patterns import GLOBAL, window
 from oasis.model import loading
 from oasis.model.checkpoint import load, save
 from oasis.model.configs import MODELS, VAEConfig
 from oasis.model.loading import build, load_model, route
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 
 TABLE = RoutingTable(
     model="small", weights_sha256="", patterns={"G": GLOBAL, "F": FRAME, "W": window(2, 2)}, layers=("WGFG", "FWGW")

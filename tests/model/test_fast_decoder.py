@@ -17,6 +17,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.model import cost
 from oasis.model.configs import SCALES, WAN_1_3B, WAN_1_3B_FAST, VAEConfig
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.vae import FastDecoder
 from oasis.train import shards, stages
@@ -58,7 +59,7 @@ def test_the_preset_differs_in_the_decoder_alone_and_costs_little() -> None:
     assert dataclasses.replace(WAN_1_3B_FAST, name=WAN_1_3B.name, vae=WAN_1_3B.vae) == WAN_1_3B
     assert 2e6 < parameter_counts(network_without_values(WAN_1_3B_FAST))["decoder"] < 5e6
     flops = [
-        cost.sums_by_level(cost.operations(config, (33, 180, 320)))[cost.SumLevel("decoder")].executed
+        sums_by_level(cost.operations(config, (33, 180, 320)))[SumLevel("decoder")].executed
         for config in (WAN_1_3B_FAST, WAN_1_3B)
     ]
     assert flops[0] < flops[1] / 20

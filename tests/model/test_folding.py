@@ -11,9 +11,10 @@ from small_models import randomised, small_dit, small_oasis
 from strategies import patterns
 from torch import Tensor
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.model.dit import DiT
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
+from oasis.routing import FRAME, Pattern, RoutingTable
 
 EXACT = 1e-10
 TIMESTEP = torch.tensor([399.0], dtype=torch.float64)

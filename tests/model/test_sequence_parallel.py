@@ -15,14 +15,15 @@ from hypothesis import strategies as st
 from strategies import grids, patterns
 from torch import Tensor
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import executed_pairs
 from oasis.heads.adapters.dit import token_grid
-from oasis.model.cost import executed_pairs
 from oasis.model.loading import route
 from oasis.model.oasis import Oasis
 from oasis.model.sequence_parallel import HeadAssignment, assign_heads, share_tokens_over_processes, tokens_per_process
 from oasis.model.unshuffle import pad_clip
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
+from oasis.routing import FRAME, Pattern, RoutingTable
 
 pytestmark = pytest.mark.slow
 PATTERNS = {

@@ -11,7 +11,7 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, load
 from oasis.networks.loading.trial import trial_clip
-from oasis.networks.state import seeded
+from oasis.runs.seeding import seeded
 
 CLIP = trial_clip(5, 14, 19, seed=5)
 

@@ -17,10 +17,12 @@ from torch import Tensor, nn
 from oasis import networks
 from oasis.errors import UserError
 from oasis.model.loading import packaged_routing
-from oasis.networks.loader import LoadedModel, ModelSpec, load
+from oasis.networks.loader import LoadedModel, load
 from oasis.networks.loading import custom, detection
+from oasis.networks.loading.trial import trial_clip
+from oasis.networks.spec import ModelSpec
 
-CLIP = detection.trial_clip(6, 14, 19, seed=5)
+CLIP = trial_clip(6, 14, 19, seed=5)
 AXES = {"tchw": "t c h w", "btchw": "1 t c h w", "bcthw": "1 c t h w", "thwc": "t h w c"}
 RANGES = {"0..1": (0, 1), "-1..1": (-1, 1), "0..255": (0, 255)}
 RESULTS = {
@@ -239,7 +241,7 @@ def test_a_spec_loads_the_same_model_without_a_trial(monkeypatch: pytest.MonkeyP
 @pytest.mark.slow
 def test_the_range_of_published_weights_is_detected(shared: Callable[[str], Path]) -> None:
     for name, file, value_range in (("rlfn", "rlfn_x4_ntire.pth", "0..255"), ("imdn", "imdn_x4_ntire.pth", "0..1")):
-        weights, clip = shared(f"data/weights/{file}"), detection.trial_clip(1, 16, 20)
+        weights, clip = shared(f"data/weights/{file}"), trial_clip(1, 16, 20)
         loaded = load(networks.build(name).network, weights=weights)
         assert loaded.model.convention.value_range == value_range
         assert_same(upscaled(loaded, clip), upscaled(load(name, weights=weights), clip))

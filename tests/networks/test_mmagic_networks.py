@@ -11,7 +11,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from oasis import networks, video
+from oasis import networks
 from oasis.cli import main
 from oasis.data import weights
 from oasis.model.checkpoint import LoadedWeights
@@ -26,8 +26,10 @@ from oasis.stack.interface import numbered
 from oasis.upscale.job import Job
 from oasis.upscale.memory import requirements
 from oasis.upscale.run import upscale_clip
+from oasis.video.reading import read_clip
 from oasis.video.source import describe_source
-from oasis.video.target import choose_target
+from oasis.video.target import choose_target, write_clip
+from oasis.video.tensors import from_network, to_network
 
 NAMES = ("basicvsrpp", "realbasicvsr")
 # From MMagic's classes (0a560bb), with torchvision's deformable convolution for that of mmcv: the `samples` of the
@@ -161,17 +163,17 @@ def test_bfloat16_is_close_to_float32(shallow: nn.Module, autocast: bool) -> Non
 def test_upscale_takes_them_by_name(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     publish(name, tmp_path, monkeypatch)
     monkeypatch.chdir(tmp_path)
-    frames = video.from_network(noise(3, 16, 16)[0].transpose(0, 1))
-    video.write_clip("in.mkv", frames, 25)
+    frames = from_network(noise(3, 16, 16)[0].transpose(0, 1))
+    write_clip("in.mkv", frames, 25)
     assert main(["upscale", "in.mkv", "out.mkv", "--model", name, "--lossless"]) == 0
-    expected = networks.load(name).model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1)
-    assert (video.read_clip("out.mkv").frames.int() - video.from_network(expected)).abs().max() <= 1
+    expected = networks.load(name).model(to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1)
+    assert (read_clip("out.mkv").frames.int() - from_network(expected)).abs().max() <= 1
 
 
 @pytest.mark.slow
 @pytest.mark.sampled(2)
 def test_an_interrupted_run_resumes_bit_identically(shallow: nn.Module, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "in.mkv", video.from_network(noise(19, 8, 8)[0].transpose(0, 1)), 25)
+    write_clip(tmp_path / "in.mkv", from_network(noise(19, 8, 8)[0].transpose(0, 1)), 25)
     source = describe_source(tmp_path / "in.mkv")
     tiling = Tiling(frames=2, height=99, width=99, overlap_frames=0, overlap=0)
 
@@ -186,7 +188,7 @@ def test_an_interrupted_run_resumes_bit_identically(shallow: nn.Module, tmp_path
         target = choose_target(out, source, scale=4)
         job = Job(source=source, target=target, out=out, scale=4, find_cuts=False, tiling=tiling, whole_clip=True)
         upscale_clip(LoadedWeights(shallow, "0" * 64), job, progress=progress)
-        return video.read_clip(out).frames
+        return read_clip(out).frames
 
     with pytest.raises(KeyboardInterrupt):
         upscale(tmp_path / "resumed.mkv", stop=14)

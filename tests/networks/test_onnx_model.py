@@ -17,7 +17,7 @@ from onnxruntime import quantization
 from torch import Tensor, nn
 
 import oasis
-from oasis import networks, video
+from oasis import networks
 from oasis.cli import main
 from oasis.deploy.runtime import Session
 from oasis.errors import UserError
@@ -25,7 +25,10 @@ from oasis.networks import loader
 from oasis.networks.loading.onnx_graph import OnnxGraph
 from oasis.networks.loading.onnx_model import CONVENTION_KEY, OnnxModule
 from oasis.networks.loading.onnx_reference import ReferenceSession
+from oasis.networks.spec import ModelSpec
 from oasis.profiling.flops import count_flops
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 
 class Net(nn.Module):
@@ -212,11 +215,11 @@ def test_quantised_convolutions_are_counted_and_unknown_work_is_named() -> None:
 
 @pytest.mark.slow
 def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    video.write_clip(tmp_path / "lq", moving(6, 21, 45), 25)
+    write_clip(tmp_path / "lq", moving(6, 21, 45), 25)
     model = ["--model", str(window_file), "--device", "cpu"]
     assert main(["upscale", str(tmp_path / "lq"), f"{tmp_path}/sr.mkv", "--lossless", *model]) == 0
     expected = (loader.load(Net(window=5), window=5).model(clip())[0].transpose(0, 1).clamp(-1, 1) + 1) * 127.5
-    assert (video.read_clip(tmp_path / "sr.mkv").frames - expected).abs().max() < 0.51
+    assert (read_clip(tmp_path / "sr.mkv").frames - expected).abs().max() < 0.51
     assert main(["flops", "--size", "2x16x16", "--time", "--rounds", "1", *model]) == 0
     assert "frames/s" in capsys.readouterr().out
 
@@ -231,11 +234,11 @@ def test_bench_scores_counts_and_times_a_file(
     gt = moving(6, 64, 96)
     for name in ("gt", "lq"):
         (tmp_path / "data" / name).mkdir(parents=True)
-    video.write_clip(tmp_path / "data/gt/a", gt, 25)
-    video.write_clip(tmp_path / "data/lq/a", F.avg_pool2d(gt.float(), 2).round().byte(), 25)
+    write_clip(tmp_path / "data/gt/a", gt, 25)
+    write_clip(tmp_path / "data/lq/a", F.avg_pool2d(gt.float(), 2).round().byte(), 25)
     methods = {
         "file": window_file,
-        "declared": loader.ModelSpec(str(window_file), window_padding="replicate"),
+        "declared": ModelSpec(str(window_file), window_padding="replicate"),
         "torch": loader.load(Net(window=5), window=5),
     }
     result = oasis.bench(methods, data=tmp_path / "data", metrics="psnr", out=tmp_path / "out", device="cpu")

@@ -17,8 +17,9 @@ from torch.utils.checkpoint import checkpoint, checkpoint_sequential
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, load
 from oasis.networks.loading.trial import trial_clip
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.probe import cuda_calls
+from oasis.runs.seeding import seeded
 
 CLIP = trial_clip(7, 14, 19, seed=5)
 NETWORK = """

@@ -11,11 +11,13 @@ from einops import rearrange
 from messages import raises_about
 from torch import Tensor
 
-from oasis import networks, upscale, video
+from oasis import networks
 from oasis.data import weights
 from oasis.data.degrade import stages
 from oasis.networks.base import PublishedNetwork
 from oasis.score.metrics import pixel
+from oasis.upscale.frames import upscale
+from oasis.video.reading import frame_tensors
 
 # Y-PSNR gains over bicubic on one frame of Vid4 calendar (BI x4) and parameters, as the manifest of the weights states
 # them.
@@ -28,7 +30,7 @@ def published(shared: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch) ->
 
 
 def enlarged(network: PublishedNetwork, frames: Tensor) -> Tensor:
-    return torch.stack(list(upscale.upscale(network, frames, network.tiling(*frames.shape[2:]))))
+    return torch.stack(list(upscale(network, frames, network.tiling(*frames.shape[2:]))))
 
 
 def test_missing_and_wrong_weights_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -62,7 +64,7 @@ def test_an_image_too_small_for_rlfn_is_rejected() -> None:
 
 @pytest.mark.slow
 def test_published_weights_gain_on_bicubic_what_is_stated(published: None, shared: Callable[[str], Path]) -> None:
-    for frame in itertools.islice(video.frame_tensors(shared("data/peers/vid4_calendar/gt.mkv")), 0, 9, 8):
+    for frame in itertools.islice(frame_tensors(shared("data/peers/vid4_calendar/gt.mkv")), 0, 9, 8):
         small = _tensor(
             stages.downscale_bicubic(np.ascontiguousarray(rearrange(frame, "c h w -> h w c").numpy()), "double")
         )[None]

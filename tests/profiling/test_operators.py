@@ -14,6 +14,7 @@ from oasis.cli import main
 from oasis.errors import UserError
 from oasis.model import cost
 from oasis.model.configs import TINY
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.model.tiling import Tiling
 from oasis.profiling import breakdown, formulas
 from oasis.profiling.breakdown import Event
@@ -156,9 +157,9 @@ def test_a_routed_model_states_what_it_saves_against_its_dense_count(tmp_path, c
 def test_the_formulas_of_oasis_equal_the_record(shares, tiling):
     table = shares and read_or_build_table(shares, TINY.name, TINY.dit.layers, TINY.dit.heads)
     count = count_trace(trace_preset(preset_without_values(TINY, table, torch.float32), (5, 32, 48), tiling))
-    formula = cost.sums_by_level(cost.operations(TINY, (5, 32, 48), table, tiling=tiling))
-    assert count.total == formula[cost.SumLevel("total")].executed
-    assert count.by_module["dit"] == formula[cost.SumLevel("dit")].executed
+    formula = sums_by_level(cost.operations(TINY, (5, 32, 48), table, tiling=tiling))
+    assert count.total == formula[SumLevel("total")].executed
+    assert count.by_module["dit"] == formula[SumLevel("dit")].executed
 
 
 SECOND = 10**9

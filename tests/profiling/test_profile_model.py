@@ -15,17 +15,20 @@ import torch.nn.functional as F
 from torch import nn
 from torch.utils.flop_counter import FlopCounterMode
 
-from oasis import forecast, networks, video
+from oasis import forecast, networks
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.model import cost
 from oasis.model.configs import TINY
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.networks import loader
 from oasis.networks.base import SingleImage
 from oasis.profiling import breakdown, clips
 from oasis.profiling.api import profile_model
 from oasis.profiling.flops import count_flops
 from oasis.profiling.formulas import register_formula
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 HUGE = (40, 4320, 7680)
 """Its output alone would take 255 GB."""
@@ -90,7 +93,7 @@ def test_shapes_give_the_count_of_a_real_pass_with_window_attention():
 @pytest.mark.slow
 def test_the_general_counter_agrees_with_the_one_for_oasis():
     profile = profile_model("tiny", (9, 48, 80), device="cpu")
-    total = cost.sums_by_level(cost.operations(TINY, (9, 48, 80)))[cost.SumLevel("total")]
+    total = sums_by_level(cost.operations(TINY, (9, 48, 80)))[SumLevel("total")]
     assert (profile.flops, profile.parameters) == (total.executed, total.parameters)
 
 
@@ -189,7 +192,7 @@ def test_work_that_depends_on_the_content_is_counted_only_on_the_users_frames(st
     model = ["--model", "net.py:Net", "--layout", "bchw", "--value-range", "0..1"]
     assert main(["flops", *model]) == 2 and "--data" in capsys.readouterr().err
     assert main(["memory", *model, "--gpu", "a100"]) == 2 and "fits" not in capsys.readouterr().out
-    video.write_clip(Path("clip"), torch.full((3, 3, 20, 24), 99, dtype=torch.uint8), video.FPS)
+    write_clip(Path("clip"), torch.full((3, 3, 20, 24), 99, dtype=torch.uint8), FPS)
     assert main(["flops", *model, "--data", "clip", "--csv", "cost.csv", "--time", "--rounds", "1"]) == 0
     assert int(next(csv.DictReader(Path("cost.csv").read_text().splitlines()))["macs"]) == 5 * 9 * 3 * 20 * 24
 

@@ -7,7 +7,8 @@ from einops import rearrange
 from torch import nn
 
 from oasis.profiling.api import profile_model
-from oasis.profiling.shapes import NeedsValues, record_on_shapes
+from oasis.profiling.recording.device import NeedsValues
+from oasis.profiling.shapes import record_on_shapes
 
 CONVENTION = {"layout": "tchw", "value_range": "0..1", "scale": 1, "size_multiple": 8, "min_size": 8, "stateful": False}
 SIZE = (7, 184, 320)

@@ -7,7 +7,6 @@ import pytest
 import torch
 from torch import nn
 
-from oasis import runs
 from oasis.deploy.deployment import Deployment
 from oasis.networks import loader
 from oasis.redundancy.cache import Cache
@@ -17,6 +16,7 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Cropping, Sample
 from oasis.redundancy.options import Options, Workload
 from oasis.redundancy.reducing import verification
+from oasis.runs.store import Store
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 
@@ -55,7 +55,7 @@ def timer_of(module, folder, frame_size, budget):
     model = loader.load(module, layout="bchw", value_range="0..1", stateful=False).model
     sample = Sample("clip", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), None)
     network = OriginalModel(model, [sample], Options(device="cpu", runtime="torch"))
-    return Timer(network, Cache(runs.Store(folder)), Workload(budget=budget), frame_size)
+    return Timer(network, Cache(Store(folder)), Workload(budget=budget), frame_size)
 
 
 def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monkeypatch):

@@ -7,7 +7,6 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis import runs
 from oasis.deploy import export, parts
 from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.deploy.runtime import GraphError
@@ -19,6 +18,7 @@ from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options, Workload
+from oasis.runs.store import Store
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}
 
@@ -152,6 +152,6 @@ def test_a_failed_export_names_the_operator_and_prints_nothing(capfd):
 )
 def test_openvino_wins_a_tie_only_with_a_whole_graph(module, expected, monkeypatch, tmp_path):
     monkeypatch.setattr(execution, "seconds_of", lambda function, device: 0.01)
-    baseline = Timer(planned(module)[0], Cache(runs.Store(tmp_path)), Workload(), (16, 16)).baseline
+    baseline = Timer(planned(module)[0], Cache(Store(tmp_path)), Workload(), (16, 16)).baseline
     assert OPENVINO in baseline["seconds"]
     assert baseline["mode"] == expected

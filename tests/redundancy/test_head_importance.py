@@ -7,9 +7,9 @@ from scipy.stats import spearmanr
 
 import oasis
 from oasis import heads
+from oasis.attention.patterns import parse_pattern
 from oasis.networks import loader
 from oasis.networks.inference import root_of
-from oasis.routing import parse_pattern
 
 PIXEL = "window-1x1"
 

@@ -8,7 +8,6 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis import video
 from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import builtin
@@ -18,6 +17,9 @@ from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import verification
 from oasis.stack.build import upscale_frames
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 SOURCE = """
@@ -49,8 +51,8 @@ def workspace(counted_time, warm_module, tmp_path_factory):
     (folder / "net.py").write_text(SOURCE)
     (folder / "gt").mkdir()
     for name in ("chelsea-zoom", "flower-turn"):
-        scene = video.frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
-        video.write_clip(
+        scene = frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
+        write_clip(
             folder / "gt" / f"{name}.mkv", torch.stack([scene[:, 60:188, 40 + t : 200 + t] for t in range(9)]), 25
         )
     network = oasis.load_model(f"{folder}/net.py:Net", layout="bchw", value_range="0..1").model.network
@@ -82,17 +84,15 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
         )
     assert (tmp_path / "out/index.html").read_text().count("data:image/png") == 3 + 3 * 3
 
-    gt = video.read_clip(workspace / "gt/chelsea-zoom.mkv").frames
+    gt = read_clip(workspace / "gt/chelsea-zoom.mkv").frames
     lq = F.interpolate(gt.float(), scale_factor=0.25, mode="bicubic", antialias=True).round().clamp(0, 255).byte()
     loaded = oasis.load_model("out/reduced")
-    expected = video.from_network(
-        forward_clip(loaded.model, video.to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1)
-    )
+    expected = from_network(forward_clip(loaded.model, to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1))
     assert sum(output.computed for output in upscale_frames(loaded.model, lq)) < 6
-    video.write_clip(tmp_path / "in.mkv", lq, 25)
+    write_clip(tmp_path / "in.mkv", lq, 25)
     for flags, is_equal in (([], True), (["--no-key-frames"], False)):
         assert main(["upscale", "in.mkv", f"{is_equal}.mkv", "--model", "out/reduced", *flags]) == 0
-        assert ((video.read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
+        assert ((read_clip(f"{is_equal}.mkv").frames.int() - expected).abs().max() <= 1) == is_equal
     if model == "net.py:Net":
         assert key_frames_of(oasis.load_model("out/reduced/model.onnx").model) is None
         monkeypatch.setattr(timing, "SIZE", (18, 48, 32))
@@ -101,7 +101,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
             assert all(
                 "key frames" in (tmp_path / out / page).read_text() for page in ("table.md", "leaderboard-notes.md")
             )
-        output = video.read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
+        output = read_clip(next((tmp_path / "bench").rglob("*fast*/**/chelsea-zoom.mkv"))).frames
         assert quality.psnr_between(output / 255, expected / 255) > 52
 
 
@@ -113,12 +113,12 @@ def test_the_verified_scores_of_a_published_network_are_those_of_the_written_fra
     monkeypatch.setattr(verification, "FRAMES", 40)  # more than one chunk
     monkeypatch.chdir(tmp_path)
     for name in ("chelsea-zoom", "flower-turn"):
-        scene = video.frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
+        scene = frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
         gt = torch.stack([scene[:, 60:156, 40 + t : 168 + t] for t in range(40)])
         lq = F.interpolate(gt.float(), scale_factor=0.25, mode="bicubic", antialias=True).round().clamp(0, 255).byte()
         for folder, frames in (("gt", gt), ("lq", lq)):
             (tmp_path / folder).mkdir(exist_ok=True)
-            video.write_clip(tmp_path / folder / f"{name}.mkv", frames, 25)
+            write_clip(tmp_path / folder / f"{name}.mkv", frames, 25)
     options = {key: value for key, value in SMALL.items() if key != "value_range"}
     report = oasis.analyze(
         "rlfn", clips="lq", gt="gt", out="out", max_drop=1.0, budget=1e12, runtime="torch", **options
@@ -127,10 +127,10 @@ def test_the_verified_scores_of_a_published_network_are_those_of_the_written_fra
     assert key_frames_of(oasis.load_model("out/reduced").model) and verified["computed"].mean() < 0.6
 
     for name, rows in verified.groupby("clip"):
-        gt, scores = video.read_clip(f"gt/{name}.mkv").frames, {}
+        gt, scores = read_clip(f"gt/{name}.mkv").frames, {}
         for model in ("rlfn", "out/reduced"):
             assert main(["upscale", f"lq/{name}.mkv", f"{name}.mkv", "--model", model, "--device", "cpu"]) == 0
-            scores[model] = quality.scores(video.read_clip(f"{name}.mkv").frames / 255, gt, None)["psnr_by_frame"]
+            scores[model] = quality.scores(read_clip(f"{name}.mkv").frames / 255, gt, None)["psnr_by_frame"]
         changes = [after - before for before, after in zip(*scores.values(), strict=True)]
         assert len(rows) == 40 and rows["psnr_change"].tolist() == pytest.approx(changes, abs=1e-3)
         record = json.loads((tmp_path / f"{name}.mkv.json").read_text())
@@ -155,7 +155,7 @@ def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(h
 def test_a_larger_budget_is_advised_if_key_frames_save_nothing_on_crops(budget, workspace, tmp_path):
     for seed in range(2):
         noise = torch.randint(256, (4, 3, 80, 80), generator=torch.Generator().manual_seed(seed), dtype=torch.uint8)
-        video.write_clip(tmp_path / f"{seed}.mkv", F.interpolate(noise, scale_factor=4), 25)
+        write_clip(tmp_path / f"{seed}.mkv", F.interpolate(noise, scale_factor=4), 25)
     report = oasis.analyze(f"{workspace}/net.py:Net", gt=tmp_path, runtime="torch", budget=budget, **SMALL)
     assert "nothing" in report.findings["frames"]
     assert ("--budget" in report.findings["frames"]) == (budget < 1)

@@ -19,7 +19,6 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.deploy import runtime
@@ -32,6 +31,9 @@ from oasis.redundancy.executing import execution
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing import fresh_process, search
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor, to_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_module")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
@@ -288,13 +290,9 @@ def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
     assert half.loc["importance", "psnr_to_original"] > half.loc["random", "psnr_to_original"] + 1
     path = Path("out/reduced/model.onnx")
     assert count_int8_layers(path.read_bytes()) >= 12
-    frames = video.frames_to_tensor(
-        builtin.render_clip("flower-turn", frames=1, height=44, width=60, degraded=False).hr
-    )
+    frames = frames_to_tensor(builtin.render_clip("flower-turn", frames=1, height=44, width=60, degraded=False).hr)
     np.save("image.npy", (frames / 255).numpy())
-    exact = (
-        forward_clip(loader.load("span-48").model, video.to_network(frames).transpose(0, 1)[None])[:, :, 0] + 1
-    ) / 2
+    exact = (forward_clip(loader.load("span-48").model, to_network(frames).transpose(0, 1)[None])[:, :, 0] + 1) / 2
     ours = Session(path)(frames / 255)[0]
     assert psnr_between(ours, exact) > 44
     for limit in ({}, {"ONEDNN_MAX_CPU_ISA": "AVX2"}):
@@ -304,6 +302,6 @@ def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
         )
         for output in np.load("outputs.npz").values():
             assert psnr_between(torch.from_numpy(output), ours) > 50
-    video.write_clip(Path("in.mkv"), frames, 25)
+    write_clip(Path("in.mkv"), frames, 25)
     assert main(["upscale", "in.mkv", "larger/", "--model", str(path)]) == 0
-    assert psnr_between(video.read_clip(Path("larger")).frames / 255, ours.clamp(0, 1)) > 50
+    assert psnr_between(read_clip(Path("larger")).frames / 255, ours.clamp(0, 1)) > 50

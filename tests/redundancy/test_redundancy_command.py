@@ -12,7 +12,6 @@ import torch
 from mini_models import checkpoint
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks import loader
@@ -21,6 +20,8 @@ from oasis.networks.reduced.recipe import save_reduced
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import analysis
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 COMMAND = shlex.split(
@@ -38,7 +39,7 @@ def finished(tmp_path_factory, favour_openvino):
     for name, clips in {"lq": planted.clips(2, side=16), "clean": planted.clips(2, side=48, seed=1)}.items():
         (folder / name).mkdir()
         for number, clip in enumerate(clips):
-            video.write_clip(folder / name / f"{number}.mkv", (255 * clip).to(torch.uint8), 25)
+            write_clip(folder / name / f"{number}.mkv", (255 * clip).to(torch.uint8), 25)
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         favour_openvino(patch)
@@ -77,7 +78,7 @@ def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(fin
     assert not list(fast.network.body[1].parameters())
     assert main(["flops", "--model", str(folder), "--size", "2x16x16"]) == 0
     assert main(["upscale", str(finished / "lq" / "0.mkv"), str(tmp_path / "up.mkv"), "--model", str(folder)]) == 0
-    assert video.read_clip(tmp_path / "up.mkv").frames.shape == (3, 3, 32, 32)
+    assert read_clip(tmp_path / "up.mkv").frames.shape == (3, 3, 32, 32)
 
 
 @pytest.mark.slow
@@ -184,10 +185,10 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
     layers = {key: [] for key, layer in root_of(original.model).named_modules() if type(layer) is torch.nn.Conv2d}
     steps = [Step("precision", layers, {"dtype": "int8", "simulated": False, "contiguous": False})]
     save_reduced(Path("fast"), original, apply_stored_steps(loader.load(name).model, steps), steps, {})
-    video.write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)
+    write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)
     for model in ("fast", name):
         assert main(["upscale", "in.mkv", f"{model}-out/", "--model", model]) == 0
-    fast, exact = (video.read_clip(Path(f"{model}-out")).frames.float() for model in ("fast", name))
+    fast, exact = (read_clip(Path(f"{model}-out")).frames.float() for model in ("fast", name))
     assert 0 < (fast - exact).abs().mean() < 8
 
 

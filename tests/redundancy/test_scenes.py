@@ -6,12 +6,12 @@ import pytest
 import torch
 from PIL import Image
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.redundancy.analysis import Data
 from oasis.redundancy.inputs import scenes
 from oasis.redundancy.inputs.samples import Cropping, load_samples
 from oasis.redundancy.options import Options
+from oasis.video.target import write_clip
 
 CROPPING = Cropping(frames=3, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
 
@@ -28,7 +28,7 @@ def starts(found):
 @pytest.mark.parametrize("length", [20, 31, 40, 100, 247, 1000])
 def test_the_scenes_of_one_video_span_it_and_share_no_frame(length, tmp_path):
     frames = footage(length)
-    video.write_clip(tmp_path / "long.mkv", frames, 25)
+    write_clip(tmp_path / "long.mkv", frames, 25)
     data = Data(tmp_path / "long.mkv").divided(Options())
     used = []
     for found in data.scenes:

@@ -12,7 +12,6 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis import video
 from oasis.data import builtin
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.redundancy import quality, self_distance
@@ -20,6 +19,9 @@ from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import fresh_process
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 ROOT, SOME = Path(__file__).parents[2], [1, 2]
 NO_GT = dict.fromkeys(("psnr_original", "psnr_change", "lpips_change"), math.nan) | {"psnr_to_original": 36.0}
@@ -42,9 +44,7 @@ def used(variant, original, flipped, distance=stand_in):
 
 @pytest.fixture(scope="module")
 def photo():
-    return video.frames_to_tensor(
-        builtin.render_clip("flower-turn", frames=3, height=192, width=256, degraded=False).hr
-    )
+    return frames_to_tensor(builtin.render_clip("flower-turn", frames=3, height=192, width=256, degraded=False).hr)
 
 
 @pytest.fixture(scope="module")
@@ -118,7 +118,7 @@ def test_every_planted_fault_in_the_output_of_real_esrgan_is_rejected(photo, exp
 @pytest.mark.parametrize("has_lpips", [True, False])
 def test_one_video_is_reduced_and_verified_on_its_own_scenes(has_lpips, tmp_path, monkeypatch, recwarn):
     monkeypatch.setattr(quality, "lpips_function", lambda device: stand_in if has_lpips else None)
-    video.write_clip(tmp_path / "long.mkv", torch.cat(planted.clips(8, frames=10, side=32)).mul(255).byte(), 25)
+    write_clip(tmp_path / "long.mkv", torch.cat(planted.clips(8, frames=10, side=32)).mul(255).byte(), 25)
     options = {"layout": "btchw", "value_range": "0..1", "stateful": False, "runtime": "torch", "device": "cpu"}
     model = planted.Net(dead_block=True)
     report = oasis.analyze(model, tmp_path / "long.mkv", axes="blocks", frames=3, budget=1e12, **options)
@@ -183,7 +183,7 @@ def test_with_key_frames_lpips_sees_half_of_the_frames(monkeypatch):
 def test_the_worst_tile_rejects_a_torn_occlusion_and_accepts_local_decisions(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     model = oasis.load_model("realesr-general-x4v3", device="cpu").model
-    lq = video.read_clip(shared("data/testsets/videolq/035.mp4"), 9).frames[..., 152:328, 176:464]
+    lq = read_clip(shared("data/testsets/videolq/035.mp4"), 9).frames[..., 152:328, 176:464]
 
     def upscale(frames, settings=None):
         return fresh_process.upscale(model, frames, "cpu", key_frames=settings).frames

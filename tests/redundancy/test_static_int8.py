@@ -8,7 +8,6 @@ import torch.nn.functional as F
 from PIL import ImageFont
 from torch import nn
 
-from oasis import video
 from oasis.deploy.runtime import Session
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip
@@ -19,6 +18,7 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import Options
 from oasis.redundancy.ranking import static_int8
+from oasis.video.reading import read_clip
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
 
@@ -116,7 +116,7 @@ def test_rlfn_calibrated_at_night_keeps_a_real_cartoon_and_a_screen_recording(sh
     network = calibrated_at_night(loader.load("rlfn").model)
     model = in_int8(network, kept=("upsampler.0", "LR_conv"))  # as every analysis of RLFN decides
     for name in ("cartoon_360p.mp4", "screen_1024x768.264"):
-        frames = video.read_clip(shared(f"data/test/{name}"), 41).frames[::20]
+        frames = read_clip(shared(f"data/test/{name}"), 41).frames[::20]
         losses = []
         for crop in read_samples(None, list(frames.split(1)), cropping((64, 64), 4, is_calibration=True)):
             before, after = (

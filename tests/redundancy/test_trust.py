@@ -14,7 +14,7 @@ import pytest
 import torch
 
 import oasis
-from oasis import files, runs
+from oasis import files
 from oasis.data import builtin
 from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
@@ -23,6 +23,7 @@ from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.reducing import fresh_process
 from oasis.runs import failures
+from oasis.runs.store import Store
 from oasis.upscale.network import load_network
 
 pytestmark = pytest.mark.usefixtures("undrawn")
@@ -41,7 +42,7 @@ def idle_window():
 
 def test_the_cache_stores_no_failure_and_nothing_that_was_computed_from_one(tmp_path):
     def run(fails):
-        cache = Cache(runs.Store(tmp_path))
+        cache = Cache(Store(tmp_path))
 
         def recovers():
             if fails:

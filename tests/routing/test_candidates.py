@@ -6,10 +6,11 @@ from pathlib import Path
 import pandas as pd
 import pytest
 
+from oasis.attention.patterns import DEFAULT_SUMMARY, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError
-from oasis.routing import DEFAULT_SUMMARY, FRAME, RoutingTable, parse_pattern, routing_ratio
+from oasis.routing import FRAME, RoutingTable, routing_ratio
 from oasis.routing.candidates import DROPPED, Candidates, candidate_patterns, is_candidates_file
 
 GRID = Grid(5, 24, 40)

@@ -10,11 +10,13 @@ import numpy as np
 import pytest
 
 from oasis import files
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import main
 from oasis.files import tables
 from oasis.files.tables import Harm, OutputChange, Timing
-from oasis.routing import FRAME, GLOBAL, RoutingTable, decide, rules, window
+from oasis.routing import FRAME, RoutingTable, decide, rules
+from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices
 
 GRID = Grid(3, 4, 6)
@@ -194,7 +196,7 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
 def test_harms_and_seconds_that_do_not_fit_are_refused(folder, fingerprint, rows, message):
     path = folder / ("harms.csv" if isinstance(rows[0], Harm) else "latency.csv")
     tables.write_rows(path, type(rows[0]), rows, {"weights_sha256": SHA, "grid": [3, 4, 6], **fingerprint})
-    choices = Choices.of(decide.read_heads(folder / "heads.csv"))
+    choices = Choices.of(read_heads(folder / "heads.csv"))
     with pytest.raises(ValueError, match=message):
         decide.with_seconds(
             decide.with_measured_loss(choices, folder / "harms.csv", "latent_mse"), folder / "latency.csv"

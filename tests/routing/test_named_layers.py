@@ -12,6 +12,7 @@ from oasis.errors import UserError
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.heads import COLUMNS, check_heads, read_heads
 from oasis.routing.layers import joined_rows
+from oasis.routing.rules import parse_rule
 
 
 def table_of(heads=(2, 1, 3), masked=(), seed=0):
@@ -66,7 +67,7 @@ def test_thinned_states_keep_the_budget_and_nearly_the_least_loss(monkeypatch):
 def test_every_rule_states_its_true_share_and_is_stored_whole(rule, tmp_path):
     files.write_csv(tmp_path / "heads.csv", heads := table_of(), 9)
     choices = rules.Choices.of(read_heads(tmp_path / "heads.csv"))
-    table = decide.route(choices, decide.parse_rule(rule))
+    table = decide.route(choices, parse_rule(rule))
     assert list(map(len, table.layers)) == [2, 1, 3]
     assert table.layer_names == ["control.up.0", "unet.up.1", "unet.up.2"]
     for routing in (table, decide.random_of_equal_cost(choices, table, seed=1)):

@@ -8,8 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from strategies import patterns
 
+from oasis.attention.patterns import GLOBAL, parse_pattern, window
 from oasis.files.records import Field
-from oasis.routing import GLOBAL, Pattern, RoutingTable, parse_pattern, window
+from oasis.routing import Pattern, RoutingTable
 
 JSON = st.one_of(
     st.integers(), st.floats(allow_nan=False, allow_infinity=False), st.text(), st.lists(st.text(), max_size=2)

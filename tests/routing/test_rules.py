@@ -10,9 +10,10 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.model.cost import attended_pairs
-from oasis.routing import FRAME, GLOBAL, Pattern, rules, window
+from oasis.attention.patterns.pairs import attended_pairs
+from oasis.routing import FRAME, Pattern, rules
 from oasis.routing.rules import Choices
 
 GRID = Grid(5, 24, 40)

@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from profile_attention import describe_patterns, patterns_of_layer
 
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.attention.patterns import GLOBAL, window
+from oasis.routing import FRAME, RoutingTable
 from oasis.routing.shares import THIRDS, patterns_by_shares, read_or_build_table
 
 

@@ -4,9 +4,10 @@ import head_tables
 import numpy as np
 import pytest
 
-from oasis.routing.decide import parse_rule, route_heads
+from oasis.routing.decide import route_heads
 from oasis.routing.heads import read_heads
 from oasis.routing.needs import Needs
+from oasis.routing.rules import parse_rule
 
 PASSES = [f"{clip}, forward {number}" for clip in "ab" for number in range(4)]
 

@@ -9,7 +9,7 @@ from PIL import Image
 
 from oasis.cli import main
 from oasis.heads.profile import measure
-from oasis.heads.profile.measure import ProfileRequest
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.runs.default_folders import MADE_OF, default_folder
 
 

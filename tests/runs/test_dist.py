@@ -15,7 +15,7 @@ import pytest
 from messages import raises_about
 
 from oasis.runs import dist
-from oasis.runs.executor import Executor, Task, local_resources
+from oasis.runs.executor import Executor, LostJob, Task, local_resources
 from oasis.runs.placement import Needs, Resources
 
 pytestmark = pytest.mark.slow
@@ -111,7 +111,7 @@ def test_workers_end_when_their_parent_is_killed(tmp_path: Path) -> None:
 def test_a_job_that_always_kills_its_worker_is_lost_and_the_others_are_not() -> None:
     answers = dict(dist.run_jobs(die, [0, 1, 2, 3], workers=2))
     assert {number: answer for number, answer in answers.items() if number != 1} == {0: 0, 2: 2, 3: 3}
-    assert isinstance(answers[1], dist.LostJob)
+    assert isinstance(answers[1], LostJob)
     assert "died" in str(answers[1])
 
 
@@ -148,7 +148,7 @@ def run_out_of_memory(job: tuple[str, str]) -> list[str]:
 def test_a_job_that_runs_out_of_memory_is_tried_again_alone(workers: int, tmp_path: Path) -> None:
     jobs = [(str(tmp_path), name) for name in ("a", "large", "b", "huge", "c")]
     answers = dict(dist.run_jobs(run_out_of_memory, jobs, workers=workers, needs=[Needs()] * 5))
-    assert answers[1] == [] and isinstance(answers[3], dist.LostJob) and "CUDA out of memory" in str(answers[3])
+    assert answers[1] == [] and isinstance(answers[3], LostJob) and "CUDA out of memory" in str(answers[3])
     assert [len((tmp_path / name).read_text()) for _, name in jobs] == [1, 2, 1, 2, 1]
 
 
@@ -194,7 +194,7 @@ def test_ray_answers_every_job_although_one_of_two_workers_is_killed(tmp_path: P
 def test_ray_gives_up_on_a_job_that_always_kills_its_worker(cluster: None) -> None:
     answers = dict(dist.run_jobs(die, [0, 1], workers=2, engine="ray"))
     assert answers[0] == 0
-    assert isinstance(answers[1], dist.LostJob)
+    assert isinstance(answers[1], LostJob)
 
 
 def process_and_gpu(_: int) -> tuple[int, str]:

@@ -8,7 +8,7 @@ import torch.nn.functional as F
 
 import oasis
 from oasis.runs.precision import exact_float32, tf32_enabled
-from oasis.runs.timing import measure
+from oasis.runs.timing.rounds import measure
 from oasis.score.metrics.meter import exact_inference
 
 backends: Any = torch.backends

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from messages import raises_about
 
-from oasis import runs
-from oasis.runs.code_hashes import library_versions
+from oasis.runs.code_hashes import hash_sources, library_versions
+from oasis.runs.store import Store
 
 PACKAGE = {
     "__init__.py": "",
@@ -40,8 +40,8 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_sources_are_what_a_module_imports_directly_or_not(package: Path) -> None:
-    assert set(runs.hash_sources("scratch.work")) == {f"scratch/{name}" for name in USED}
-    assert "scratch/named/one.py" in runs.hash_sources("scratch.named")  # imported by a name that is made at run time
+    assert set(hash_sources("scratch.work")) == {f"scratch/{name}" for name in USED}
+    assert "scratch/named/one.py" in hash_sources("scratch.named")  # imported by a name that is made at run time
     assert "scratch.work" not in sys.modules
 
 
@@ -73,7 +73,7 @@ def test_only_code_changes_a_hash(package: Path, old: str, new: str, matters: bo
     hashes = []
     for text in (CODE, CODE.replace(old, new)):
         (package / "values.py").write_text(text)
-        hashes.append(runs.hash_sources("scratch.work"))
+        hashes.append(hash_sources("scratch.work"))
     assert (hashes[0] != hashes[1]) == matters
 
 
@@ -81,7 +81,7 @@ def test_only_data_changes_the_hash_of_a_yaml_file(package: Path) -> None:
     hashes = []
     for text in ("a: [1, 2]", "# comment\na:\n  - 1\n  - 2\n", "a: [1, 3]"):
         (package / "values.yaml").write_text(text)
-        hashes.append(runs.hash_sources("scratch.work"))
+        hashes.append(hash_sources("scratch.work"))
     assert hashes[0] == hashes[1] != hashes[2]
 
 
@@ -89,21 +89,21 @@ def test_only_data_changes_the_hash_of_a_yaml_file(package: Path) -> None:
 def test_results_are_set_aside_if_a_source_that_made_them_has_changed(
     package: Path, tmp_path: Path, name: str, capsys
 ) -> None:
-    store = runs.Store(tmp_path / "run")
+    store = Store(tmp_path / "run")
     store.check_settings({"seed": 0}, "scratch.work")
     store.put("clip", {"value": 1})
     (package / name).write_text(PACKAGE[name] + "CHANGED = 1\n")
     store.check_settings({"seed": 0}, "scratch.work")
     assert (f"scratch/{name} changed" in capsys.readouterr().err) == (name in USED)
     assert (store.get("clip") is None) == (name in USED)
-    assert runs.Store(store.folder / "replaced-1" if name in USED else store.folder).get("clip") == {"value": 1}
+    assert Store(store.folder / "replaced-1" if name in USED else store.folder).get("clip") == {"value": 1}
     store.put("clip", {"value": 2})
     store.check_settings({"seed": 0}, "scratch.work")
     assert store.get("clip") == {"value": 2}
 
 
 def test_an_update_of_a_library_sets_aside_only_the_named_results(package: Path, tmp_path: Path, monkeypatch) -> None:
-    store = runs.Store(tmp_path / "run")
+    store = Store(tmp_path / "run")
     store.check_settings({"seed": 0}, "scratch.work")
     for name in ("clip", "notes"):
         store.put(name, {"value": 1})
@@ -114,7 +114,7 @@ def test_an_update_of_a_library_sets_aside_only_the_named_results(package: Path,
 
 @pytest.mark.parametrize("updated", ["oasis", "torch"])
 def test_a_run_without_modules_resumes_after_an_update(updated: str, tmp_path: Path) -> None:
-    store = runs.Store(tmp_path)
+    store = Store(tmp_path)
     store.check_settings({"seed": 0, updated: "1.0"})
     store.put("clip", {"value": 1})
     with store.opened({"seed": 0, updated: "2.0"}):
@@ -124,7 +124,7 @@ def test_a_run_without_modules_resumes_after_an_update(updated: str, tmp_path: P
 
 
 def test_refresh_makes_files_only_if_an_input_or_output_changed(tmp_path: Path) -> None:
-    store, source, copy = runs.Store(tmp_path / "checked"), tmp_path / "source", tmp_path / "copy"
+    store, source, copy = Store(tmp_path / "checked"), tmp_path / "source", tmp_path / "copy"
     versions = iter(range(9))
 
     def make() -> dict[str, int]:
@@ -145,7 +145,7 @@ def test_refresh_makes_files_only_if_an_input_or_output_changed(tmp_path: Path) 
 
 def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> None:
     def cached() -> str:
-        return runs.Store(tmp_path).file("a.csv", lambda path: path.write_text("whole")).read_text()
+        return Store(tmp_path).file("a.csv", lambda path: path.write_text("whole")).read_text()
 
     file, record = tmp_path / "a.csv", tmp_path / "a.csv.json"
     file.write_text("of a version that wrote no record")
@@ -180,25 +180,23 @@ def test_the_studies_hash_all_that_decides_their_numbers() -> None:
     needed = {"routing", "model/cost", "attention/kernels", "data", "video"}
     for module in ("oasis.studies.harm.measure", "oasis.benchmark.runner"):
         result = {
-            parent.as_posix()
-            for name in runs.hash_sources(module)
-            for parent in Path(name).relative_to("oasis").parents
+            parent.as_posix() for name in hash_sources(module) for parent in Path(name).relative_to("oasis").parents
         }
         assert needed <= result and not {"cli", "train"} & result
     assert {"oasis/score/metrics/vmaf.py", "oasis/score/registry/measures.yaml"} <= set(
-        runs.hash_sources("oasis.score.clip")
+        hash_sources("oasis.score.clip")
     )
 
 
 def test_other_settings_are_refused_by_name_and_value(tmp_path: Path) -> None:
-    runs.Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.files")
-    runs.Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.files")
+    Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.files")
+    Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.files")
     with pytest.raises(ValueError, match=r"seed 0, not 1; clips None, not 'a+\.\.\."):
-        runs.Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.files")
+        Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.files")
     for text in ("{", "[]", '{"settings": 1}'):
         (tmp_path / "run.json").write_text(text)
         with raises_about("run.json settings"):
-            runs.Store(tmp_path).check_settings({}, "oasis.files")
+            Store(tmp_path).check_settings({}, "oasis.files")
 
 
 @pytest.mark.parametrize(
@@ -210,17 +208,17 @@ def test_the_settings_that_0_1_0_noted_elsewhere_hold(tmp_path: Path, folder: st
     work.mkdir(exist_ok=True)
     settings = {"model": "one", "weights_sha256": "0", "crop": (32, 48)}
     (tmp_path / note).write_text(json.dumps(settings))
-    runs.Store(work).check_settings(settings)
-    runs.Store(work).check_settings({"network": "one"}, earlier_settings=settings)
+    Store(work).check_settings(settings)
+    Store(work).check_settings({"network": "one"}, earlier_settings=settings)
     for _ in range(2):
         with raises_about("model 'one' 'other'"):
-            runs.Store(work).check_settings(settings | {"model": "other"})
+            Store(work).check_settings(settings | {"model": "other"})
 
 
 def test_a_note_beside_a_folder_goes_with_the_folder(tmp_path: Path) -> None:
     (tmp_path / "request.json").write_text('{"weights_sha256": "0"}')
     for _ in range(2):  # its chunks were removed, as the refusal advises
-        runs.Store(tmp_path / "chunks").check_settings({"model": "other"})
+        Store(tmp_path / "chunks").check_settings({"model": "other"})
     assert (tmp_path / "request.json.old").read_text() == '{"weights_sha256": "0"}'
 
 
@@ -233,6 +231,6 @@ def test_a_note_beside_a_folder_goes_with_the_folder(tmp_path: Path) -> None:
     ],
 )
 def test_a_refusal_shows_the_values_that_differ(nest: Callable[[str], object], tmp_path: Path) -> None:
-    runs.Store(tmp_path).check_settings({"crops": nest("before")})
+    Store(tmp_path).check_settings({"crops": nest("before")})
     with pytest.raises(ValueError, match=r"crops .{,50}before.{,60}after"):
-        runs.Store(tmp_path).check_settings({"crops": nest("after")})
+        Store(tmp_path).check_settings({"crops": nest("after")})

@@ -4,9 +4,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from oasis import video
 from oasis.data import builtin
-from oasis.video import frames_to_tensor
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 
 @pytest.fixture(scope="session")
@@ -20,12 +20,12 @@ def pairs(tmp_path_factory: pytest.TempPathFactory) -> Path:
         clip = builtin.render_clip(name, frames=6, height=96, width=128)
         noisy = clip.hr + generator.normal(0, 4 + number, clip.hr.shape)
         output = np.clip(np.rint(noisy), 0, 255).astype(np.uint8)
-        video.write_clip(root / "gt" / f"{number:03d}.mkv", frames_to_tensor(clip.hr), 25)
-        video.write_clip(root / "lq" / f"{number:03d}.mkv", frames_to_tensor(clip.lq), 25)
+        write_clip(root / "gt" / f"{number:03d}.mkv", frames_to_tensor(clip.hr), 25)
+        write_clip(root / "lq" / f"{number:03d}.mkv", frames_to_tensor(clip.lq), 25)
         if number == 1:
-            video.write_clip(root / "outputs" / f"{number:03d}", frames_to_tensor(output), 25)
+            write_clip(root / "outputs" / f"{number:03d}", frames_to_tensor(output), 25)
         else:
-            video.write_clip(root / "outputs" / f"{number:03d}.mkv", frames_to_tensor(output), 25)
+            write_clip(root / "outputs" / f"{number:03d}.mkv", frames_to_tensor(output), 25)
     return root
 
 

@@ -12,13 +12,15 @@ from scipy import ndimage
 from skimage.metrics import structural_similarity
 
 import oasis
-from oasis import runs, video
 from oasis.cli import main
 from oasis.files import tables
+from oasis.runs.store import Store
 from oasis.score import bit_depth, comparability, registry
 from oasis.score.explain import all_protocols
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 LUMA = np.array([65.481, 128.553, 24.966]) / 255
 
@@ -43,7 +45,7 @@ def rounded(clip):
 def save(clip, folder, kind="png"):
     folder.mkdir(parents=True)
     if kind == "png":
-        video.write_clip(folder, video.frames_to_tensor(clip), 25)
+        write_clip(folder, frames_to_tensor(clip), 25)
     for number, frame in enumerate(clip if kind != "png" else ()):
         if kind == "grey":
             Image.fromarray(frame[..., 0]).save(folder / f"{number}.png")
@@ -162,10 +164,10 @@ def test_only_rounded_records_of_earlier_versions_are_measured_again(is_deep, tm
     paths = [save(clip, tmp_path / role / "a") for clip, role in zip(clips, "og", strict=True)]
     measured = mean(*paths, out=tmp_path / "scores")
     (path,) = (tmp_path / "scores" / "rows").glob("*.json")
-    record = runs.Store(path.parent).get(path.stem)
+    record = Store(path.parent).get(path.stem)
     del record["facts"]["high_bit_depth"]
     record["result"]["value"] = 1.0
-    runs.Store(path.parent).put(path.stem, record)
+    Store(path.parent).put(path.stem, record)
     assert mean(*paths, out=tmp_path / "scores") == (measured if is_deep else 1.0)
 
 

@@ -15,9 +15,10 @@ from messages import assert_mentions
 from PIL import Image
 
 import oasis
-from oasis import files, verification, video
+from oasis import files, verification
 from oasis.cli import main
 from oasis.score import evaluation, intervals, registry
+from oasis.video.source import frame_arrays
 
 METRICS = ["psnr@rgb", "ssim@y"]
 OWN = """
@@ -42,7 +43,7 @@ def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def clips(pairs: Path) -> dict[str, np.ndarray]:
     """Return outputs and ground truth as batches, "b t h w c"."""
     return {
-        part: np.stack([np.stack(list(video.frame_arrays(path))) for path in sorted((pairs / part).iterdir())])
+        part: np.stack([np.stack(list(frame_arrays(path))) for path in sorted((pairs / part).iterdir())])
         for part in ("outputs", "gt")
     }
 

@@ -9,12 +9,15 @@ import pandas as pd
 import pytest
 from PIL import Image
 
-from oasis import bench, runs, video
+from oasis import bench
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data.degrade import recipes
+from oasis.runs.store import Store
 from oasis.score import clip as clip_scoring
 from oasis.score import execution
 from oasis.score.request import ScoreRequest, plan
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 LENGTH = 100
 ALL = range(LENGTH)
@@ -93,7 +96,7 @@ def test_metrics_select_frames_by_their_numbers(tmp_path: Path, kept: Sequence[i
 def test_either_clip_may_lack_frames_or_be_a_video_of_the_others(tmp_path: Path) -> None:
     three = KEPT["three"]
     gt, lq = save(tmp_path / "gt", GT, three), save(tmp_path / "lq", LQ, three)
-    video.write_clip(tmp_path / "three.mkv", video.frames_to_tensor(OUTPUT[list(three)]), 25)
+    write_clip(tmp_path / "three.mkv", frames_to_tensor(OUTPUT[list(three)]), 25)
     pairs = [
         (save(tmp_path / "output", OUTPUT, ALL), {"gt": gt}),
         (tmp_path / "three.mkv", {"gt": gt}),
@@ -138,7 +141,7 @@ def test_only_stored_scores_that_took_positions_for_numbers_are_computed_again(t
     execution.run(planned, out, per_frame=True)
     assert pd.read_csv(out / "frames.csv")["frame"].tolist() == [*ALL[::10], *ALL[::20]]
     assert execution.ScoreRun(planned, out, per_frame=True).load_cached() == []
-    store = runs.Store(out / "rows")
+    store = Store(out / "rows")
     for path in (out / "rows").iterdir():
         record = store.get(path.stem)
         del record["facts"]["frame_numbers"]

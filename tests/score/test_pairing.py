@@ -3,8 +3,8 @@ from pathlib import Path
 import pytest
 import torch
 
-from oasis import video
 from oasis.score import pairing
+from oasis.video.target import write_clip
 
 
 def clip(folder: Path, numbers: list[int], name: str = "{:08d}.png") -> Path:
@@ -45,7 +45,7 @@ def test_a_number_that_counts_nothing_pairs_nothing(tmp_path: Path) -> None:
 
 
 def test_a_video_of_one_frame_pairs_with_the_first_of_a_folder_with_gaps(tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "output.mkv", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), 25)
+    write_clip(tmp_path / "output.mkv", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), 25)
     result = pairing.pair_frames_by_name(tmp_path / "output.mkv", clip(tmp_path / "truth", [0, 5, 10]))
     assert result == [pairing.PairedFrames((True,), (True, False, False))]
 

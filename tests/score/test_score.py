@@ -8,12 +8,11 @@ import av
 import numpy as np
 import pytest
 import yaml
-from av.video.reformatter import ColorRange
+from av.video.reformatter import ColorRange, Colorspace
 from code_edits import edited_code, with_statement
 from messages import assert_mentions
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin, cards
 from oasis.data.degrade.recipes import FIXED
@@ -23,7 +22,10 @@ from oasis.score import registry
 from oasis.score.clip import ClipScores
 from oasis.score.execution import ScoreOutcome, preview, run
 from oasis.score.request import ScoreRequest, plan
-from oasis.video import frames_to_tensor
+from oasis.video import source
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 METRICS = "psnr@rgb,psnr@y-crop4,ssim@y"
 
@@ -63,7 +65,7 @@ def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
         (clip, metric) for clip in ("000", "001", "002") for metric in METRICS.split(",")
     ]
     gt, output = (
-        np.stack(list(video.frame_arrays(pairs / name))).astype(float) for name in ("gt/001.mkv", "outputs/001")
+        np.stack(list(source.frame_arrays(pairs / name))).astype(float) for name in ("gt/001.mkv", "outputs/001")
     )
     expected = (10 * np.log10(255**2 / ((gt - output) ** 2).mean(axis=(1, 2, 3)))).mean()
     (row,) = [row for row in rows if (row.clip, row.measure) == ("001", "psnr@rgb")]
@@ -102,10 +104,12 @@ def test_a_clip_that_a_metric_cannot_score_is_not_decoded_again(
     (first, rows), failed = scored(pairs, tmp_path, metrics=metrics, lq=pairs / "lq"), {"colour@drift", "lpips@alex"}
     assert {row.measure for row in rows if row.status != "ok"} == failed and not first.complete
     with monkeypatch.context() as patched:
-        patched.setattr(video, "frame_arrays", lambda path, **_: pytest.fail(f"{path} is decoded"))
+        patched.setattr("oasis.score.clip.frame_arrays", lambda path, **_: pytest.fail(f"{path} is decoded"))
         assert scored(pairs, tmp_path, metrics=metrics, lq=pairs / "lq") == (first, rows)
     with monkeypatch.context() as patched:
-        patched.setattr(video, "frame_arrays", lambda path, **_: 1 / 0)  # an error of the program, which may be gone
+        patched.setattr(
+            "oasis.score.clip.frame_arrays", lambda path, **_: 1 / 0
+        )  # an error of the program, which may be gone
         _, lost = scored(pairs, tmp_path, metrics="ssim@y")
     assert [row.status for row in lost + scored(pairs, tmp_path, metrics="ssim@y")[1]] == ["failed"] * 3 + ["ok"] * 3
 
@@ -162,10 +166,10 @@ def test_weights_that_are_missing_are_a_row_of_their_own(pairs: Path, tmp_path: 
 def test_a_cropped_output_is_rejected_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
     root = copied(pairs, tmp_path / "data")
     for path in sorted((root / "gt").iterdir()):
-        frames = [frame[:, 8:, :112] for frame in video.frame_tensors(path)]
+        frames = [frame[:, 8:, :112] for frame in frame_tensors(path)]
         (root / "outputs" / f"{path.stem}.mkv").unlink(missing_ok=True)
         shutil.rmtree(root / "outputs" / path.stem, ignore_errors=True)
-        video.write_clip(root / "outputs" / path.name, frames, 25)
+        write_clip(root / "outputs" / path.name, frames, 25)
     done, rows = scored(root, tmp_path / "refused")
     assert {row.status for row in rows} == {"failed"}
     assert all(row.reason.endswith(": --align common") for row in rows), rows[0].reason
@@ -199,7 +203,7 @@ def test_a_clip_of_twice_the_frame_rate_is_rejected_with_the_cause(tmp_path: Pat
     clip[:, 40:44, 40:44] += np.arange(6, dtype=np.uint8)[:, None, None, None]
     paths = {name: tmp_path / f"{name}.mkv" for name in ("outputs", "gt")}
     for name, path in paths.items():
-        video.write_clip(
+        write_clip(
             path, frames_to_tensor(np.repeat(clip, 2, axis=0) if name == faster else clip), 50 if name == faster else 25
         )
     for align in ("", "frames:start=0,count=6"):
@@ -209,7 +213,7 @@ def test_a_clip_of_twice_the_frame_rate_is_rejected_with_the_cause(tmp_path: Pat
         assert "(50 and 25 frames" in row.reason
         assert_mentions(row.reason, "framestep=2")
         assert "--align" not in row.reason
-    video.write_clip(paths[faster], frames_to_tensor(clip), 50)  # equal frames, whatever rate the file states
+    write_clip(paths[faster], frames_to_tensor(clip), 50)  # equal frames, whatever rate the file states
     _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", **paths)
     assert row.value == 60
 
@@ -235,7 +239,7 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
     clip = builtin.render_clip("flower-turn", frames=16, height=96, width=128)
     lq, crop = np.stack([FIXED["bi-double"](frame) for frame in clip.hr]), clip.hr[:, :, 32:]
     for part, frames in (("gt", clip.hr), ("lq", lq), ("outputs", crop)):
-        video.write_clip(root / part / "a.mkv", frames_to_tensor(np.ascontiguousarray(frames)), 25)
+        write_clip(root / part / "a.mkv", frames_to_tensor(np.ascontiguousarray(frames)), 25)
     card = tmp_path / "card.yaml"
     text = (Path(__file__).parents[2] / "datasets/vid4.yaml").read_text()
     data = yaml.safe_load(text) | {
@@ -258,7 +262,7 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir()
-    video.write_clip(
+    write_clip(
         tmp_path / "ours" / "astronaut-zoom.mkv",
         frames_to_tensor(builtin.render_clip("astronaut-zoom", degraded=False).hr),
         25,
@@ -367,15 +371,13 @@ def test_datasets_are_listed_shown_and_checked(pairs: Path, capsys: pytest.Captu
 def test_the_matrix_of_untagged_video_is_fitted_or_stated_and_recorded(tmp_path: Path, side: str) -> None:
     clip = builtin.render_clip("chelsea-zoom", frames=3, height=192, width=256)
     gt, untagged = tmp_path / "truth.mkv", tmp_path / "untagged.mp4"
-    video.write_clip(gt, frames_to_tensor(clip.hr), 25)
+    write_clip(gt, frames_to_tensor(clip.hr), 25)
     with av.open(str(untagged), "w") as container:
         stream = container.add_stream("libx264", rate=25, options={"crf": "5"})
         stream.width, stream.height, stream.pix_fmt = 256, 192, "yuv444p"
         for pixels in clip.hr:
             frame = av.VideoFrame.from_ndarray(pixels, format="rgb24")
-            frame = frame.reformat(
-                format="yuv444p", dst_colorspace=video.Colorspace.ITU709, dst_color_range=ColorRange.MPEG
-            )
+            frame = frame.reformat(format="yuv444p", dst_colorspace=Colorspace.ITU709, dst_color_range=ColorRange.MPEG)
             container.mux(stream.encode(frame))
         container.mux(stream.encode(None))
     clips = {"outputs": untagged, "gt": gt} if side == "output" else {"outputs": gt, "gt": untagged}
@@ -390,12 +392,12 @@ def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:
     """One black frame in both clips: the mean stays finite, and whoever is off by a level there does not lose by it."""
     clip = builtin.render_clip("chelsea-zoom", frames=3, height=48, width=64, degraded=False).hr.copy()
     clip[0] = 0
-    video.write_clip(tmp_path / "gt.mkv", frames_to_tensor(clip), 25)
+    write_clip(tmp_path / "gt.mkv", frames_to_tensor(clip), 25)
     near, far = clip.astype(int), clip.astype(int)
     near[1:], far[1:], near[0, 0, 0] = near[1:] + 3, far[1:] + 6, 1
     values = {}
     for name, frames in (("near", near), ("far", far)):
-        video.write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(np.clip(frames, 0, 255).astype(np.uint8)), 25)
+        write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(np.clip(frames, 0, 255).astype(np.uint8)), 25)
         arguments = {"outputs": tmp_path / f"{name}.mkv", "gt": tmp_path / "gt.mkv", "metrics": "psnr@rgb"}
         _, (row,) = scored(tmp_path, tmp_path / name, **arguments)
         values[name] = row.value
@@ -408,16 +410,16 @@ def test_clips_larger_than_memory_are_decoded_once(
     pairs: Path, whole: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, late: bool
 ) -> None:
     """The alignment check sees their first frames; a later mismatch is rejected as in other clips."""
-    root, real, decoded = copied(pairs, tmp_path / "data"), video.frame_arrays, Counter[str]()
+    root, real, decoded = copied(pairs, tmp_path / "data"), source.frame_arrays, Counter[str]()
 
     def frame_arrays(path: Path, **options: object) -> Iterator[np.ndarray]:
         decoded[f"{path.parent.name}/{path.stem}"] += 1
         return real(path, **options)  # type: ignore[arg-type]
 
     if late:
-        frames = list(video.frame_tensors(root / "gt" / "000.mkv"))
-        video.write_clip(root / "outputs" / "000.mkv", [*frames[:2], *(frame.flip(1) for frame in frames[2:])], 25)
-    monkeypatch.setattr(video, "frame_arrays", frame_arrays)
+        frames = list(frame_tensors(root / "gt" / "000.mkv"))
+        write_clip(root / "outputs" / "000.mkv", [*frames[:2], *(frame.flip(1) for frame in frames[2:])], 25)
+    monkeypatch.setattr("oasis.score.clip.frame_arrays", frame_arrays)
     monkeypatch.setattr("oasis.score.decoded.CACHED_BYTES", 96 * 128 * 3)
     _, rows = scored(root, tmp_path / "out", lq=root / "lq")
     same = [row for row in rows if row.clip != "000" or not late]

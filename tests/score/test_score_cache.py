@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 from code_edits import edited_code, with_statement
 
-from oasis import runs
 from oasis.files import tables
+from oasis.runs.store import Store
 from oasis.score import cache as score_cache
 from oasis.score import provenance, registry
-from oasis.score.cache import ACCEPTED_CODE, ScoreCache
+from oasis.score.accepted_code import ACCEPTED_CODE
+from oasis.score.cache import ScoreCache
 from oasis.score.request import ClipJob
 
 JOB = ClipJob(
@@ -43,7 +44,7 @@ LEGACY_KEYS = {
 
 
 def cache_with(folder: Path, key: str, record: dict = RECORD) -> ScoreCache:
-    runs.Store(folder).put(key, record)
+    Store(folder).put(key, record)
     return ScoreCache(folder, MACHINE, {})
 
 

@@ -7,12 +7,22 @@ import numpy as np
 import pytest
 from messages import assert_mentions
 
-from oasis import video
 from oasis.cli import main
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.score import verdict
+from oasis.score.equivalence import (
+    MIN_CLIPS_FOR_SAME,
+    Verdict,
+    answers_from_losses,
+    count_missing_clips,
+    equivalence_test,
+    parse_margins,
+)
 from oasis.score.variants import score_variants
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 CLIPS = tuple(f"{number:03d}" for number in range(24))
 
@@ -23,7 +33,7 @@ def test_how_often_worse_and_better_are_wrong(clips: int) -> None:
     noise = np.random.default_rng(clips).normal(size=(2000, clips))
 
     def share(answer: str, loss: float, spread: float, margin: float = 1.0, arms: int = 1) -> float:
-        return float((verdict.answers_from_losses(loss + spread * noise, margin, arms)[2] == answer).mean())
+        return float((answers_from_losses(loss + spread * noise, margin, arms)[2] == answer).mean())
 
     assert share("worse", 0, 10) <= 0.05 and share("worse", 0, 1, margin=0) <= 0.05
     assert 5 * share("worse", 0, 1, margin=0, arms=5) <= 0.05
@@ -45,14 +55,12 @@ def skewed_losses(clips: int) -> dict[str, np.ndarray]:
     }
 
 
-@pytest.mark.parametrize("clips", [8, verdict.MIN_CLIPS_FOR_SAME, 50])
+@pytest.mark.parametrize("clips", [8, MIN_CLIPS_FOR_SAME, 50])
 def test_same_is_rarely_wrong_where_few_clips_lose_most(clips: int) -> None:
     """With a true difference of the margin."""
     for name, losses in skewed_losses(clips).items():
-        few = clips < verdict.MIN_CLIPS_FOR_SAME  # then nothing but equal pixels is called the same
-        answers = (
-            [verdict_of(row, 1.0).answer for row in losses[:5]] if few else verdict.answers_from_losses(losses, 1.0)[2]
-        )
+        few = clips < MIN_CLIPS_FOR_SAME  # then nothing but equal pixels is called the same
+        answers = [verdict_of(row, 1.0).answer for row in losses[:5]] if few else answers_from_losses(losses, 1.0)[2]
         assert np.mean([answer == "same" for answer in answers]) <= 0.05, name
 
 
@@ -61,14 +69,12 @@ def test_worse_and_better_are_rarely_wrong_where_few_clips_differ_most(clips: in
     """With a true difference of the margin, and of variants that gain much on few clips and lose a little on others."""
     for name, losses in skewed_losses(clips).items():
         for answer, sign in (("worse", 1), ("better", -1)):
-            answers = verdict.answers_from_losses(sign * (2 - losses), 1.0)[2]
+            answers = answers_from_losses(sign * (2 - losses), 1.0)[2]
             assert np.mean(answers == answer) <= 0.06, name  # 0.05, and what 1,000 draws may be off by
 
 
-def verdict_of(losses: np.ndarray, margin: float) -> verdict.Verdict:
-    return verdict.equivalence_test(
-        "psnr@y", dict(zip(map(str, range(len(losses))), losses.tolist(), strict=True)), margin
-    )
+def verdict_of(losses: np.ndarray, margin: float) -> Verdict:
+    return equivalence_test("psnr@y", dict(zip(map(str, range(len(losses))), losses.tolist(), strict=True)), margin)
 
 
 def test_a_plan_has_as_many_clips_as_it_takes() -> None:
@@ -78,9 +84,9 @@ def test_a_plan_has_as_many_clips_as_it_takes() -> None:
     for plan in plans:
         assert plan.clips is not None and 30 <= plan.clips <= 50
         losses = np.random.default_rng(0).normal(0, plan.spread, (1000, plan.clips))
-        assert (verdict.answers_from_losses(losses, plan.margin)[2] == "same").mean() >= 0.75
+        assert (answers_from_losses(losses, plan.margin)[2] == "same").mean() >= 0.75
     losses = np.array([0.02, 0.18, -0.05, 0.11, 0.09, -0.08, 0.14, 0.01])
-    more = verdict.count_missing_clips(losses, 0.1)
+    more = count_missing_clips(losses, 0.1)
     assert more is not None
     assert verdict_of(np.resize(losses, len(losses) + more), 0.1).answer == "same"
     assert verdict_of(losses, 0.1).answer == "cannot tell"
@@ -200,7 +206,7 @@ def drifting(root: Path, seed: int, clips: int = 4) -> str:
         )
         path = np.random.default_rng([seed, number]).integers(0, 2, (3, 2)).cumsum(axis=0)
         clip = np.stack([np.roll(scene, (y, x), (0, 1)) for y, x in path])
-        video.write_clip(root / f"{number:03d}.mkv", video.frames_to_tensor(clip.astype(np.uint8)), 25)
+        write_clip(root / f"{number:03d}.mkv", frames_to_tensor(clip.astype(np.uint8)), 25)
     return str(root)
 
 
@@ -224,7 +230,7 @@ def test_nothing_is_aligned_among_generated_videos(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
         texture = np.random.default_rng(0).integers(40, 200, (12, 20, 3)).repeat(8, axis=0).repeat(8, axis=1)
         clip = np.stack([texture[:, first : first + 128]] * (4 if first else 5)).astype(np.uint8)
-        video.write_clip(tmp_path / name / "a.mkv", video.frames_to_tensor(clip), 25)
+        write_clip(tmp_path / name / "a.mkv", frames_to_tensor(clip), 25)
     options = ["--workers", "1", "--metrics", "ssim", "--align", "common", "--out", str(tmp_path / "out")]
     assert main(["verify", str(tmp_path / "dense"), str(tmp_path / "fast"), *options]) == 2
     (row,) = tables.read_rows(tmp_path / "out" / "fast" / "scores.csv", Score)[0]
@@ -247,7 +253,7 @@ def test_variants_of_different_shape_are_scored_on_what_all_show(pairs: Path, tm
     cropped = tmp_path / "cropped"
     cropped.mkdir()
     for path in sorted((pairs / "gt").iterdir()):
-        video.write_clip(cropped / path.name, [frame[:, 8:, :112] for frame in video.frame_tensors(path)][:5], 25)
+        write_clip(cropped / path.name, [frame[:, 8:, :112] for frame in frame_tensors(path)][:5], 25)
     clean, out = str(pairs / "gt"), ["--workers", "1", "--metrics", "psnr", "--out", str(tmp_path / "out")]
     argv = ["verify", str(pairs / "outputs"), str(cropped), "--gt", clean, *out]
     assert main(argv) == 3
@@ -271,7 +277,7 @@ def test_a_video_that_only_one_folder_has_is_named_before_anything_is_scored(tmp
 @pytest.mark.parametrize("text", ["psnr", "psnr=", "psnr=-1", "pnsr=1", "psnr=0.1 lpips=1"])
 def test_a_margin_that_is_none_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="--margin"):
-        verdict.parse_margins(text)
+        parse_margins(text)
 
 
 def test_of_an_identical_variant_every_metric_is_the_same(tmp_path: Path) -> None:

@@ -11,13 +11,14 @@ import pytest
 from messages import raises_about
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.score.request import ScoreRequest, plan
+from oasis.video.source import frame_arrays
 
 SIZES = {"car": (4, 94, 126), "park": (6, 78, 110)}
 """Frames, height and width of the ground truth, which neither 8 nor 4 divides."""
@@ -113,8 +114,10 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
         psnr(results / "whole" / "car", gt / "car")
     )
     decoded: list[Path] = []
-    decode = video.frame_arrays
-    monkeypatch.setattr(video, "frame_arrays", lambda path, **options: decoded.append(path) or decode(path, **options))
+    decode = frame_arrays
+    monkeypatch.setattr(
+        "oasis.score.clip.frame_arrays", lambda path, **options: decoded.append(path) or decode(path, **options)
+    )
     assert score(results, gt, "--align", "common", "--out", tmp_path / "all") == 0
     times = Counter(path for path in decoded if results in path.parents)
     assert [*times.values()] == [2] * 6  # to know what it shows, and to be scored, however many there are
@@ -175,7 +178,7 @@ def test_scores_keep_their_hashes_where_a_later_job_loses_its_worker(
     ours, gt, out = outputs(tmp_path / "ours"), write_gt(tmp_path / "gt"), tmp_path / "out"
     assert score(ours, gt, "--out", out) == 0
     before = scored(out)
-    lost = dist.LostJob("its worker died")
+    lost = LostJob("its worker died")
     monkeypatch.setattr(dist, "run_jobs", lambda _, jobs, **options: ((number, lost) for number in range(len(jobs))))
     assert score(ours, gt, "--out", out, metrics="psnr@rgb,ssim@rgb") == 1
     rows, fingerprint = tables.read_rows(out / "scores.csv", Score)

@@ -11,7 +11,6 @@ import torch
 import yaml
 
 import oasis
-from oasis import video
 from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.method_selection import choose_methods
@@ -21,6 +20,8 @@ from oasis.cli import main
 from oasis.networks.inference import convention_of
 from oasis.networks.spec import Convention
 from oasis.routing import FRAME, RoutingTable
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 SCRIPT = """
 import pathlib, sys, time
@@ -76,7 +77,7 @@ def beside_a_script(tmp_path, monkeypatch):
     for name, frames in (("a", 3), ("b", 4)):
         coarse = torch.randint(0, 256, (1, 3, 6, 8), dtype=torch.uint8, generator=torch.Generator().manual_seed(frames))
         frame = torch.nn.functional.interpolate(coarse, (48, 64), mode="bicubic")
-        video.write_clip(Path("data", name), frame.repeat(frames, 1, 1, 1), video.FPS)
+        write_clip(Path("data", name), frame.repeat(frames, 1, 1, 1), FPS)
 
 
 def times():

@@ -18,7 +18,6 @@ import torch.nn.functional as F
 from messages import assert_mentions
 from torch import nn
 
-from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
@@ -29,6 +28,9 @@ from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.programs import CommandLine
 from oasis.scripts.read_only import landlock_version
 from oasis.scripts.times import ScriptTimes
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 SCRIPT = str(Path(__file__).with_name("miniatures") / "pipeline_script.py")
 TOKENS = 3 * 8 * 12
@@ -52,7 +54,7 @@ def beside_two_clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         lq = torch.randint(0, 256, (3, 3, 16, 24), dtype=torch.uint8, generator=torch.Generator().manual_seed(seed))
         for folder, frames in (("lq", lq), ("gt", F.interpolate(lq, scale_factor=4, mode="bilinear"))):
             Path("data", folder).mkdir(parents=True, exist_ok=True)
-            video.write_clip(Path("data", folder, name), frames, video.FPS)
+            write_clip(Path("data", folder, name), frames, FPS)
 
 
 @pytest.mark.slow
@@ -102,7 +104,7 @@ def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest
 @pytest.mark.usefixtures("undrawn")
 def test_summaries_are_chosen_for_a_command_with_placeholders() -> None:
     command = ["--model", f"{SCRIPT} {{input}} {{output}}", "--device", "cpu", "--data", "large"]
-    video.write_clip(Path("large"), video.read_clip(Path("data/gt/a")).frames, video.FPS)
+    write_clip(Path("large"), read_clip(Path("data/gt/a")).frames, FPS)
     assert main(["profile", *command, "--crop", "32x32", "--summaries", "--explorer-detail", "0", "--out", "out"]) == 0
     errors = Candidates.load(Path("out/summaries.csv")).rows.groupby("pattern")["error"].mean()
     largest = max((name for name in errors.index if name.startswith("frame+") and "summary" in name), key=len)

@@ -10,9 +10,10 @@ import pandas as pd
 import pytest
 from messages import assert_mentions
 
+from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.errors import UserError
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.routing import FRAME, RoutingTable
 from oasis.scripts.cost_table import measure_cost
 from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job

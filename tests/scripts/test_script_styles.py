@@ -8,8 +8,9 @@ import numpy as np
 import pytest
 
 import oasis
+from oasis.attention.patterns import GLOBAL
 from oasis.heads.weight_hash import weights_sha256
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.routing import FRAME, RoutingTable
 from oasis.scripts.costs import ScriptCount
 from oasis.scripts.jobs import Job
 from oasis.scripts.programs import CommandLine

@@ -14,6 +14,7 @@ import mini_models
 import pytest
 
 from oasis import video
+from oasis.video.target import write_clip
 
 SCRIPT = """
 import os, sys, numpy as np, torch
@@ -81,8 +82,8 @@ def test_planted_secrets_and_paths_stay_in_the_cache(name, tmp_path, monkeypatch
     monkeypatch.chdir(here)
     (elsewhere / "infer.py").write_text(SCRIPT)
     for seed, clip in enumerate("ab"):
-        video.write_clip(f"gt/{clip}", mini_models.moving(4, 64, 64, seed=seed), 25)
-        video.write_clip(f"lq/{clip}", mini_models.moving(4, 32, 32, seed=seed), 25)
+        write_clip(f"gt/{clip}", mini_models.moving(4, 64, 64, seed=seed), 25)
+        write_clip(f"lq/{clip}", mini_models.moving(4, 32, 32, seed=seed), 25)
     variables = {"WANDB_API_KEY": plant(), "MY_SETTING": plant()}
     options = [
         f"--hf-token {plant()}",

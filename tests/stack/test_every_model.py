@@ -2,7 +2,6 @@
 
 import functools
 import itertools
-import pickle
 import warnings
 import weakref
 
@@ -13,7 +12,6 @@ from mini_models import network
 from torch import nn
 
 import oasis
-from oasis import video
 from oasis.data import builtin
 from oasis.errors import UserError
 from oasis.keyframes.settings import KeyFrameSettings
@@ -27,6 +25,9 @@ from oasis.stack.interface import numbered
 from oasis.upscale import job
 from oasis.upscale.memory import requirements
 from oasis.upscale.planning import UpscaleOptions, upscale_file
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 HEIGHT, WIDTH, CUT = 24, 32, 11
 KEYS = KeyFrameSettings(tolerance=30)
@@ -112,7 +113,7 @@ def clip(length=20):
     """A pan, a cut to another one, and then a still scene in which a dot appears."""
 
     def pan(name, frames):
-        scene = video.frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
+        scene = frames_to_tensor(builtin.render_clip(name, frames=1, height=256, width=256, degraded=False).hr)[0]
         crops = torch.stack([scene[:, 90:186, t : t + 128] for t in range(frames)]).float()
         return F.interpolate(crops, (HEIGHT, WIDTH), mode="bilinear", antialias=True).round().byte()
 
@@ -125,7 +126,7 @@ def clip(length=20):
 @torch.no_grad()
 def plain(model, frames):
     """The specification: one call of the module on a clip."""
-    return model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1)
+    return model(to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1)
 
 
 def by_parts(model, frames, dim, sizes):
@@ -234,7 +235,7 @@ def test_without_a_tiling_only_a_few_frames_are_held(kind, key_frames, models):
 
     def frames():
         for number in range(90):
-            inputs.add(frame := video.to_network(clip()[number % CUT]))
+            inputs.add(frame := to_network(clip()[number % CUT]))
             yield frame
 
     for output in build_stack(models(kind), None, restarts=False, key_frames=key_frames)(numbered(frames())):
@@ -268,7 +269,7 @@ def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, mo
     frames, model = clip(36 if kind == "oasis" else 110), use_key_frames(models(kind), settings)
     tiles = Tiling(frames=9, height=HEIGHT, width=20, overlap_frames=2) if kind == "oasis" else None
     loaded, source, add = LoadedWeights(model, ""), tmp_path / "in.mkv", job.FinishedSegments.add
-    video.write_clip(source, frames, 25)
+    write_clip(source, frames, 25)
 
     def add_one(store, number, *args, **kwargs):
         if number:
@@ -282,11 +283,11 @@ def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, mo
             patch.setattr(job.FinishedSegments, "add", add_one)
             upscale_file(loaded, source, tmp_path / "resumed.mkv", UpscaleOptions(tiling=tiles))
         upscale_file(loaded, source, tmp_path / "resumed.mkv", UpscaleOptions(tiling=tiles))
-        expected = video.from_network(pixels(outputs))
-        assert not settings or torch.equal(video.from_network(plain(model, frames)), expected)
+        expected = from_network(pixels(outputs))
+        assert not settings or torch.equal(from_network(plain(model, frames)), expected)
     finally:
         use_key_frames(model, None)
-    assert torch.equal(video.read_clip(tmp_path / "whole.mkv").frames, expected)
+    assert torch.equal(read_clip(tmp_path / "whole.mkv").frames, expected)
     assert (tmp_path / "resumed.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
     assert record["computed"] == pytest.approx(sum(output.computed for output in outputs) / len(frames), abs=1e-3)
 
@@ -295,11 +296,11 @@ def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, mo
 @pytest.mark.parametrize("find_cuts", [True, False])
 def test_no_cuts_reaches_key_frames(find_cuts, tmp_path):
     model = use_key_frames(SingleImage("image", 2, Image()), KeyFrameSettings(tolerance=1e9))
-    video.write_clip(tmp_path / "in.mkv", clip()[:17], 25)
+    write_clip(tmp_path / "in.mkv", clip()[:17], 25)
     options = UpscaleOptions(find_cuts=find_cuts)
     record = upscale_file(LoadedWeights(model, ""), tmp_path / "in.mkv", tmp_path / "out.mkv", options).record
-    sides = video.read_clip(tmp_path / "out.mkv").frames[CUT - 1 : CUT + 1]
-    assert torch.equal(sides, video.from_network(plain(model, clip()[CUT - 1 : CUT + 1]))) == find_cuts
+    sides = read_clip(tmp_path / "out.mkv").frames[CUT - 1 : CUT + 1]
+    assert torch.equal(sides, from_network(plain(model, clip()[CUT - 1 : CUT + 1]))) == find_cuts
     assert record["scenes"] == 1 + find_cuts
 
 
@@ -342,5 +343,3 @@ def test_a_degenerate_frame_is_rejected_with_its_number(value, message):
     with pytest.raises(UserError, match=rf"a\.mp4: frame 2: .*{message}"):
         list(upscale_frames(model, clip()[:4], name="a.mp4"))
     assert value or len(list(upscale_frames(model, 0 * clip()[:4]))) == 4  # a black input may give a flat output
-
-

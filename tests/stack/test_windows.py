@@ -8,15 +8,17 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
-from oasis import video
 from oasis.model.tiling import Tiling
 from oasis.stack.build import build_stack
 from oasis.stack.interface import Frame
-from oasis.upscale import upscale
+from oasis.upscale.frames import upscale
 from oasis.upscale.job import FinishedSegments, segments
 from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
 from oasis.upscale.processes import ProcessRank
 from oasis.upscale.worker import SegmentWorker
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import to_network
 
 FRAMES = torch.randint(256, (23, 3, 8, 12), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
 TILES = Tiling(frames=3, height=8, width=8, overlap_frames=1, overlap=2)
@@ -37,7 +39,7 @@ def test_windows_cross_chunks_but_no_cuts(padding, target, tiling):
     cuts = [1, 3, 6, 11]
     frames = (Frame(pixels, number, number in cuts) for number, pixels in enumerate(FRAMES))
     outputs = torch.stack([output.pixels for output in build_stack(model, tiling, find_cuts=False)(frames)], 1)
-    scenes = video.to_network(FRAMES).transpose(0, 1)[None].tensor_split(cuts, 2)
+    scenes = to_network(FRAMES).transpose(0, 1)[None].tensor_split(cuts, 2)
     torch.testing.assert_close(outputs, torch.cat([model(scene)[0] for scene in scenes], 1))
 
 
@@ -50,7 +52,7 @@ def test_an_onnx_file_is_exact_in_memory_and_when_a_worker_has_made_every_other_
     expected = Window()(FRAMES[(torch.arange(23)[:, None] + torch.arange(-2, 3)).clamp(0, 22)].float())
     assert (torch.stack(list(upscale(loaded.model, FRAMES, TILES))) - expected).abs().max() < 0.51
 
-    video.write_clip(tmp_path / "in.mkv", FRAMES, 25)
+    write_clip(tmp_path / "in.mkv", FRAMES, 25)
     request = (tmp_path / "in.mkv", tmp_path / "out.mkv", UpscaleOptions(tiling=TILES, find_cuts=False))
     job = plan_job(loaded.model, *request, print)
     store = FinishedSegments.beside(job.out)
@@ -59,4 +61,4 @@ def test_an_onnx_file_is_exact_in_memory_and_when_a_worker_has_made_every_other_
     worker.run(segments(job, window=loaded.capabilities.sliding_window))
     assert list(store.notes()) == [1, 3, 5]
     upscale_file(loaded, *request)
-    assert (video.read_clip(job.out).frames - expected).abs().max() < 0.51
+    assert (read_clip(job.out).frames - expected).abs().max() < 0.51

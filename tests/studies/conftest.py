@@ -10,8 +10,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 
 SMALL = Grid(3, 8, 12)
 

@@ -10,7 +10,6 @@ import pytest
 from messages import assert_mentions
 from mini_models import moving, trainable_checkpoint
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.files import tables
@@ -20,6 +19,7 @@ from oasis.studies.ablation import measure as ablation
 from oasis.train import shards
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.videos import hashes_of_videos
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("undrawn")  # test_ablation_page.py draws
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
@@ -117,7 +117,7 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     monkeypatch.setattr(quality, "LQ_SIZE", (16, 16))
     (workspace / "videos").mkdir()
     for seed, name in enumerate("abc"):
-        video.write_clip(workspace / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
+        write_clip(workspace / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
     model = str(trainable_checkpoint(workspace / "model"))
     arguments = ["--model", model, "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
     options = [*arguments, "--clips", "3", "--seeds", "2"]
@@ -144,7 +144,7 @@ def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
     workspace: Path, capsys: pytest.CaptureFixture
 ) -> None:
     (workspace / "videos").mkdir()
-    video.write_clip(workspace / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
+    write_clip(workspace / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
     assert ablate(workspace, "schedule", "--videos", str(workspace / "videos")) == 2
     assert_mentions(capsys.readouterr().err, "small 48x32 192x128")
     assert not (workspace / "work").exists()
@@ -153,7 +153,7 @@ def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
 @pytest.mark.slow
 def test_no_arm_is_scored_on_a_video_that_it_trains_on(workspace: Path, capsys: pytest.CaptureFixture) -> None:
     (workspace / "videos").mkdir()
-    video.write_clip(workspace / "videos" / "seen.mkv", moving(5, 128, 192), builtin.FPS)
+    write_clip(workspace / "videos" / "seen.mkv", moving(5, 128, 192), builtin.FPS)
     index = json.loads((path := workspace / "shards" / shards.INDEX).read_text())
     path.write_text(json.dumps(index | {"videos": hashes_of_videos(workspace / "videos")}))
     assert ablate(workspace, "schedule", "--videos", str(workspace / "videos")) == 2

@@ -9,15 +9,17 @@ from einops import rearrange
 from mini_models import checkpoint, moving
 from torch import Tensor, nn
 
-from oasis import adapters, heads, video
+from oasis import adapters, heads
 from oasis.attention import candidates as candidate_layers
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.heads.profile import pattern_times, summaries
-from oasis.heads.profile.summaries import Candidates, profile_summaries
+from oasis.heads.profile.summaries import profile_summaries
 from oasis.routing import RoutingTable
+from oasis.routing.candidates import Candidates
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(slower than more exact|NO HEAD)")  # on such small grids
 TOKENS = {"image": (1, 16, 16)}
@@ -101,7 +103,7 @@ def test_what_is_not_supported_is_refused_before_measuring(monkeypatch: pytest.M
 def test_the_command_writes_a_routing_that_route_reproduces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     checkpoint(tmp_path / "model")
-    video.write_clip(tmp_path / "clip.mkv", moving(5, 24, 32), 25)
+    write_clip(tmp_path / "clip.mkv", moving(5, 24, 32), 25)
     command = ["profile", "--model", "model", "--data", "clip.mkv", "--summaries", "--out", "out"]
     for refused in (["--rule", "threshold:tau=1"], ["--backend", "flex"], ["--run-size", "32x48"]):
         assert main([*command, *refused]) != 0 and not Path("out/heads.csv").exists()

@@ -11,9 +11,10 @@ from head_tables import drawn
 from head_tables import write as write_heads
 from messages import assert_mentions, raises_about
 
+from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.report.sections import read_section
-from oasis.routing import FRAME, GLOBAL, decide, densities
+from oasis.routing import FRAME, decide, densities
 from oasis.routing.heads import DENSITY
 from oasis.routing.rules import Choices
 from oasis.score import fetch

@@ -9,10 +9,11 @@ import pytest
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis import video
 from oasis.cli import main
-from oasis.heads.profile.measure import ProfileRequest, find_or_write_profile
+from oasis.heads.profile.measure import find_or_write_profile
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.routing.heads import read_heads
+from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn", "quick", "workspace")]
 SMALL = "--model little --frames 5 --crop 16x16 --patterns frame,window-4x4 --device cpu --workers 1"
@@ -25,7 +26,7 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     checkpoint(Path("little"))
     for seed, name in enumerate(("a.mkv", "b.mkv")):
-        video.write_clip(Path(name), moving(5, 16, 16, seed=seed), 25)
+        write_clip(Path(name), moving(5, 16, 16, seed=seed), 25)
 
 
 @pytest.fixture

@@ -5,14 +5,17 @@ import pandas as pd
 import pytest
 from mini_models import checkpoint, moving
 
-from oasis import video
+from oasis.attention.patterns import GLOBAL
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.profile import measure as profiling
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.heads.profile.results import read_run
 from oasis.model.loading import load_model
 from oasis.report.sections import read_section
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.routing import FRAME, RoutingTable
 from oasis.studies.gallery import measure as gallery
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 TABLE = RoutingTable(model="m", weights_sha256="0", patterns={"G": GLOBAL, "F": FRAME}, layers=("GF", "FF"))
 
@@ -40,16 +43,16 @@ def test_a_panel_has_a_border_and_a_strip_of_all_frames():
 
 def request(folder, **changes):
     """A request to profile a little network on a clip, both written into a folder."""
-    video.write_clip(folder / "a.mkv", moving(5, 16, 24), 25)
+    write_clip(folder / "a.mkv", moving(5, 16, 24), 25)
     model = checkpoint(folder / "little", trained=False)
-    return profiling.ProfileRequest(model=str(model), data=str(folder / "a.mkv"), frames=5, **changes)
+    return ProfileRequest(model=str(model), data=str(folder / "a.mkv"), frames=5, **changes)
 
 
 @pytest.mark.slow
 def test_the_section_shows_every_head_of_a_profiled_run(undrawn, tmp_path):
     profiling.profile(request(tmp_path), tmp_path / "profile")
     run = read_run(tmp_path / "profile")
-    frames = video.read_clip(tmp_path / "a.mkv").frames
+    frames = read_clip(tmp_path / "a.mkv").frames
     gallery.write_page(OasisAdapter(load_model(tmp_path / "little")), run, frames, tmp_path / "gallery", {"seed": 0})
     rows = pd.read_csv(tmp_path / "gallery" / "mass.csv")
     assert rows.groupby(["layer", "head"]).ngroups == 4 and rows["mass"].between(0, 1).all()

@@ -5,8 +5,8 @@ import pandas as pd
 import pytest
 from scipy import stats
 
+from oasis.attention.patterns import parse_pattern
 from oasis.files.tables import Harm
-from oasis.routing import parse_pattern
 from oasis.studies import resampling
 from oasis.studies.harm import tables as harm_tables
 from oasis.studies.harm.measure import plan_head_changes

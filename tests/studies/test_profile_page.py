@@ -12,13 +12,14 @@ from matplotlib.colors import to_hex
 from messages import raises_about
 
 from oasis import files
+from oasis.attention.patterns import window
 from oasis.attention.patterns.grid import Grid
 from oasis.explorer.page import layer_groups
 from oasis.heads.profile import attention_maps, page, savings
 from oasis.heads.profile.results import RUN_FILES, read_run
 from oasis.model import cost
 from oasis.model.configs import PRESETS
-from oasis.routing import window
+from oasis.model.cost.operations import SumLevel, sums_by_level
 
 
 @pytest.mark.slow
@@ -181,7 +182,7 @@ def test_a_damaged_run_is_refused_and_nothing_is_written(make_run, facts: str) -
 @pytest.mark.parametrize(("preset", "size", "tokens"), [("tiny", (5, 16, 16), 128), ("wan-1.3b", (5, 40, 40), 200)])
 def test_the_share_of_attention_is_that_of_the_flop_counter(preset: str, size: tuple[int, ...], tokens: int) -> None:
     config = replace(PRESETS[preset], dit=replace(PRESETS[preset].dit, layers=2))
-    sums = cost.sums_by_level(cost.operations(config, size))
-    before_decoder = sum(sums[cost.SumLevel(phase)].dense for phase in ("dit", "skip"))
-    counted = sums[cost.SumLevel("dit", "self-attention scores and values")].dense / before_decoder
+    sums = sums_by_level(cost.operations(config, size))
+    before_decoder = sum(sums[SumLevel(phase)].dense for phase in ("dit", "skip"))
+    counted = sums[SumLevel("dit", "self-attention scores and values")].dense / before_decoder
     assert savings.attention_share(config, tokens) == pytest.approx(counted, rel=1e-6)

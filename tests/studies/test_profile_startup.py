@@ -9,7 +9,7 @@ import torch
 from oasis.data import builtin, clips
 from oasis.heads.profile import plan, startup
 from oasis.model.configs import WAN_1_3B
-from oasis.runs import Store
+from oasis.runs.store import Store
 from oasis.studies.harm.measure import patterns_to_resume
 
 CHILD = """

@@ -10,23 +10,25 @@ from messages import raises_about
 from mini_models import checkpoint, moving, network
 from mini_pipelines import pipeline
 
-from oasis import heads as adapters
-from oasis import video
+from oasis.attention.patterns import GLOBAL, window
 from oasis.data.clips import ClipSelection
+from oasis.heads.adapters import load
+from oasis.heads.adapters.dit import OasisAdapter
 from oasis.model.checkpoint import LoadedWeights
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 from oasis.studies.report import StudyRequest
 from oasis.studies.similarity import measure as similarity
 from oasis.studies.similarity import page, statistics
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("quick")
 
 
-def small_adapter(**changes) -> adapters.OasisAdapter:
-    return adapters.OasisAdapter(LoadedWeights(network(**changes), "0", False))
+def small_adapter(**changes) -> OasisAdapter:
+    return OasisAdapter(LoadedWeights(network(**changes), "0", False))
 
 
-def run_without(full: adapters.OasisAdapter, layer: int, *parts: str) -> torch.Tensor:
+def run_without(full: OasisAdapter, layer: int, *parts: str) -> torch.Tensor:
     with similarity.replacing_outputs(torch.zeros_like, [full.blocks[layer].parts[part] for part in parts]):
         return full.run(moving(5, 16, 16))
 
@@ -51,7 +53,7 @@ def test_a_layer_without_its_parts_is_a_shorter_network():
 
 @pytest.mark.parametrize("kind", ["oasis", "wan", "cogvideox-1.5"])
 def test_head_outputs_and_the_residual_stream_are_recorded(kind, tmp_path):
-    model = small_adapter(heads=3) if kind == "oasis" else adapters.load(f"diffusers:{pipeline(tmp_path, kind)}")
+    model = small_adapter(heads=3) if kind == "oasis" else load(f"diffusers:{pipeline(tmp_path, kind)}")
     frames, text = moving(9, 32, 48), model.description.text
     expected = {}
 
@@ -83,7 +85,7 @@ def test_constants_come_back_after_a_change():
 
 
 def test_nothing_is_left_of_a_run_that_fails(undrawn, tmp_path):
-    video.write_clip(tmp_path / "clip.mkv", moving(6, 32, 36), 25)
+    write_clip(tmp_path / "clip.mkv", moving(6, 32, 36), 25)
     model = checkpoint(tmp_path / "little", layers=1, heads=2)
     request = StudyRequest(model=str(model), data=str(tmp_path / "clip.mkv"), cut=ClipSelection(frames=5))
     with raises_about("heads 4 2"):
@@ -92,7 +94,7 @@ def test_nothing_is_left_of_a_run_that_fails(undrawn, tmp_path):
 
 
 def test_rebuilding_the_pages_leaves_the_tables_unchanged(undrawn, tmp_path):
-    video.write_clip(tmp_path / "007.mkv", moving(5, 32, 36), 25)  # a name that pandas reads as a number
+    write_clip(tmp_path / "007.mkv", moving(5, 32, 36), 25)  # a name that pandas reads as a number
     model = checkpoint(tmp_path / "little", layers=2, heads=2)
     request = StudyRequest(model=str(model), data=str(tmp_path / "007.mkv"), cut=ClipSelection(frames=5))
     out = similarity.run(request, tmp_path / "out").parent

@@ -15,13 +15,14 @@ from hypothesis import strategies as st
 from messages import assert_mentions
 from scipy import stats
 
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import uniform_kl
 from oasis.cli import main
-from oasis.model.cost import uniform_kl
 from oasis.report.sections import read_section
-from oasis.routing import GLOBAL, decide, parse_pattern
+from oasis.routing import decide
 from oasis.routing.heads import read_heads
-from oasis.routing.rules import Choices
+from oasis.routing.rules import STATISTICS, Choices, Rule, parse_rule
 from oasis.studies.stability import comparisons as stability
 from oasis.studies.stability import page as stability_page
 from oasis.studies.stability.tables import ChosenRouting, ComparisonSettings, HeadStatistics, read_tables
@@ -30,9 +31,7 @@ pytestmark = pytest.mark.usefixtures("undrawn")
 
 
 def read(paths: dict[str, Path], *, rule: str = "budget:ratio=0.5") -> list[HeadStatistics]:
-    return read_tables(
-        paths, ComparisonSettings(statistic="kl_mean", rule=decide.parse_rule(rule), resamples=60, seed=0)
-    )
+    return read_tables(paths, ComparisonSettings(statistic="kl_mean", rule=parse_rule(rule), resamples=60, seed=0))
 
 
 def value(pairs: pd.DataFrame, metric: str, pattern: str = "", a: str = "a", b: str = "b") -> pd.Series:
@@ -44,7 +43,7 @@ def value(pairs: pd.DataFrame, metric: str, pattern: str = "", a: str = "a", b: 
 def test_a_table_is_what_rules_see(tmp_path: Path) -> None:
     path = write(tmp_path / "heads.csv", drawn(0, 5))
     (table,) = read({"a": path})
-    for statistic in decide.STATISTICS:
+    for statistic in STATISTICS:
         table = HeadStatistics("a", path, replace(table.comparison, statistic=statistic))
         choices = Choices.of(read_heads(path), statistic)
         loss = choices.loss.reshape(-1, len(choices.patterns)).T
@@ -124,7 +123,7 @@ def test_metrics_between_tables_are_those_of_their_means(tmp_path: Path) -> None
         assert row["value"] == pytest.approx(stats.spearmanr(one[number], other[number]).statistic, rel=1e-6)
         assert row["low"] <= row["value"] <= row["high"]
     row = value(pairs, "changed")
-    rule = decide.parse_rule("budget:ratio=0.5")
+    rule = parse_rule("budget:ratio=0.5")
     letters = [
         "".join(decide.route_heads(read_heads(path), rule, heads_csv_sha256="").layers) for path in paths.values()
     ]
@@ -160,7 +159,7 @@ def test_regret_is_against_the_best_of_every_choice(losses: np.ndarray, ratio: f
     losses[..., 0] = 0
     pairs = np.array([12, 4, 2])
     patterns = (GLOBAL, *map(parse_pattern, head_tables.PATTERNS))
-    rule = decide.Rule(name="budget", parameters={"ratio": ratio})
+    rule = Rule(name="budget", parameters={"ratio": ratio})
     one, other = (ChosenRouting(rule, Choices(patterns=patterns, pairs=pairs, loss=loss[None])) for loss in losses)
     chosen = one.chosen
     every = [np.array(item) for item in itertools.product(range(3), repeat=4)]
@@ -173,7 +172,7 @@ def test_regret_is_against_the_best_of_every_choice(losses: np.ndarray, ratio: f
 def test_nothing_is_lost_where_every_placement_is_equally_good_but_for_rounding() -> None:
     """As under patterns that hold the only frame: what is left of their KL is the same rounding for all heads."""
     patterns, pairs = (GLOBAL, *map(parse_pattern, head_tables.PATTERNS)), np.array([12, 4, 2])
-    rule = decide.parse_rule("budget:ratio=0.25")
+    rule = parse_rule("budget:ratio=0.25")
     other = ChosenRouting(rule, Choices(patterns=patterns, pairs=pairs, loss=np.tile([0, 0.1, 0.7], (1, 9, 1))))
     for seed in range(40):
         loss = np.random.default_rng(seed).random((1, 9, 3)) * [0, 1, 2]

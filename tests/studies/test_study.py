@@ -22,7 +22,7 @@ from mini_models import checkpoint, moving
 from mini_pipelines import pipeline
 from torch import Tensor
 
-from oasis import video
+from oasis.attention.patterns import GLOBAL, window
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.clips import ClipSelection, load_selected_clips
@@ -30,7 +30,7 @@ from oasis.files import tables
 from oasis.model.loading import load_model
 from oasis.redundancy.quality import psnr_y
 from oasis.report.sections import SECTION_FILE, read_section
-from oasis.routing import FRAME, GLOBAL, RoutingTable, window
+from oasis.routing import FRAME, RoutingTable
 from oasis.studies import report as run
 from oasis.studies.frontier import measure as frontier
 from oasis.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM
@@ -38,6 +38,8 @@ from oasis.studies.harm import measure as harm
 from oasis.studies.harm import tables as harm_tables
 from oasis.studies.similarity import measure as redundancy
 from oasis.studies.stability import conditions
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 CUT = ClipSelection(frames=5, crop=(24, 24), clips=3)
 RATIOS = (0.5, 0.7, 0.9)
@@ -132,7 +134,7 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
     assert others == []
     with raises_about(f"{studied.report} seed 0 1"):
         studied.again(seed=1)
-    video.write_clip(tmp_path / "mine.mkv", moving(5, 24, 24), 25)
+    write_clip(tmp_path / "mine.mkv", moving(5, 24, 24), 25)
     for data in ("builtin-test", str(tmp_path / "mine.mkv")):
         with raises_about(f"{studied.report} data None"):
             studied.again(data=data)
@@ -246,7 +248,7 @@ def test_what_does_not_fit_is_one_sentence(studied: Studied, tmp_path: Path, cap
 def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studied: Studied, tmp_path: Path) -> None:
     for folder, seed in (("decide", 1), ("judge", 2)):
         (tmp_path / folder).mkdir()
-        video.write_clip(tmp_path / folder / "clip.mkv", iter(moving(5, 16, 16, seed=seed)), video.FPS)
+        write_clip(tmp_path / folder / "clip.mkv", iter(moving(5, 16, 16, seed=seed)), FPS)
     selection = ClipSelection(frames=5, crop=(16, 16))
     settings = {"model": studied.request.model, "cut": selection}
     request = harm.HarmRequest(**settings, data=str(tmp_path / "decide"), patterns=("window-4x4",), pairs=2)
@@ -287,7 +289,7 @@ def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(
     model, clips = checkpoint(tmp_path / "little"), tmp_path / "clips"
     clips.mkdir()
     for seed, name in enumerate(("a.mkv", "b.mkv")):
-        video.write_clip(clips / name, moving(5, 16, 16, seed=seed), 25)
+        write_clip(clips / name, moving(5, 16, 16, seed=seed), 25)
     size = ["--data", str(clips), "--frames", "5", "--crop", "16x16", "--pairs", "6", "--patterns", "frame,window-4x4"]
     arguments = ["harm", str(tmp_path / "killed"), "--model", str(model), *size, "--device", "cpu", "--workers", "1"]
     stopped = subprocess.run([sys.executable, "-c", STOPPED, *arguments], capture_output=True, check=False)

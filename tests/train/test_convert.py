@@ -15,12 +15,13 @@ import torch
 from safetensors.torch import load_file, save_file
 from wan_sources import SMALL, diffusers, official, preset, transformer, vae_state
 
+from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.model.checkpoint import load, load_decoder
 from oasis.model.loading import load_model
 from oasis.model.unshuffle import unshuffle
 from oasis.model.wan_decoder import WanDecoder
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.routing import FRAME, RoutingTable
 from oasis.train import convert as module
 from oasis.train import initialisation
 from oasis.train.convert import ConversionRequest, convert

@@ -7,7 +7,6 @@ import pytest
 import torch
 from PIL import Image
 
-from oasis import video
 from oasis.data import builtin
 from oasis.score.metrics import flow
 from oasis.train import dataset as corpus_module
@@ -31,6 +30,7 @@ from oasis.train.dataset import (
     training_clips,
 )
 from oasis.train.losses import warped_difference_loss
+from oasis.video.target import write_clip
 from oasis.video.warp import sample_along_flow
 
 SIZES = (CropSize(batch=2, frames=5, height=32, width=48), CropSize(batch=1, frames=9, height=32, width=32))
@@ -252,7 +252,7 @@ def videos(folder: Path, count: int = 3) -> Path:
     folder.mkdir()
     for seed in range(count):
         pixels = np.random.default_rng(seed).integers(0, 256, (9, 3, 48, 64), dtype=np.uint8)
-        video.write_clip(folder / f"{seed}.mkv", torch.from_numpy(pixels), 25)
+        write_clip(folder / f"{seed}.mkv", torch.from_numpy(pixels), 25)
     return folder
 
 

@@ -10,7 +10,6 @@ import pytest
 import torch
 from torch.utils.flop_counter import FlopCounterMode
 
-from oasis import video
 from oasis.cli import main
 from oasis.model.configs import WAN_1_3B, WAN_SMALL
 from oasis.model.loading import build
@@ -26,6 +25,7 @@ from oasis.train.parallel import Processes
 from oasis.train.run import TrainingSettings, run_training
 from oasis.train.shards import Shards, count_crops, write_shards
 from oasis.train.stages import LEGACY_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
+from oasis.video.target import write_clip
 
 FULL, SMALL = PRESETS["wan-1.3b"], PRESETS["wan-small"]
 LATENT = replace(SMALL.stages[0], steps=2, sizes=(CropSize(batch=2, frames=5, height=48, width=32),))
@@ -136,7 +136,7 @@ def test_the_ranks_of_a_host_share_its_memory(
 
 def test_a_damaged_held_out_video_is_named_before_training(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "check").mkdir()
-    video.write_clip(path := tmp_path / "check/cut.mkv", torch.randint(256, (9, 3, 48, 64), dtype=torch.uint8), 25)
+    write_clip(path := tmp_path / "check/cut.mkv", torch.randint(256, (9, 3, 48, 64), dtype=torch.uint8), 25)
     path.write_bytes(path.read_bytes()[:40000])
     assert main(["train", "--out", str(tmp_path / "run"), "--check", str(path.parent)]) == 2
     assert "cut.mkv" in capsys.readouterr().err

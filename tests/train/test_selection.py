@@ -10,12 +10,12 @@ import torch
 from messages import raises_about
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import cards, fingerprints
 from oasis.train.run import TrainingSettings, find_held_out
 from oasis.train.selection import training_videos
 from oasis.train.shards import INDEX
+from oasis.video import target
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*left out")
 
@@ -25,7 +25,7 @@ def write_clip(path, scene, side=96):
     coarse = Image.fromarray(np.random.default_rng(scene).integers(0, 256, (12, 12, 3), np.uint8))
     frame = torch.from_numpy(np.array(coarse.resize((side, side), Image.Resampling.BICUBIC))).permute(2, 0, 1)
     path.parent.mkdir(parents=True, exist_ok=True)
-    video.write_clip(path, frame.expand(5, -1, -1, -1), 25)
+    target.write_clip(path, frame.expand(5, -1, -1, -1), 25)
     return path
 
 

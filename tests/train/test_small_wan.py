@@ -12,7 +12,6 @@ import pytest
 import torch
 from mini_models import moving
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.model import tensors
@@ -27,6 +26,9 @@ from oasis.train.loop import TrainingRun
 from oasis.train.pretrain import autoencoder, layouts, muon
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 PRESET = PRESETS["wan-small"]
 
@@ -65,7 +67,7 @@ def test_convert_profile_route_train_and_upscale(workspace: Path, monkeypatch: p
     start = "--start runs/wan --routing runs/routing.json"
     oasis(f"train --out runs/trained --preset wan-small {start} --shards runs/crops --device cpu")
     clip = builtin.render_clip(builtin.builtin_clip_names("test")[0])
-    video.write_clip(Path("film.mkv"), video.frames_to_tensor(clip.lq[:9]), 25)
+    write_clip(Path("film.mkv"), frames_to_tensor(clip.lq[:9]), 25)
     oasis("upscale film.mkv larger.mkv --model runs/trained/model --routing runs/trained/model/routing.json")
     oasis("upscale film.mkv untrained.mkv --model runs/wan")
 
@@ -76,9 +78,9 @@ def test_convert_profile_route_train_and_upscale(workspace: Path, monkeypatch: p
     )
     assert load_model("runs/trained/model").model.config.tile == (9, 40, 40)
     assert "frame and sliding-r1x2x2" in Path("runs/trained/model/README.md").read_text()
-    gt = video.frames_to_tensor(clip.hr[:9]).float()
+    gt = frames_to_tensor(clip.hr[:9]).float()
     trained, untrained = (
-        (video.read_clip(Path(name)).frames - gt).square().mean() for name in ("larger.mkv", "untrained.mkv")
+        (read_clip(Path(name)).frames - gt).square().mean() for name in ("larger.mkv", "untrained.mkv")
     )
     assert trained < untrained < 0.5 * gt.var()
 
@@ -170,7 +172,7 @@ def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
 def test_pretraining_that_is_stopped_resumes_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()
-    video.write_clip(Path("videos/moving.mkv"), moving(17, 160, 160), 25)
+    write_clip(Path("videos/moving.mkv"), moving(17, 160, 160), 25)
     monkeypatch.setattr(muon, "SAVE_SECONDS", 0.0)
     monkeypatch.setattr(autoencoder, "IMAGES", replace(autoencoder.IMAGES, batch=8))
     command = "pretrain --videos videos --vae-steps 1 --steps 3 --pieces 1 --out"

@@ -18,13 +18,15 @@ import torch
 from mini_models import trainable_checkpoint
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from oasis import files, video
+from oasis import files
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.model.loading import load_model
 from oasis.train import dataset, state
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.run import TrainingSettings, read_run_record, run_training
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
@@ -81,7 +83,7 @@ def settings(tmp_path: Path, shards: Path, **other: Any) -> TrainingSettings:
 def video_file(path: Path, *, frames: int = 6, side: int = 48, fps: Fraction = Fraction(25)) -> Path:
     path.parent.mkdir(exist_ok=True)
     images = np.random.default_rng(1).integers(0, 256, (frames, 3, side, side), dtype=np.uint8)
-    video.write_clip(path, iter(torch.from_numpy(images)), fps)
+    write_clip(path, iter(torch.from_numpy(images)), fps)
     return path
 
 
@@ -233,7 +235,7 @@ def test_crops_of_a_folder_are_cut_by_the_command(tmp_path: Path, monkeypatch: p
     assert main(["shards", str(tmp_path / "made"), *options]) == 0
     index = json.loads((tmp_path / "made" / "shards.json").read_text())
     assert index["counts"] == {"5x32x32": 3} and index["videos"] == {"noise.mkv": files.sha256(path)}
-    whole = video.read_clip(path).frames.numpy().transpose(0, 2, 3, 1)
+    whole = read_clip(path).frames.numpy().transpose(0, 2, 3, 1)
     hr = np.load(tmp_path / "made" / "hr-5x32x32.npy")[0]
     corners = [(t, y, x) for t in range(2) for y in range(17) for x in range(17)]
     crops = (whole[t : t + 5, y : y + 32, x : x + 32] for t, y, x in corners)

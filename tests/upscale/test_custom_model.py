@@ -8,11 +8,12 @@ import torch
 from mini_models import moving
 
 import oasis
-from oasis import video
 from oasis.cli import main
 from oasis.networks import loader
 from oasis.networks.reduced.recipe import save_reduced
 from oasis.upscale import precision
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 NET = """
 import torch
@@ -33,7 +34,7 @@ def files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("net.py").write_text(NET)
     torch.save({"params": {"gain": torch.tensor(0.1)}}, "net.pth")
-    video.write_clip(Path("in.mkv"), moving(4, 16, 20), 24)
+    write_clip(Path("in.mkv"), moving(4, 16, 20), 24)
 
 
 @pytest.mark.slow
@@ -43,7 +44,7 @@ def test_the_output_is_that_of_plain_torch_and_follows_edits(capsys: pytest.Capt
         Path("net.py").write_text(NET.replace("nearest", mode))
         assert main(["upscale", "in.mkv", "out.mkv", *MODEL]) == 0
         expected = torch.nn.functional.interpolate(0.9 * lq + 0.1 * lq.mean(dim=0), scale_factor=3, mode=mode)
-        assert (video.read_clip("out.mkv").frames - expected).abs().max() < 0.51
+        assert (read_clip("out.mkv").frames - expected).abs().max() < 0.51
     assert "(b, t, c, h, w), x3" in capsys.readouterr().err
     assert main(["upscale", "in.mkv", "out.mkv", *MODEL]) == 0
     assert "already" in capsys.readouterr().out
@@ -75,13 +76,13 @@ def test_a_reduced_folder_works_in_every_command(monkeypatch: pytest.MonkeyPatch
         ("gt", moving(4, 16, 20).repeat_interleave(3, 2).repeat_interleave(3, 3)),
     ):
         Path("data", folder).mkdir(parents=True)
-        video.write_clip(Path("data", folder, "a.mkv"), frames, 24)
+        write_clip(Path("data", folder, "a.mkv"), frames, 24)
     assert (
         main(["upscale", "in.mkv", "full.mkv", *MODEL])
         == main(["upscale", "in.mkv", "fast.mkv", "--model", "fast"])
         == 0
     )
-    assert torch.equal(video.read_clip("full.mkv").frames, video.read_clip("fast.mkv").frames)
+    assert torch.equal(read_clip("full.mkv").frames, read_clip("fast.mkv").frames)
     assert main(["estimate", "in.mkv", "--model", "fast"]) == main(["flops", "--model", "fast", "--size", "2x8x8"]) == 0
     result = oasis.bench({"full": original.spec, "fast": "fast"}, data="data", metrics="psnr")
     full, fast = result.values.query("measure == 'psnr'")["value"]

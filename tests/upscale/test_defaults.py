@@ -8,12 +8,12 @@ from statistics import fmean
 import pytest
 from mini_models import moving
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import weights
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
 from oasis.upscale import defaults
+from oasis.video.target import write_clip
 
 
 @pytest.fixture(autouse=True)
@@ -83,7 +83,7 @@ def test_a_resumed_run_keeps_its_tiles(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_command_reports_the_chosen_network(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    video.write_clip(tmp_path / "video.mkv", moving(2, 8, 12), 24)
+    write_clip(tmp_path / "video.mkv", moving(2, 8, 12), 24)
     video_file, out = str(tmp_path / "video.mkv"), tmp_path / "video-x4.mp4"
     assert main(["upscale", video_file]) == 0
     output = capsys.readouterr()
@@ -103,7 +103,7 @@ def test_options_for_attention_heads_mean_the_network_that_has_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(weights, "weights_state", lambda name: "here")
-    video.write_clip(tmp_path / "video.mkv", moving(1, 8, 12), 24)
+    write_clip(tmp_path / "video.mkv", moving(1, 8, 12), 24)
     assert main(["upscale", str(tmp_path / "video.mkv"), str(tmp_path / "out.mkv"), "--backend", "masked"]) == 0
     assert "oasis-tiny, dense, attention masked" in capsys.readouterr().out
 

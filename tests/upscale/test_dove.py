@@ -13,18 +13,22 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
-from oasis import cli, video
+from oasis import cli
+from oasis.attention.patterns import parse_pattern
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
 from oasis.benchmark.request import BenchRequest
 from oasis.networks import loader
 from oasis.networks.published import dove
 from oasis.profiling.api import profile_loaded
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
 from oasis.upscale.memory import requirements
 from oasis.upscale.network import load_network
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import from_network, to_network
 
 pytestmark = pytest.mark.slow
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and
@@ -89,7 +93,7 @@ def model(folder: Path) -> dove.Dove:
 
 
 def lq(t: int, h: int, w: int) -> Tensor:
-    return video.to_network(mini_dove.clip(t, h, w)).transpose(0, 1)[None]
+    return to_network(mini_dove.clip(t, h, w)).transpose(0, 1)[None]
 
 
 def sampled_pixels(clip: Tensor, h: int, w: int) -> Tensor:
@@ -176,10 +180,10 @@ def test_what_is_not_dove_is_refused(folder: Path, tmp_path: Path) -> None:
 
 
 def test_its_folder_is_a_model_of_the_command(folder: Path, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "in.mkv", mini_dove.clip(3, 16, 20), 24)
+    write_clip(tmp_path / "in.mkv", mini_dove.clip(3, 16, 20), 24)
     assert cli.main(["upscale", str(tmp_path / "in.mkv"), str(tmp_path / "out.mkv"), "--model", str(folder)]) == 0
     expected = load_network(str(folder), "cpu").model(lq(3, 16, 20))[0].transpose(0, 1)
-    assert torch.equal(video.read_clip(tmp_path / "out.mkv").frames, video.from_network(expected))
+    assert torch.equal(read_clip(tmp_path / "out.mkv").frames, from_network(expected))
     record = json.loads((tmp_path / "out.mkv.json").read_text())
     assert record["model"] == "dove" and len(record["weights_sha256"]) == 64
 

@@ -13,17 +13,20 @@ from messages import assert_mentions
 from torch import Tensor, nn
 
 import oasis
-from oasis import video
 from oasis.model.checkpoint import LoadedWeights
+from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent
 from oasis.networks.loader import load
 from oasis.stack import drift
 from oasis.stack.build import upscale_frames
-from oasis.upscale import Tiling, upscale
+from oasis.upscale.frames import upscale
 from oasis.upscale.job import FinishedSegments, segments
 from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
 from oasis.upscale.processes import ProcessRank
 from oasis.upscale.worker import SegmentWorker
+from oasis.video.reading import frame_tensors, read_clip
+from oasis.video.target import write_clip
+from oasis.video.tensors import from_network, to_network
 
 
 def enlarge(frames: Tensor, scale: int = 2) -> Tensor:
@@ -116,9 +119,9 @@ NETWORKS: dict[str, Callable[[], Any]] = {
 def upscaled(loaded: Any, lq: Tensor, out: Path, **options: Any) -> tuple[Tensor, list[list[int]], list[str]]:
     """Return the frames, the restarted spans and the messages of a run."""
     source, messages = out.with_name("in.mkv"), list[str]()
-    video.write_clip(source, lq, 25)
+    write_clip(source, lq, 25)
     record = upscale_file(loaded, source, out, UpscaleOptions(**options), log=messages.append).record
-    return video.read_clip(out).frames, record["restarted"], messages
+    return read_clip(out).frames, record["restarted"], messages
 
 
 @pytest.mark.slow
@@ -138,7 +141,7 @@ def test_drifting_frames_are_replaced(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("corner", [(0, 0), (80, 220), (150, 240)])
 def test_drift_in_a_part_of_a_large_frame_is_found(corner: tuple[int, int]) -> None:
-    lq, sizes = video.to_network(still(15, 100, 140)).transpose(0, 1)[None], []
+    lq, sizes = to_network(still(15, 100, 140)).transpose(0, 1)[None], []
 
     def run(clip: Tensor) -> list[Tensor]:
         sizes.append(clip.shape[3:])
@@ -166,9 +169,9 @@ def test_denoising_shifts_cuts_and_fades_are_no_drift(memory: float, shift: floa
 @pytest.mark.parametrize("frames", [17, 25, 27, 28, 48])
 def test_a_clip_without_drift_is_a_single_pass(frames: int, tmp_path: Path) -> None:
     loaded, lq = two_way(True, True, lambda _, age: torch.tensor(0.1 + 0.0001 * age)), still(frames)
-    whole = loaded.model(video.to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1)
+    whole = loaded.model(to_network(lq).transpose(0, 1)[None])[0].transpose(0, 1)
     output, restarted, _ = upscaled(loaded, lq, tmp_path / "out.mkv")
-    assert not restarted and torch.equal(output, video.from_network(whole))
+    assert not restarted and torch.equal(output, from_network(whole))
 
 
 class Sampler(nn.Module):
@@ -240,7 +243,7 @@ def test_a_run_with_restarts_resumes_bit_identically(name: str, tmp_path: Path) 
 @pytest.mark.slow
 def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
     model, notes = NETWORKS["cell"]().model, []
-    video.write_clip(tmp_path / "in.mkv", still(130), 25)
+    write_clip(tmp_path / "in.mkv", still(130), 25)
     job = plan_job(model, tmp_path / "in.mkv", tmp_path / "out.mkv", UpscaleOptions(), print)
     for world in (1, 2):
         store = FinishedSegments(tmp_path / str(world))
@@ -254,7 +257,7 @@ def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_only_the_last_checkpoints_are_kept(tmp_path: Path) -> None:
     counts = []
-    video.write_clip(tmp_path / "in.mkv", still(200), 25)
+    write_clip(tmp_path / "in.mkv", still(200), 25)
 
     def count(_: int) -> None:
         counts.append(len(list(tmp_path.glob(".*/*.safetensors"))))
@@ -302,14 +305,14 @@ def test_the_benchmark_warns_and_does_not_restart(
     lq = still(40, 32, 32)
     for folder, frames in (("lq", lq), ("gt", enlarge(lq.float()).round().byte())):
         (tmp_path / "data" / folder).mkdir(parents=True)
-        video.write_clip(tmp_path / "data" / folder / "shot.mkv", frames, 25)
+        write_clip(tmp_path / "data" / folder / "shot.mkv", frames, 25)
     methods = {"denoiser": load_cell(Denoiser(0.5, 0.01)), "unsteady": load_cell(Cell())}
     oasis.bench(methods, data=tmp_path / "data", out=tmp_path / "out", metrics="psnr", timing=False, device="cpu")
     (warning,) = {line for line in "".join(capsys.readouterr()).splitlines() if "drifts" in line and "warning" in line}
     assert_mentions(warning, "unsteady shot 12")
     assert "drifts" in (tmp_path / "out" / "leaderboard.md").read_text()
     stored = next((tmp_path / "out").rglob("unsteady/shot.mkv"))
-    assert largest_error(video.read_clip(stored).frames, lq) > 25
+    assert largest_error(read_clip(stored).frames, lq) > 25
 
 
 @pytest.mark.slow
@@ -322,14 +325,14 @@ def test_a_fixed_camera_is_as_good_as_in_short_clips(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
-    frames = video.frame_tensors(shared("data/test/fixed_camera_360p.mp4"))
+    frames = frame_tensors(shared("data/test/fixed_camera_360p.mp4"))
     truth = torch.stack([next(frames)[:, 156:204, 296:344].clone() for _ in range(300)])
     lq = F.interpolate(truth.float(), scale_factor=0.25, mode="bicubic", antialias=True).clamp(0, 255).round().byte()
     loaded = oasis.load_model(name, device="cpu")
     output, _, _ = upscaled(loaded, lq, tmp_path / "out.mkv")
     with torch.no_grad():  # the 20 short clips as one batch
-        clips = video.to_network(lq).unflatten(0, (20, 15)).transpose(1, 2)
-        short = video.from_network(loaded.model(clips).transpose(1, 2).flatten(0, 1))
+        clips = to_network(lq).unflatten(0, (20, 15)).transpose(1, 2)
+        short = from_network(loaded.model(clips).transpose(1, 2).flatten(0, 1))
 
     def psnr(result: Tensor) -> float:
         return float((-10 * ((result.float() - truth) / 255).square().mean(dim=(1, 2, 3)).log10()).mean())

@@ -6,7 +6,7 @@ import pytest
 import torch
 from mini_models import checkpoint, moving
 
-from oasis import networks, video
+from oasis import networks
 from oasis.cli import main
 from oasis.keyframes import stream
 from oasis.keyframes.settings import KeyFrameSettings
@@ -20,12 +20,12 @@ from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
 from oasis.video import decoding
 from oasis.video.source import describe_source
-from oasis.video.target import choose_target
+from oasis.video.target import choose_target, write_clip
 
 
 def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch) -> None:
     loaded = load_model(str(checkpoint(tmp_path / "little")))
-    video.write_clip(tmp_path / "in.mkv", moving(6, 40, 40), 24)
+    write_clip(tmp_path / "in.mkv", moving(6, 40, 40), 24)
     clip, out = describe_source(tmp_path / "in.mkv"), tmp_path / "out.mkv"
     tiling = Tiling(frames=5, height=32, width=32, overlap_frames=2, overlap=4)
     job = Job(source=clip, target=choose_target(out, clip, scale=4), out=out, scale=4, tiling=tiling)
@@ -46,7 +46,7 @@ def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch)
 def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monkeypatch) -> None:
     loaded = load_model(str(checkpoint(tmp_path / "little")))
     frames = torch.cat([moving(16, 14, 20) // 3, 160 + moving(7, 14, 20, seed=1) // 3])
-    video.write_clip(tmp_path / "in.mkv", frames, 24)
+    write_clip(tmp_path / "in.mkv", frames, 24)
     clip, out = describe_source(tmp_path / "in.mkv"), tmp_path / "out.mkv"
     tiling = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
     job = Job(source=clip, target=choose_target(out, clip, scale=4), out=out, scale=4, tiling=tiling)
@@ -75,14 +75,14 @@ def test_it_says_whether_memory_grows_with_the_clip(
     monkeypatch.setattr("oasis.networks.published.basicvsr.BLOCKS", 1)
     loaded = LoadedWeights(networks.build(name).eval(), "")
     monkeypatch.setattr("oasis.upscale.network.load_network", lambda *_: loaded)
-    video.write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
+    write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", name]) == 0
     assert growth in capsys.readouterr().out.rpartition(" MiB, ")[2]
 
 
 @pytest.mark.slow
 def test_a_long_video_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:
-    video.write_clip(tmp_path / "in.mkv", moving(1, 16, 24).repeat(3 * SAMPLE, 1, 1, 1), 24)
+    write_clip(tmp_path / "in.mkv", moving(1, 16, 24).repeat(3 * SAMPLE, 1, 1, 1), 24)
     decoded = []
     decode = decoding.decode_frames
     monkeypatch.setattr(
@@ -96,7 +96,7 @@ def test_a_long_video_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys
 
 
 def test_frames_that_fit_nowhere_are_refused_at_once(tmp_path: Path, monkeypatch, capsys) -> None:
-    video.write_clip(tmp_path / "in.mkv", moving(2, 32, 32), 24)
+    write_clip(tmp_path / "in.mkv", moving(2, 32, 32), 24)
     forward = networks.base.SingleImage.forward
     calls = []
     monkeypatch.setattr(networks.base.SingleImage, "forward", lambda self, lq: calls.append(1) or forward(self, lq))

@@ -6,8 +6,8 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis import video
 from oasis.upscale.worker import downscale
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 
 @pytest.mark.parametrize("kind", [np.uint8, np.uint16])
@@ -15,10 +15,10 @@ from oasis.upscale.worker import downscale
 def test_levels_survive_the_network_s_range(kind: type, seed: int) -> None:
     pixels = np.random.default_rng(seed).integers(0, np.iinfo(kind).max, (2, 3, 5, 3), dtype=kind, endpoint=True)
     pixels.flat[:2] = 0, np.iinfo(kind).max
-    frames = video.frames_to_tensor(pixels)
-    normalised = video.to_network(frames)
+    frames = frames_to_tensor(pixels)
+    normalised = to_network(frames)
     assert normalised.dtype == torch.float32 and (normalised.min(), normalised.max()) == (-1, 1)
-    assert torch.equal(video.from_network(normalised, frames.dtype), frames)
+    assert torch.equal(from_network(normalised, frames.dtype), frames)
 
 
 @given(st.integers(1, 9), st.integers(1, 9), st.sampled_from([1, 2, 4]), st.floats(-1, 1, width=32))

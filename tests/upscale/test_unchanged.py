@@ -7,7 +7,7 @@ import torch
 from mini_models import moving
 from torch import nn
 
-from oasis import networks, video
+from oasis import networks
 from oasis.deploy.dispatch import GraphCall
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
@@ -15,11 +15,12 @@ from oasis.networks.base import SingleImage
 from oasis.networks.probes import MAX_RADIUS, measure_receptive_field
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
-from oasis.upscale import upscale
+from oasis.upscale.frames import upscale
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
 from oasis.video.source import describe_source
-from oasis.video.target import choose_target
+from oasis.video.target import choose_target, write_clip
+from oasis.video.tensors import from_network, to_network
 
 
 class Global(nn.Module):
@@ -87,9 +88,7 @@ CLIPS = {
 @pytest.mark.parametrize("count", [1, 4])
 def test_output_equals_that_of_whole_frames(case: str, count: int) -> None:
     network, clip = convolutions(count), CLIPS[case]
-    whole = torch.cat(
-        [video.from_network(network(video.to_network(frame[None])[:, :, None])[:, :, 0]) for frame in clip]
-    )
+    whole = torch.cat([from_network(network(to_network(frame[None])[:, :, None])[:, :, 0]) for frame in clip])
     upscaled = torch.stack(list(upscale(network, clip, network.tiling(90, 130))))
     assert (upscaled.int() - whole.int()).abs().max() <= 1
 
@@ -111,7 +110,7 @@ def test_little_is_computed_where_little_changes() -> None:
 @pytest.mark.slow
 def test_an_interrupted_run_resumes_with_the_same_bytes(tmp_path: Path) -> None:
     clip = torch.cat([CLIPS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
-    video.write_clip(tmp_path / "in.mkv", clip, 24)
+    write_clip(tmp_path / "in.mkv", clip, 24)
     source, loaded = describe_source(tmp_path / "in.mkv"), LoadedWeights(convolutions(3), "")
 
     def run(name: str, stop_after: int | None = None) -> dict:

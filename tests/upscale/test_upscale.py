@@ -11,13 +11,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from mini_models import moving, network
 
-from oasis import video
+from oasis.attention.patterns import GLOBAL
 from oasis.model.loading import build
 from oasis.model.oasis import Oasis
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.model.tiling import Tiling, tile_starts
+from oasis.routing import FRAME, RoutingTable
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
-from oasis.upscale import Tiling, tile_starts, upscale
+from oasis.upscale.frames import upscale
+from oasis.video.reading import frame_tensors, read_clip
+from oasis.video.source import clip_info
+from oasis.video.target import write_clip
+from oasis.video.tensors import from_network, to_network
 
 ANY_TILING = st.builds(
     lambda frames, height, width, part, piece: Tiling(
@@ -146,7 +151,7 @@ def test_one_tile_is_the_models_own_output(model):
     frames = moving(6, 7, 9)
     result = run(model, frames, Tiling(frames=9, height=8, width=16, overlap_frames=2, overlap=2))
     with torch.inference_mode():
-        expected = video.from_network(model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1))
+        expected = from_network(model(to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1))
     assert torch.equal(result, expected)
     assert result.shape == (6, 3, 28, 36) and result.float().std() > 5
 
@@ -173,12 +178,10 @@ def test_routing_shows_and_an_all_global_table_changes_no_bit(model):
 @pytest.mark.parametrize("fps", [Fraction(25), Fraction(30000, 1001), Fraction(24000, 1001)])
 def test_a_lossless_file_holds_what_was_upscaled(tmp_path, fps):
     frames = moving(6, 6, 10)
-    video.write_clip(tmp_path / "in.mkv", frames, fps)
-    info = video.clip_info(tmp_path / "in.mkv")
+    write_clip(tmp_path / "in.mkv", frames, fps)
+    info = clip_info(tmp_path / "in.mkv")
     tiling = Tiling(frames=4, height=4, width=6, overlap_frames=1, overlap=1)
-    video.write_clip(
-        tmp_path / "out.mkv", upscale(Nearest(4), video.frame_tensors(tmp_path / "in.mkv"), tiling), info.fps
-    )
-    back = video.read_clip(tmp_path / "out.mkv")
+    write_clip(tmp_path / "out.mkv", upscale(Nearest(4), frame_tensors(tmp_path / "in.mkv"), tiling), info.fps)
+    back = read_clip(tmp_path / "out.mkv")
     assert back.fps == fps
     assert torch.equal(back.frames, repeat(frames, "t c h w -> t c (h p) (w q)", p=4, q=4))

@@ -24,24 +24,27 @@ import pytest
 import torch
 from mini_models import WAN, called_again, checkpoint, moving
 
-from oasis import networks, video
+from oasis import networks
 from oasis.attention.kernels import folded, sdpa
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.model import cuda_graphs
 from oasis.model.checkpoint import LoadedWeights
-from oasis.model.cuda_graphs import is_out_of_memory
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
-from oasis.routing import FRAME, GLOBAL
-from oasis.upscale import processes, upscale
+from oasis.routing import FRAME
+from oasis.runs.failures import is_out_of_memory
+from oasis.upscale import processes
+from oasis.upscale.frames import upscale
 from oasis.upscale.job import FinishedSegments, Job
 from oasis.upscale.kernels import fastest_kernels
 from oasis.upscale.run import UpscaledClip, upscale_clip
 from oasis.video import cuts
-from oasis.video.source import describe_source
-from oasis.video.target import choose_target
+from oasis.video.reading import read_clip
+from oasis.video.source import clip_info, count_frames, describe_source
+from oasis.video.target import choose_target, write_clip
 
 TILING = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
 
@@ -60,12 +63,12 @@ def job(source: Path, out: Path, **changes) -> Job:
 
 
 def clip(path: Path, frames: torch.Tensor, fps: Fraction | int = 24) -> Path:
-    video.write_clip(path, frames, fps)
+    write_clip(path, frames, fps)
     return path
 
 
 def pixels(path: Path) -> torch.Tensor:
-    return video.read_clip(path).frames
+    return read_clip(path).frames
 
 
 def two_scenes(first: int, second: int) -> torch.Tensor:
@@ -83,7 +86,7 @@ def test_frames_are_those_of_the_library(loaded: LoadedWeights, tmp_path: Path) 
     assert sum(ticks) == 23 == done.record["frames"] and done.record["scenes"] == 1
     assert json.loads((tmp_path / "out.mkv.json").read_text()) == done.record
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in.mkv", "out.mkv", "out.mkv.json"]
-    assert video.clip_info(tmp_path / "out.mkv").fps == 24
+    assert clip_info(tmp_path / "out.mkv").fps == 24
 
 
 @pytest.mark.slow
@@ -130,7 +133,7 @@ def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWe
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(whole)
     assert upscale_clip(loaded, begun, log=output.append).new  # type: ignore[union-attr]
-    assert 0 < len(begun.times) == video.count_frames(tmp_path / "out.mkv") < 23
+    assert 0 < len(begun.times) == count_frames(tmp_path / "out.mkv") < 23
     assert output[-1].endswith("existed at the start")
     # One that was stopped goes on with all that is there now.
     source.write_bytes(whole[: len(whole) // 2])
@@ -237,7 +240,7 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
     (folder / "run.json").write_text(json.dumps(old))
     (folder / "kernels.json").write_text(json.dumps(note["kernels"]))
     for number in FinishedSegments(folder).notes():
-        frames = video.count_frames(FinishedSegments(folder).path(number))
+        frames = count_frames(FinishedSegments(folder).path(number))
         FinishedSegments(folder).path(number).rename(folder / f"segment-{number:06d}{suffix}")
         (folder / f"segment-{number:06d}.json").write_text(json.dumps({"frames": frames, "tile": "5x12x16"}))
     begun = segments_begun(monkeypatch)
@@ -637,11 +640,11 @@ def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
 
 def test_levels_are_kept_in_folders(loaded: LoadedWeights, tmp_path: Path) -> None:
     frames = moving(7, 8, 9)
-    video.write_clip(tmp_path / "in", frames, 25)
+    write_clip(tmp_path / "in", frames, 25)
     upscale_clip(loaded, job(tmp_path / "in", tmp_path / "out"))
     assert torch.equal(pixels(tmp_path / "out"), torch.stack(list(upscale(loaded.model, frames, TILING))))
     assert (tmp_path / "out" / "upscale.json").exists()
-    assert np.array_equal(video.clip_info(tmp_path / "out").frames, 7)
+    assert np.array_equal(clip_info(tmp_path / "out").frames, 7)
 
 
 @pytest.mark.parametrize(("error", "reported"), [(OSError("full"), UserError), (KeyError("lost"), RuntimeError)])

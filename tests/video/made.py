@@ -8,10 +8,10 @@ from fractions import Fraction
 import av
 import numpy as np
 
-from oasis import video
 from oasis.cli import main
 from oasis.video import ffmpeg, source
 from oasis.video.colour import Colour
+from oasis.video.source import describe_source
 
 GREY = np.arange(4, dtype=np.uint8)[:, None, None, None] * 40 + np.zeros((48, 64, 3), np.uint8)
 
@@ -148,7 +148,7 @@ def upscaled(before, after, *options):
 
 def seconds(path):
     """Return when every frame of a clip is shown."""
-    properties = video.describe_source(path)
+    properties = describe_source(path)
     return [pts * properties.time_base for pts, _ in properties.times]
 
 

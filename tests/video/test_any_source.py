@@ -9,12 +9,13 @@ from hypothesis import strategies as st
 from made import FINE, GREY, beside, encode, noise, repacked, uncollected
 from odd import BROKEN, READ, REFUSED
 
-from oasis import video
 from oasis.video import source
+from oasis.video.reading import read_clip
+from oasis.video.source import clip_info, describe_source, frame_arrays
 
 
 def times_of(path):
-    info = video.describe_source(path)
+    info = describe_source(path)
     return [(pts * info.time_base, duration * info.time_base) for pts, duration in info.times]
 
 
@@ -34,7 +35,7 @@ def test_times_are_as_stored_and_a_frame_lasts_until_the_next(tmp_path_factory, 
         options={"preset": "ultrafast"},
         settings={} if "mkv" in name else FINE,
     )
-    info = video.describe_source(path)
+    info = describe_source(path)
     result = times_of(path)
     assert [pts for pts, _ in result] == [time * tick for time in times]
     assert [duration for _, duration in result[:-1]] == [step * tick for step in steps]
@@ -48,7 +49,7 @@ def test_what_has_no_times_is_numbered(tmp_path):
     (tmp_path / "png").mkdir()
     for number in range(3):
         av.VideoFrame.from_ndarray(GREY[number], format="rgb24").to_image().save(tmp_path / f"png/{number:03d}.png")
-    info = video.describe_source(tmp_path / "png", fps=Fraction(30000, 1001))
+    info = describe_source(tmp_path / "png", fps=Fraction(30000, 1001))
     assert (info.fps, info.time_base, info.frames) == (Fraction(30000, 1001), Fraction(1001, 30000), 3)
     assert (info.constant_rate, info.tags, info.bits) == (True, source.Tags(2, 2, 2, 0), 8)
     assert info.times == ((0, 1), (1, 1), (2, 1))
@@ -71,7 +72,7 @@ def test_frames_are_turned_and_mirrored_as_a_player_does_it(tmp_path, matrix):
         options={"qp": "0"},
         prepare=lambda stream: stream.set_display_matrix(fixed),
     )
-    info = video.describe_source(path)
+    info = describe_source(path)
     result = [*source.upright_frames(path)]
     # Where a player puts the pixel in column p and row q, moved so that the least is 0.
     q, p = np.indices((6, 10))
@@ -80,13 +81,13 @@ def test_frames_are_turned_and_mirrored_as_a_player_does_it(tmp_path, matrix):
     expected[y - y.min(), x - x.min()] = images[0]
     assert np.array_equal(result[0], expected)
     assert (info.height, info.width) == expected.shape[:2]
-    assert np.array_equal(next(video.frame_arrays(path)), expected)
-    assert (video.clip_info(path).height, video.clip_info(path).width) == expected.shape[:2]
+    assert np.array_equal(next(frame_arrays(path)), expected)
+    assert (clip_info(path).height, clip_info(path).width) == expected.shape[:2]
 
 
 def test_other_angles_are_refused(tmp_path):
     path = encode(tmp_path / "tilted.mp4", prepare=lambda stream: stream.set_display_rotation(30))
-    for ask in (video.describe_source, lambda path: next(source.upright_frames(path))):
+    for ask in (describe_source, lambda path: next(source.upright_frames(path))):
         with pytest.raises(ValueError, match=r"tilted\.mp4: frame 0: .*multiple of 90"):
             ask(path)
 
@@ -97,7 +98,7 @@ def test_a_pixel_that_is_not_square_turns_with_its_frame(tmp_path):
         stream.set_display_rotation(90)
 
     path = encode(tmp_path / "wide.mp4", prepare=wide)
-    assert (video.describe_source(path).pixel_aspect, video.clip_info(path).pixel_aspect) == (0.75, 0.75)
+    assert (describe_source(path).pixel_aspect, clip_info(path).pixel_aspect) == (0.75, 0.75)
 
 
 def test_times_that_do_not_increase_are_repaired(tmp_path):
@@ -105,7 +106,7 @@ def test_times_that_do_not_increase_are_repaired(tmp_path):
         packet.pts = packet.dts = 40 * (number - (number == 2))
 
     encode(tmp_path / "a.mkv", codec="ffv1", pixels="bgr0")
-    info = video.describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
+    info = describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
     assert info.times == ((0, 40), (40, 20), (60, 60), (120, 40))
     assert any("do not increase" in note for note in info.notes)
 
@@ -113,14 +114,14 @@ def test_times_that_do_not_increase_are_repaired(tmp_path):
 def test_10_bits_stay_apart(tmp_path):
     images = noise(2, 8, 32, bits=10)
     path = encode(tmp_path / "deep.mkv", images, codec="ffv1", pixels="gbrp10le")
-    assert video.describe_source(path).bits == 10
+    assert describe_source(path).bits == 10
     for frame, image in zip(source.upright_frames(path), images, strict=True):
         assert frame.dtype == np.uint16
         # swscale made the file: it cuts 16 bits to 10, so every level comes back.
         assert np.array_equal(np.rint(frame * (1023 / 65535)), image >> 6)
 
 
-@pytest.mark.parametrize("read", [source.upright_frames, video.frame_arrays])
+@pytest.mark.parametrize("read", [source.upright_frames, frame_arrays])
 def test_frames_that_were_passed_do_not_wait_for_the_garbage_collector(tmp_path, read):
     path = encode(tmp_path / "clip.mp4", np.repeat(GREY, 8, axis=0))
     with uncollected() as alive:
@@ -133,7 +134,7 @@ def test_frames_that_were_passed_do_not_wait_for_the_garbage_collector(tmp_path,
 @pytest.mark.parametrize("name", READ)
 def test_odd_inputs_are_read(tmp_path, name):
     path = encode(tmp_path / name, **READ[name])
-    info = video.describe_source(path)
+    info = describe_source(path)
     result = list(source.upright_frames(path))
     images = READ[name].get("images", GREY)
     assert len(result) == len(info.times) == len(images)
@@ -158,7 +159,7 @@ def test_odd_inputs_are_refused_in_a_sentence(tmp_path, name):
 @pytest.mark.parametrize("name", BROKEN)
 def test_what_is_no_whole_video_is_refused_in_a_sentence(tmp_path, name):
     BROKEN[name](tmp_path / name)
-    for ask in (video.describe_source, video.read_clip, lambda path: list(source.upright_frames(path))):
+    for ask in (describe_source, read_clip, lambda path: list(source.upright_frames(path))):
         with pytest.raises(ValueError, match=name.replace(".", r"\.")) as refusal:
             ask(tmp_path / name)
         assert "\n" not in str(refusal.value)

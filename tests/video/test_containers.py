@@ -7,8 +7,8 @@ import av
 import pytest
 from made import AUDIO_INPUT, GREY, VIDEO_INPUT, boxed, encode, packets, upscaled, write_with_ffmpeg
 
-from oasis import video
 from oasis.video import ffmpeg, source
+from oasis.video.source import count_frames, describe_source
 from oasis.video.target import choose_target
 
 
@@ -19,7 +19,7 @@ def test_files_are_opened_by_what_pyav_18_and_19_have(tmp_path: Path, monkeypatc
         return opened(file, mode, format, options)
 
     monkeypatch.setattr(av, "open", both)
-    assert video.describe_source(path).frames == video.count_frames(path) == 4
+    assert describe_source(path).frames == count_frames(path) == 4
 
 
 def test_tags_in_other_encodings_are_carried(tmp_path: Path) -> None:
@@ -35,7 +35,7 @@ def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
     # fraction.
     boxed(video_file, b"clap", struct.pack(">IIIIiIiI", 48, 1, 40, 1, 4, 1, -2, 1))
     for path in (video_file, write_with_ffmpeg(tmp_path / "a.mkv", "-i", str(video_file), "-c", "copy")):
-        info = video.describe_source(path)
+        info = describe_source(path)
         assert (info.width, info.height) == (48, 40)
         for frame, before in zip(source.upright_frames(path), whole, strict=True):
             assert abs(frame.astype(int) - before[10:50, 12:60]).mean() < 0.5  # chroma ends at the border
@@ -55,13 +55,13 @@ def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
 )
 def test_a_video_that_is_truncated_is_named_and_shown(tmp_path: Path, name: str, options: list[str]) -> None:
     video_file = write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)
-    assert (video.count_frames(video_file), video.describe_source(video_file).notes) == (10, ())
+    assert (count_frames(video_file), describe_source(video_file).notes) == (10, ())
     with av.open(str(video_file)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size and packet.pos is not None][-3]
     video_file.write_bytes(video_file.read_bytes()[: hit.pos + hit.size // 2])
     with pytest.raises(ValueError, match="truncated"):
-        video.count_frames(video_file)
-    info = video.describe_source(video_file)
+        count_frames(video_file)
+    info = describe_source(video_file)
     assert 5 <= len(info.times) < 10 and "truncated" in " ".join(info.notes)
 
 
@@ -76,9 +76,7 @@ def test_a_video_that_is_truncated_is_named_and_shown(tmp_path: Path, name: str,
     ],
 )
 def test_rare_kinds_are_read(tmp_path: Path, name: str, options: list[str]) -> None:
-    assert video.count_frames(write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)) == (
-        12 if name == "a.roq" else 10
-    )
+    assert count_frames(write_with_ffmpeg(tmp_path / name, *VIDEO_INPUT, *options)) == (12 if name == "a.roq" else 10)
 
 
 @pytest.mark.parametrize(("name", "codec"), [("b.nut", "ffv1"), ("b.ogv", "libtheora")])
@@ -87,7 +85,7 @@ def test_what_a_video_was_before_it_was_trimmed_counts_not(tmp_path: Path, name:
     trimmed = write_with_ffmpeg(tmp_path / name, "-i", str(video_file), "-t", "0.2", "-c", "copy")
     with av.open(str(trimmed)) as container:
         assert "DURATION" in container.streams.video[0].metadata
-    assert video.count_frames(trimmed) == 5
+    assert count_frames(trimmed) == 5
 
 
 def test_audio_and_frames_of_a_trimmed_video_start_together(tmp_path: Path) -> None:
@@ -103,7 +101,7 @@ def test_audio_and_frames_of_a_trimmed_video_start_together(tmp_path: Path) -> N
 def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
     parts = [encode(tmp_path / "a.ts", GREY), encode(tmp_path / "b.ts", GREY[:, :32], pixels="yuv422p")]
     (tmp_path / "both.ts").write_bytes(b"".join(part.read_bytes() for part in parts))
-    assert any("64x32 yuv422p" in note for note in video.describe_source(tmp_path / "both.ts").notes)
+    assert any("64x32 yuv422p" in note for note in describe_source(tmp_path / "both.ts").notes)
     result = [*source.upright_frames(tmp_path / "both.ts")]
     assert [(frame.shape, round(float(frame.mean()) / 40)) for frame in result] == [
         ((48, 64, 3), level) for level in [0, 1, 2, 3] * 2
@@ -120,5 +118,5 @@ def test_a_video_is_opened_once_to_be_described_and_once_for_what_lies_beside(
         monkeypatch.setattr(
             module, name, lambda *args, call=call, name=name, **more: calls.append(name) or call(*args, **more)
         )
-    choose_target(tmp_path / "o.mkv", video.describe_source(video_file), scale=2)
+    choose_target(tmp_path / "o.mkv", describe_source(video_file), scale=2)
     assert calls == ["open", "open", "run_ffmpeg"]

@@ -11,7 +11,7 @@ from made import AUDIO_INPUT, VIDEO_INPUT, boxed, upscaled, write_with_ffmpeg
 from PIL import ExifTags, Image
 from PIL.PngImagePlugin import PngInfo
 
-from oasis import video
+from oasis.video.source import describe_source
 
 pytestmark = pytest.mark.slow
 DATE, LOCATION = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)
@@ -77,7 +77,7 @@ def test_frames_of_a_dvd_stay_as_wide_as_they_were(tmp_path: Path, suffix: str) 
     for name in ("o.mkv", "o"):
         for source in (dvd, tmp_path / "frames"):
             larger = upscaled(source, tmp_path / f"{source.stem}-{name}")
-            assert abs(video.describe_source(larger).pixel_aspect - 16 / 9) < 0.001
+            assert abs(describe_source(larger).pixel_aspect - 16 / 9) < 0.001
 
 
 def spherical(path: Path, *encoder: str) -> Path:
@@ -93,9 +93,9 @@ def spherical(path: Path, *encoder: str) -> Path:
 @pytest.mark.parametrize("name", ["o.mp4", "o.mkv"])
 def test_one_can_still_look_around_in_a_spherical_video(tmp_path: Path, name: str) -> None:
     video_file = spherical(tmp_path / "a.mp4", "-c:v", "libx265", "-tag:v", "hvc1", "-x265-params", "log-level=none")
-    before = video.describe_source(video_file).projection
+    before = describe_source(video_file).projection
     assert struct.pack(">5I", 0, 0, 0, 1 << 30, 1 << 30) in before
-    assert video.describe_source(upscaled(video_file, tmp_path / name)).projection == before
+    assert describe_source(upscaled(video_file, tmp_path / name)).projection == before
 
 
 def test_what_mov_cannot_say_of_a_part_of_a_sphere_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

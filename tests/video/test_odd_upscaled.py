@@ -7,8 +7,8 @@ from made import GREY, beside, encode, seconds, upscaled
 from mini_models import checkpoint
 from odd import BROKEN, READ, REFUSED
 
-from oasis import video
 from oasis.cli import main
+from oasis.video.source import describe_source
 
 pytestmark = pytest.mark.slow
 
@@ -23,7 +23,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_what_is_read_is_upscaled_exactly(tmp_path: Path, name: str) -> None:
     path = encode(tmp_path / name, **READ[name])
     out = upscaled(path, tmp_path / "out.mkv")
-    before, after = video.describe_source(path), video.describe_source(out)
+    before, after = describe_source(path), describe_source(out)
     assert len(after.times) == len(READ[name].get("images", GREY))
     assert (after.height, after.width, after.bits) == (4 * before.height, 4 * before.width, before.bits)
     assert len(beside(out)) == len(beside(path))

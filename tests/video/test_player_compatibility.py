@@ -13,9 +13,9 @@ import pytest
 from made import AUDIO_INPUT, VIDEO_INPUT, packets, seconds, upscaled, write_with_ffmpeg
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.video import ffmpeg
+from oasis.video.source import clip_info, describe_source
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def test_a_video_in_3d_stays_one(tmp_path: Path, mode: str, capsys: pytest.Captu
     for out in (upscaled(video_file, tmp_path / "o.mkv"), upscaled(video_file, tmp_path / "o.mkv", "--no-streams")):
         with av.open(str(out)) as container:
             assert container.streams.video[0].metadata["stereo_mode"] == mode
-    assert video.describe_source(out).pixel_aspect == video.describe_source(video_file).pixel_aspect
+    assert describe_source(out).pixel_aspect == describe_source(video_file).pixel_aspect
     assert "lost" not in capsys.readouterr().err
 
 
@@ -66,7 +66,7 @@ def test_a_protected_video_is_refused(tmp_path: Path, capsys: pytest.CaptureFixt
     video_file = write_with_ffmpeg(tmp_path / "a.mp4", *VIDEO_INPUT, *key)
     assert "encrypted" in refusal(video_file, capsys)
     with pytest.raises(ValueError, match="encrypted"):
-        video.clip_info(video_file)
+        clip_info(video_file)
 
 
 @pytest.mark.parametrize("kind", ["zip", "tar", "gztar", "xztar"])

@@ -15,6 +15,8 @@ from PIL import Image
 from oasis import video
 from oasis.cli import main
 from oasis.video import source
+from oasis.video.reading import read_clip
+from oasis.video.source import clip_info, count_frames, describe_source, frame_arrays
 
 pytestmark = pytest.mark.slow
 DISPLAY = "G(13250,34500)B(7500,3000)R(34000,16000)WP(15635,16450)L(10000000,1)"
@@ -34,7 +36,7 @@ def test_light_levels_of_hdr10_are_carried(tmp_path: Path, name: str, options: l
         tmp_path / "hdr.mp4", "-mastering_display", DISPLAY, "-content_light", "1000,400", *VIDEO_INPUT, *pq
     )
     for path in (video_file, upscaled(video_file, tmp_path / name, *options)):
-        result = video.describe_source(path)
+        result = describe_source(path)
         assert (result.display, result.light, result.tags.transfer) == (DISPLAY, "1000,400", 16)
 
 
@@ -175,7 +177,7 @@ def test_images_with_exif_are_read(tmp_path: Path) -> None:
         image.save(tmp_path / f"{number}.jpg", exif=exif)
     assert len(seconds(upscaled(tmp_path / "png", tmp_path / "o.mkv"))) == 3
     lapse = write_with_ffmpeg(tmp_path / "lapse.mov", "-i", str(tmp_path / "%d.jpg"), "-c", "copy")
-    assert len(seconds(upscaled(lapse, tmp_path / "o.mp4"))) == 3 == video.count_frames(lapse)
+    assert len(seconds(upscaled(lapse, tmp_path / "o.mp4"))) == 3 == count_frames(lapse)
 
 
 @pytest.mark.parametrize("suffix", ["png", "jpg", "tif", "webp"])
@@ -198,7 +200,7 @@ def test_the_colours_of_images_are_carried_or_named(tmp_path: Path, suffix: str,
 def test_a_moving_png_with_a_profile_is_read(tmp_path: Path) -> None:
     first, *others = (Image.new("RGB", (64, 48), (60 * number, 9, 0)) for number in range(3))
     first.save(tmp_path / "a.png", save_all=True, append_images=others, icc_profile=bytes(16) + b"GRAY" + bytes(108))
-    assert video.count_frames(tmp_path / "a.png") == 3
+    assert count_frames(tmp_path / "a.png") == 3
     assert main(["upscale", str(tmp_path / "a.png"), "--model", "bicubic"]) == 0
     assert len(seconds(tmp_path / "a-x4.mp4")) == 3
 
@@ -231,7 +233,7 @@ def test_turned_images_are_upscaled_upright_and_not_scored(tmp_path: Path, capsy
         turned, upright = (tmp_path / f"{name}-x4/{number:08}.png" for name in ("turned", "upright"))
         assert turned.read_bytes() == upright.read_bytes()
     with pytest.raises(ValueError, match=r"turned: .*rotation"):
-        video.read_clip(tmp_path / "turned")
+        read_clip(tmp_path / "turned")
 
 
 @pytest.mark.parametrize(("name", "codec"), [("a.264", "libx264"), ("a.hevc", "libx265")])
@@ -239,12 +241,12 @@ def test_a_raw_stream_has_the_rate_that_it_says(tmp_path: Path, name: str, codec
     video_file = write_with_ffmpeg(
         tmp_path / name, "-f", "lavfi", "-i", "testsrc=size=64x64:rate=30:duration=0.4", "-c:v", codec
     )
-    assert video.clip_info(video_file, fps=Fraction(50)).fps == 30
+    assert clip_info(video_file, fps=Fraction(50)).fps == 30
     if codec == "libx265":
         silent = write_with_ffmpeg(
             tmp_path / "b.hevc", "-i", str(video_file), "-c:v", codec, "-x265-params", "vui-timing-info=0"
         )
-        assert video.clip_info(silent, fps=Fraction(50)).fps == 50
+        assert clip_info(silent, fps=Fraction(50)).fps == 50
 
 
 def test_names_are_taken_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -319,7 +321,7 @@ def test_a_second_video_is_carried(tmp_path: Path, capsys: pytest.CaptureFixture
 def test_a_tiff_may_say_more_than_its_pixels(tmp_path: Path) -> None:
     for number in range(2):
         Image.new("RGB", (64, 48), (60 * number, 0, 0)).save(tmp_path / f"{number}.tif", dpi=(300, 300))
-    assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [0, 60]
+    assert [int(frame.max()) for frame in frame_arrays(tmp_path)] == [0, 60]
 
 
 def test_damage_in_a_recording_costs_no_more_than_its_frame(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:

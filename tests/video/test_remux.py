@@ -6,15 +6,15 @@ from fractions import Fraction
 import av
 import numpy as np
 import pytest
+from av.video.reformatter import Colorspace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import FINE, beside, encode, noise, packets, plain, seconds, smooth, uncollected
 
-from oasis import video
 from oasis.video import remux, source
 from oasis.video.colour import Colour
 from oasis.video.remux import join_segments
-from oasis.video.source import Tags
+from oasis.video.source import Tags, count_frames, describe_source, frame_arrays
 from oasis.video.target import choose_target, write_segment
 
 pytestmark = pytest.mark.slow
@@ -33,10 +33,10 @@ def written(out, info, frames, *, cuts=(), times=None, streams="all", **more):
 
 def again(path, out, **more):
     """Write a video once more through two segments; return both descriptions and the frames that were read."""
-    info = video.describe_source(path)
+    info = describe_source(path)
     frames = list(source.upright_frames(path))
     written(out, info, frames, cuts=[len(frames) // 2], times=info.times, **more)
-    return info, video.describe_source(out), frames
+    return info, describe_source(out), frames
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_times_are_exact_or_the_nearest_millisecond(tmp_path_factory, suffix, ti
         assert result == expected or tick != Fraction(1, 1000)
     else:
         assert result == expected
-        assert video.describe_source(folder / f"o{suffix}").frames == len(times)
+        assert describe_source(folder / f"o{suffix}").frames == len(times)
 
 
 @pytest.mark.parametrize("fps", [Fraction(24000, 1001), Fraction(30), Fraction(60000, 1001)])
@@ -168,14 +168,14 @@ def test_a_last_frame_of_any_length_can_be_read(tmp_path, last):
     times = [(5, 30), (35, 3), (38, 100), (138, 900), (1038, 10), (1048, last)]
     for name in ("o.mkv", "o.mp4"):
         written(tmp_path / name, plain(tmp_path, 16, 16, tick=Fraction(1, 1000)), noise(6, 16, 16), times=times)
-        info = video.describe_source(tmp_path / name)
+        info = describe_source(tmp_path / name)
         assert [tuple(1000 * time * info.time_base for time in timing) for timing in info.times] == times
 
 
 def test_one_frame_is_a_video(tmp_path):
     for name in ("o.mkv", "o.mp4", "o.mov", "o"):
         written(tmp_path / name, plain(tmp_path, 16, 16), noise(1, 16, 16), times=[(3, 2)])
-        assert video.describe_source(tmp_path / name).frames in (1, None)
+        assert describe_source(tmp_path / name).frames in (1, None)
         assert len(list(source.upright_frames(tmp_path / name))) == 1
 
 
@@ -211,11 +211,11 @@ def test_subtitles_and_chapters_come_along(tmp_path):
 )
 @pytest.mark.parametrize("tags", [Tags(9, 9, 16, 1), Tags(1, 1, 1, 1), Tags(6, 6, 6, 1), Tags(9, 9, 18, 2)])
 def test_tags_and_the_proportion_of_a_pixel_are_stored(tmp_path, name, codec, tags):
-    yuv = Colour(pixels="yuv420p10le", matrix=video.Colorspace.BT2020, full_range=tags.range == 2)
+    yuv = Colour(pixels="yuv420p10le", matrix=Colorspace.BT2020, full_range=tags.range == 2)
     aspect = Fraction(4, 3)
     info = plain(tmp_path, 64, 66, bits=10, tags=tags, colour=yuv, pixel_aspect=aspect)
     written(tmp_path / name, info, smooth(2, 64, 66, 10), codec=codec)
-    result = video.describe_source(tmp_path / name)
+    result = describe_source(tmp_path / name)
     assert result.pixel_aspect == aspect
     if codec == "ffv1":
         assert (result.tags.primaries, result.tags.transfer) == (tags.primaries, tags.transfer)
@@ -230,7 +230,7 @@ def test_tags_and_the_proportion_of_a_pixel_are_stored(tmp_path, name, codec, ta
 def test_colours_survive_luma_and_chroma(tmp_path, name, codec, bits, tags):
     # Flat frames, so that neither transform nor chroma loses anything but the rounding of levels, and of the one
     # coefficient that is not 0, which at these rates is stepped finer than a level.
-    yuv = Colour(pixels="yuv420p10le", matrix=video.Colorspace.BT2020, full_range=tags.range == 2)
+    yuv = Colour(pixels="yuv420p10le", matrix=Colorspace.BT2020, full_range=tags.range == 2)
     info = plain(tmp_path, 32, 32, bits=bits, tags=tags, colour=yuv)
     flat = [
         np.full((32, 32, 3), colour, np.uint16) * 257 for colour in ((200, 90, 30), (20, 180, 220), (128, 128, 128))
@@ -247,7 +247,7 @@ def test_a_turned_video_becomes_an_upright_one(tmp_path):
     encode(tmp_path / "a.mp4", np.stack(smooth(4, 16, 32)), prepare=lambda stream: stream.set_display_rotation(90))
     info, result, frames = again(tmp_path / "a.mp4", tmp_path / "o.mkv")
     assert (info.height, result.height, result.width) == (32, 32, 16)
-    assert all(np.array_equal(a, b) for a, b in zip(video.frame_arrays(tmp_path / "o.mkv"), frames, strict=True))
+    assert all(np.array_equal(a, b) for a, b in zip(frame_arrays(tmp_path / "o.mkv"), frames, strict=True))
 
 
 def test_png_are_put_in_order_and_old_ones_go(tmp_path):
@@ -256,8 +256,8 @@ def test_png_are_put_in_order_and_old_ones_go(tmp_path):
     frames = noise(5, 3, 5)
     parts = written(tmp_path / "o", plain(tmp_path, 3, 5), frames, cuts=[2, 3])
     assert sorted(entry.name for entry in (tmp_path / "o").iterdir()) == [f"{number:08d}.png" for number in range(5)]
-    assert all(np.array_equal(a, b) for a, b in zip(video.frame_arrays(tmp_path / "o"), frames, strict=True))
-    assert [video.count_frames(part) for part in parts] == [2, 1, 2]
+    assert all(np.array_equal(a, b) for a, b in zip(frame_arrays(tmp_path / "o"), frames, strict=True))
+    assert [count_frames(part) for part in parts] == [2, 1, 2]
 
 
 def other(parts, times, info):

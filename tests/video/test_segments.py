@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import noise, plain, smooth
 
-from oasis import video
 from oasis.video import source
 from oasis.video.remux import join_segments
+from oasis.video.source import count_frames, describe_source
 from oasis.video.target import choose_target, write_segment
 
 pytestmark = pytest.mark.slow
@@ -46,12 +46,12 @@ def test_cuts_leave_no_trace_where_nothing_is_lost(tmp_path_factory, kind, size,
     for number, length in enumerate(lengths):
         parts.append(folder / f"part{number}")
         write_segment(parts[-1], (next(rest) for _ in range(length)), target)
-        assert video.count_frames(parts[-1]) == length
+        assert count_frames(parts[-1]) == length
     join_segments(folder / f"o{suffix}", parts, target, info, [(number, 1) for number in range(len(frames))])
     result = pixels(folder / f"o{suffix}")
     assert len(result) == len(frames)
     depth = 16 if suffix == "" and bits > 8 else bits
-    assert video.describe_source(folder / f"o{suffix}").bits == depth
+    assert describe_source(folder / f"o{suffix}").bits == depth
     assert all(np.array_equal(a, b) for a, b in zip(result, frames, strict=True))
 
 
@@ -104,7 +104,7 @@ def test_a_segment_is_whole_or_absent(tmp_path, name):
     assert list(tmp_path.iterdir()) == []
     write_segment(tmp_path / "part", noise(3, 16, 16), target)
     write_segment(tmp_path / "part", noise(2, 16, 16), target)
-    assert video.count_frames(tmp_path / "part") == 2
+    assert count_frames(tmp_path / "part") == 2
     assert [entry.name for entry in tmp_path.iterdir()] == ["part"]
 
 
@@ -133,9 +133,9 @@ def test_damage_to_a_segment_is_found(tmp_path, name):
     for length in generator.sample(range(len(whole)), 40):
         part.write_bytes(whole[:length])
         with pytest.raises(ValueError, match="part: "):
-            video.count_frames(part)
+            count_frames(part)
     start = whole.index(b"\x1f\x43\xb6\x75") + 20  # inside the frames
     for offset in generator.sample(range(start, len(whole) - 200), 40):
         part.write_bytes(whole[:offset] + bytes([whole[offset] ^ 1 << generator.randrange(8)]) + whole[offset + 1 :])
         with pytest.raises(ValueError, match="part: "):
-            video.count_frames(part)
+            count_frames(part)

@@ -9,9 +9,8 @@ from heif import box, photograph
 from made import plain
 from PIL import Image, ImageCms
 
-from oasis import video
 from oasis.video import source, stills
-from oasis.video.source import Tags
+from oasis.video.source import Tags, describe_source
 from oasis.video.target import choose_target, write_segment
 
 
@@ -49,24 +48,21 @@ def apart(result: np.ndarray, expected: np.ndarray) -> float:
 )
 def test_a_photograph_in_tiles_is_shown_whole(tmp_path: Path, name, size, more, turned) -> None:
     path = photograph(tmp_path / name, scene(*size), **more)
-    info = video.describe_source(path)
+    info = describe_source(path)
     assert (info.frames, info.bits, stills.is_still_image(path)) == (1, 16 if "deep" in name else 8, True)
     assert apart(shown(path), turned(scene(*size))) < 2
 
 
 def test_a_photograph_keeps_its_profile_or_codes_of_colour(tmp_path: Path) -> None:
     profile = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()
-    assert (
-        video.describe_source(photograph(tmp_path / "a.heic", scene(64, 64), colour=b"prof" + profile)).profile
-        == profile
-    )
+    assert describe_source(photograph(tmp_path / "a.heic", scene(64, 64), colour=b"prof" + profile)).profile == profile
     codes = struct.pack(">4sHHHB", b"nclx", 9, 16, 9, 1)
-    info = video.describe_source(photograph(tmp_path / "a.avif", scene(64, 64), colour=codes, pixels="yuv420p10le"))
+    info = describe_source(photograph(tmp_path / "a.avif", scene(64, 64), colour=codes, pixels="yuv420p10le"))
     assert info.tags == Tags(2, 9, 16, 0)
     target = choose_target(tmp_path / "o", info, scale=1)
     write_segment(tmp_path / "o", [*source.upright_frames(info.path)], target)
     assert b"cICP\x09\x10\0\1" in (tmp_path / "o/00000000.png").read_bytes()
-    assert video.describe_source(tmp_path / "o").tags == Tags(2, 9, 16, 0)  # so it comes back
+    assert describe_source(tmp_path / "o").tags == Tags(2, 9, 16, 0)  # so it comes back
 
 
 def test_a_photograph_that_is_truncated_is_refused(tmp_path: Path) -> None:
@@ -75,7 +71,7 @@ def test_a_photograph_that_is_truncated_is_refused(tmp_path: Path) -> None:
     for share in (0.02, 0.3, 0.9, 0.99):
         path.write_bytes(content[: int(share * len(content))])
         with pytest.raises(ValueError, match=r"a\.heic: .*truncated"):
-            video.describe_source(path)
+            describe_source(path)
 
 
 @pytest.mark.parametrize("mode", ["RGB", "L", "P", "1", "CMYK", "YCbCr"])
@@ -122,17 +118,17 @@ def test_a_scan_in_tiles_is_no_black_image(tmp_path: Path) -> None:
     samples = scene(50, 67).astype(np.uint16) * 257
     path = tiff(tmp_path / "deep.tif", samples)
     assert np.array_equal(shown(path), scene(50, 67))
-    assert "8 bits per sample" in video.describe_source(path).notes[0]
+    assert "8 bits per sample" in describe_source(path).notes[0]
     (frame,) = source.upright_frames(tiff(tmp_path / "grey.tif", 65535 - samples[..., :1], white=0))
     assert np.array_equal(frame, np.repeat(samples[..., :1], 3, axis=2))
     with pytest.raises(ValueError, match=r"planes\.tif: .*unsupported.*PNG"):
-        video.describe_source(tiff(tmp_path / "planes.tif", samples, layout=2))
+        describe_source(tiff(tmp_path / "planes.tif", samples, layout=2))
 
 
 def test_of_several_pages_the_first_is_taken_and_the_others_are_named(tmp_path: Path) -> None:
     pages = [Image.new("RGB", (20, 10), colour) for colour in ("red", "blue", "green")]
     pages[0].save(tmp_path / "a.tif", save_all=True, append_images=pages[1:])
-    (note,) = video.describe_source(tmp_path / "a.tif").notes
+    (note,) = describe_source(tmp_path / "a.tif").notes
     assert "3 pages" in note
     assert shown(tmp_path / "a.tif")[0, 0].tolist() == [255, 0, 0]
 

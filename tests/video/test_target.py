@@ -2,11 +2,11 @@ import dataclasses
 from fractions import Fraction
 
 import pytest
+from av.video.reformatter import Colorspace
 from made import encode, plain
 
-from oasis import video
 from oasis.video.colour import Colour
-from oasis.video.source import Tags
+from oasis.video.source import Tags, describe_source
 from oasis.video.target import choose_target
 
 
@@ -85,7 +85,7 @@ def test_an_encoder_knows_its_smallest_size(tmp_path):
 
 
 def test_streams_that_do_not_fit_are_converted_and_that_is_known_before_the_run(tmp_path):
-    info = video.describe_source(encode(tmp_path / "in.mkv", audio="flac"))
+    info = describe_source(encode(tmp_path / "in.mkv", audio="flac"))
     result = choose_target(tmp_path / "o.mov", info, scale=1)
     assert result.carried == ((1, "alac"),)
     audio = "stream 1: audio flac, 48000 Hz, mono, fin"
@@ -101,7 +101,7 @@ def test_tags_are_kept_or_bt709(tmp_path):
     assert choose_target(tmp_path / "o.mp4", untagged, scale=1).tags == Tags(1, 1, 1, 1)
     assert choose_target(tmp_path / "o.mkv", untagged, scale=1).tags == Tags(0, 2, 2, 2)
     assert choose_target(tmp_path / "o", untagged, scale=1).tags == Tags(2, 2, 2, 0)
-    yuv = Colour(pixels="yuv420p10le", matrix=video.Colorspace.BT2020, full_range=False)
+    yuv = Colour(pixels="yuv420p10le", matrix=Colorspace.BT2020, full_range=False)
     pq = dataclasses.replace(untagged, tags=Tags(9, 9, 16, 1), colour=yuv, bits=10, fps=Fraction(50))
     for name in ("o.mp4", "o.mov"):
         assert choose_target(tmp_path / name, pq, scale=1).tags == Tags(9, 9, 16, 1)

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import noise, plain
 
-from oasis import video
 from oasis.video.colour import MATRICES, Colour, frame_to_rgb
-from oasis.video.source import Tags
+from oasis.video.reading import read_clip
+from oasis.video.source import Tags, clip_info, frame_arrays
 from oasis.video.target import choose_target, write_segment
 
 # K_R and K_B by the code of H.273, table 4.
@@ -160,7 +160,7 @@ def test_colours_of_files_are_those_of_the_formula(tmp_path, suffix, pixels, tag
     frame = frame_of(pixels, planes, tag)
     frame.color_range = range_
     path, inner = stored(tmp_path / f"clip{suffix}", frame), np.arange(128).reshape(4, 32)[:, 8:24].ravel()
-    result, colour = next(video.frame_arrays(path)), video.clip_info(path).colour
+    result, colour = next(frame_arrays(path)), clip_info(path).colour
     for item in itertools.product((6, 1), (False, True)):
         error = np.abs(result - np.rint(formula(*planes, item[0], 8, item[1])))[:, inner].max()
         assert (error <= 2) == (item == (matrix, full))
@@ -170,7 +170,7 @@ def test_colours_of_files_are_those_of_the_formula(tmp_path, suffix, pixels, tag
 @pytest.mark.parametrize("code", [8, 10, 14])
 def test_a_file_with_a_matrix_that_is_not_read_is_refused(tmp_path, code):
     path = stored(tmp_path / "clip.mp4", frame_of("yuv420p", np.full((3, 16, 16), 99), code))
-    for ask in (video.clip_info, video.read_clip, lambda path: list(video.frame_arrays(path))):
+    for ask in (clip_info, read_clip, lambda path: list(frame_arrays(path))):
         with pytest.raises(ValueError, match=rf"clip\.mp4: .*matrix {code} .*H\.273"):
             ask(path)
 
@@ -179,7 +179,7 @@ def test_primaries_alone_change_no_pixel(tmp_path):
     frame, result = frame_of("yuv420p", np.full((3, 16, 16), [[[120]], [[90]], [[160]]])), set()
     for code in (1, 2, 9):
         frame.color_primaries = code
-        result.add(next(video.frame_arrays(stored(tmp_path / "clip.mp4", frame))).tobytes())
+        result.add(next(frame_arrays(stored(tmp_path / "clip.mp4", frame))).tobytes())
     assert len(result) == 1
 
 
@@ -188,7 +188,7 @@ def test_odd_sizes_keep_every_row_and_column(tmp_path, pixels, bits):
     # Planes by hand: with its default flags swscale makes 4:2:0 of 10 bits from RGB of odd width differently from run
     # to run.
     planes = [np.full((17, 33), level * 2 ** (bits - 8)) for level in (120, 90, 160)]
-    result = next(video.frame_arrays(stored(tmp_path / "clip.mkv", frame_of(pixels, planes, 6))))
+    result = next(frame_arrays(stored(tmp_path / "clip.mkv", frame_of(pixels, planes, 6))))
     assert result.shape == (17, 33, 3)
     assert np.abs(result - formula(*planes, 6, bits, False)).max() <= 0.52
 

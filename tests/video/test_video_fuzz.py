@@ -9,7 +9,8 @@ import pytest
 import torch
 from made import repacked
 
-from oasis import video
+from oasis.video.source import clip_info, count_frames, frame_arrays
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 MUTANTS = 160
@@ -19,15 +20,15 @@ SOURCES = ("clip.png", "ffv1.mkv", "ffv1.avi", "h264.mkv", "h264.mp4", "h264.264
 def make(folder):
     frames = torch.rand(4, 3, 6, 8, generator=torch.Generator().manual_seed(0))
     frames = torch.nn.functional.interpolate(frames, size=(32, 48), mode="bilinear").mul(255).round().to(torch.uint8)
-    video.write_clip(folder / "h264.mp4", frames, 25)
-    video.write_clip(folder / "ffv1.mkv", frames, 25)
+    write_clip(folder / "h264.mp4", frames, 25)
+    write_clip(folder / "ffv1.mkv", frames, 25)
     for before, after, kind in (
         ("h264.mp4", "h264.264", "h264"),
         ("h264.mp4", "h264.mkv", "matroska"),
         ("ffv1.mkv", "ffv1.avi", "avi"),
     ):
         repacked(folder / before, folder / after, format=kind)
-    video.write_clip(folder / "png", frames, 25)
+    write_clip(folder / "png", frames, 25)
     # The mutated file is the second frame of a folder.
     (folder / "clip.png").write_bytes((folder / "png/00000001.png").read_bytes())
 
@@ -55,8 +56,8 @@ def mutated(content, generator):
 
 def verdict(path, original):
     try:
-        result = list(video.frame_arrays(path))
-        info, counted = video.clip_info(path), video.count_frames(path)
+        result = list(frame_arrays(path))
+        info, counted = clip_info(path), count_frames(path)
     except (ValueError, FileNotFoundError) as error:
         return "refused" if str(path) in str(error) and "\n" not in str(error) else f"unclear: {error!r}"
     except Exception as error:
@@ -77,7 +78,7 @@ def run(folder):
         path = folder / ("png" if name == "clip.png" else f"mutant{Path(name).suffix}")
         file = path / "00000001.png" if name == "clip.png" else path
         file.write_bytes(content)
-        original = list(video.frame_arrays(path))
+        original = list(frame_arrays(path))
         for seed in range(MUTANTS):
             sys.stdout.write(f"{name} {seed} ")
             sys.stdout.flush()

@@ -14,8 +14,12 @@ from made import GREY, encode
 from odd import ALPHA
 from PIL import Image
 
-from oasis import video
+from oasis.video.colour import Colour
+from oasis.video.reading import read_clip
+from oasis.video.source import clip_info, count_frames, frame_arrays
 from oasis.video.stills import encode_png_chunk as chunk
+from oasis.video.target import write_clip
+from oasis.video.tensors import from_network
 
 
 def png(path, samples, *, bits=8, kind=2, extra=b""):
@@ -29,15 +33,15 @@ def png(path, samples, *, bits=8, kind=2, extra=b""):
 
 
 def only(path):
-    (result,) = video.frame_arrays(path)
+    (result,) = frame_arrays(path)
     return result
 
 
 @pytest.mark.parametrize("name", ["a.mp4", "a.mkv", "a"])
 def test_frames_that_were_passed_are_not_kept(tmp_path, name):
-    video.write_clip(tmp_path / name, torch.zeros(30, 3, 16, 16, dtype=torch.uint8), 25)
+    write_clip(tmp_path / name, torch.zeros(30, 3, 16, 16, dtype=torch.uint8), 25)
     recorded = []
-    for frame in video.frame_arrays(tmp_path / name):
+    for frame in frame_arrays(tmp_path / name):
         recorded.append(weakref.ref(frame))
         del frame
         assert sum(reference() is not None for reference in recorded) <= 2
@@ -47,11 +51,11 @@ def test_frames_that_were_passed_are_not_kept(tmp_path, name):
 @pytest.mark.parametrize("suffix", [".mp4", ".mkv"])
 def test_a_changing_rate_is_reported_and_frames_are_taken_by_number(tmp_path, suffix):
     path = encode(tmp_path / f"clip{suffix}", times=[0, 1, 5, 6])
-    assert not video.clip_info(path).constant_rate
-    assert [round(float(frame.mean()) / 40) for frame in video.frame_arrays(path)] == [0, 1, 2, 3]
+    assert not clip_info(path).constant_rate
+    assert [round(float(frame.mean()) / 40) for frame in frame_arrays(path)] == [0, 1, 2, 3]
     # 23.976 per second in whole milliseconds, as Matroska stores it, is constant.
-    video.write_clip(tmp_path / "film.mkv", torch.zeros(9, 3, 16, 16, dtype=torch.uint8), Fraction(24000, 1001))
-    assert video.clip_info(tmp_path / "film.mkv").constant_rate
+    write_clip(tmp_path / "film.mkv", torch.zeros(9, 3, 16, 16, dtype=torch.uint8), Fraction(24000, 1001))
+    assert clip_info(tmp_path / "film.mkv").constant_rate
 
 
 def test_a_size_that_changes_inside_a_stream_is_refused(tmp_path):
@@ -59,7 +63,7 @@ def test_a_size_that_changes_inside_a_stream_is_refused(tmp_path):
     encode(tmp_path / "b.264", GREY[:, :32], kind="h264")
     (tmp_path / "both.264").write_bytes((tmp_path / "a.264").read_bytes() + (tmp_path / "b.264").read_bytes())
     with pytest.raises(ValueError, match=r"both\.264: .*64x48 yuv420p to 64x32 yuv420p at frame 4"):
-        list(video.frame_arrays(tmp_path / "both.264"))
+        list(frame_arrays(tmp_path / "both.264"))
 
 
 def test_of_several_videos_the_one_that_players_show_is_read(tmp_path):
@@ -73,26 +77,24 @@ def test_of_several_videos_the_one_that_players_show_is_read(tmp_path):
             frame = av.VideoFrame(stream.width, 16, "bgr0")
             frame.pts, frame.time_base = 0, Fraction(1, 25)
             container.mux([*stream.encode(frame), *stream.encode(None)])
-    assert [frame.shape for frame in video.frame_arrays(tmp_path / "two.mkv")] == [(16, 17, 3)]
+    assert [frame.shape for frame in frame_arrays(tmp_path / "two.mkv")] == [(16, 17, 3)]
 
 
 def test_content_decides_not_the_name(tmp_path, monkeypatch):
     encode(tmp_path / "a.mp4")
     (tmp_path / "a.mp4").rename(tmp_path / "odd:name.mkv")
     monkeypatch.chdir(tmp_path)
-    assert video.count_frames("odd:name.mkv") == 4
+    assert count_frames("odd:name.mkv") == 4
     Image.fromarray(GREY[1]).save(tmp_path / "picture.png")
     (tmp_path / "picture.png").rename(tmp_path / "100%03d*.mp4")
-    assert [int(frame.max()) for frame in video.frame_arrays(tmp_path / "100%03d*.mp4")] == [40]
+    assert [int(frame.max()) for frame in frame_arrays(tmp_path / "100%03d*.mp4")] == [40]
     # A playlist would make FFmpeg read other files.
     (tmp_path / "list.mp4").write_text(f"ffconcat version 1.0\nfile '{tmp_path}/odd:name.mkv'\n", encoding="utf-8")
     with pytest.raises(ValueError, match=r"list\.mp4: .*playlist"):
-        video.count_frames(tmp_path / "list.mp4")
+        count_frames(tmp_path / "list.mp4")
 
 
-@pytest.mark.parametrize(
-    "ask", [video.clip_info, video.count_frames, video.read_clip, lambda path: next(video.frame_arrays(path))]
-)
+@pytest.mark.parametrize("ask", [clip_info, count_frames, read_clip, lambda path: next(frame_arrays(path))])
 def test_what_cannot_be_read_is_reported(tmp_path, monkeypatch, ask):
     (tmp_path / "nothing.mkv").write_bytes(b"")
     with pytest.raises(ValueError, match=r"nothing\.mkv: .*empty"):
@@ -121,21 +123,21 @@ def test_a_folder_takes_any_images_of_one_kind(tmp_path):
     for name in ("Thumbs.db", ".DS_Store", "._0.png", "notes.txt"):
         (tmp_path / name).write_bytes(b"?")
     with pytest.raises(ValueError, match="no images"):
-        video.count_frames(tmp_path)
+        count_frames(tmp_path)
     Image.fromarray(GREY[0]).save(tmp_path / "0.JPG")
-    assert video.count_frames(tmp_path) == 1
-    assert video.clip_info(tmp_path).decoder.startswith("mjpeg (PyAV")
+    assert count_frames(tmp_path) == 1
+    assert clip_info(tmp_path).decoder.startswith("mjpeg (PyAV")
     Image.fromarray(GREY[1]).save(tmp_path / "1.png")
     with pytest.raises(ValueError, match=r"0\.JPG and 1\.png .* numbered"):
-        video.count_frames(tmp_path)
+        count_frames(tmp_path)
     (tmp_path / "0.JPG").rename(tmp_path / "0.png")
-    assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [0, 40]  # a JPEG, whatever it is called
+    assert [int(frame.max()) for frame in frame_arrays(tmp_path)] == [0, 40]  # a JPEG, whatever it is called
     (tmp_path / "0.png").unlink()
     (tmp_path / "0.PNG").symlink_to(tmp_path / "1.png")
-    assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [40, 40]
+    assert [int(frame.max()) for frame in frame_arrays(tmp_path)] == [40, 40]
     (tmp_path / "2.png").symlink_to(tmp_path / "gone.png")
     with pytest.raises(ValueError, match=r"2\.png: .*No such file"):
-        video.count_frames(tmp_path)
+        count_frames(tmp_path)
 
 
 @pytest.mark.parametrize("suffix", ["avif", "bmp", "jp2", "jpg", "png", "ppm", "tif", "webp"])
@@ -144,17 +146,17 @@ def test_an_image_that_is_truncated_is_refused(tmp_path, suffix, share):
     noise = np.random.default_rng(0).integers(0, 256, (64, 64, 3), dtype=np.uint8)
     for number in range(2):
         Image.fromarray(noise).save(tmp_path / f"{number}.{suffix}")
-    assert video.count_frames(tmp_path) == 2
+    assert count_frames(tmp_path) == 2
     content = (tmp_path / f"1.{suffix}").read_bytes()
     (tmp_path / f"1.{suffix}").write_bytes(content[: int(share * len(content))])
     with pytest.raises(ValueError, match=rf"1\.{suffix}: .*truncated"):
-        video.count_frames(tmp_path)
+        count_frames(tmp_path)
 
 
 def test_a_webp_that_ends_inside_its_header_is_refused(tmp_path):
     (tmp_path / "0.webp").write_bytes(b"RIFF\0\0\0\0WEBPVP8X")
     with pytest.raises(ValueError, match=r"0\.webp: .*truncated"):
-        video.count_frames(tmp_path)
+        count_frames(tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -165,7 +167,7 @@ def test_16_bits_are_rounded_to_8(tmp_path, kind, channels, name):
     if kind >= 4:
         samples[..., -1] = 65535
     png(tmp_path / "0.png", samples, bits=16, kind=kind)
-    assert video.clip_info(tmp_path).colour == video.Colour(pixels=name, matrix=None, full_range=True)
+    assert clip_info(tmp_path).colour == Colour(pixels=name, matrix=None, full_range=True)
     expected = np.rint(samples[..., : 3 if channels > 2 else 1] / 257)
     assert np.array_equal(only(tmp_path), np.broadcast_to(expected, (256, 256, 3)))
 
@@ -203,11 +205,11 @@ def test_transparent_pixels_are_refused(tmp_path, samples, more):
 def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixels):
     frames = ALPHA.copy()
     path = encode(tmp_path / "clip.mkv", frames, codec="ffv1", pixels=pixels)
-    assert np.abs(np.stack(list(video.frame_arrays(path))).astype(int) - GREY).max() <= 1
+    assert np.abs(np.stack(list(frame_arrays(path))).astype(int) - GREY).max() <= 1
     frames[2, 20:30, 20:30, 3] = 100
     encode(path, frames, codec="ffv1", pixels=pixels)
     with pytest.raises(ValueError, match=r"frame 2: .*transparent"):
-        list(video.frame_arrays(path))
+        list(frame_arrays(path))
 
 
 @pytest.mark.parametrize(
@@ -239,19 +241,19 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
 )
 def test_damage_that_ffmpeg_does_not_see_is_found(tmp_path, name, more, offset, message):
     path = encode(tmp_path / name, **more)
-    assert video.count_frames(path) == 4
+    assert count_frames(path) == 4
     content = bytearray(path.read_bytes())
     struct.pack_into(">I", content, offset(content), 9999)
     path.write_bytes(content)
     with pytest.raises(ValueError, match=rf"{name}: .*{message}"):
-        video.count_frames(path)
+        count_frames(path)
 
 
 @pytest.mark.parametrize("name", ["clip.mp4", "clip.mkv", "clip"])
 def test_a_full_disk_is_named_and_leaves_nothing(tmp_path, name, file_size_limit):
     noise = torch.randint(0, 256, (6, 3, 128, 128), dtype=torch.uint8)
     with file_size_limit(20_000), pytest.raises(OSError, match=rf"File too large: .*{name}'"):
-        video.write_clip(tmp_path / name, noise, 25)
+        write_clip(tmp_path / name, noise, 25)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -260,4 +262,4 @@ def test_a_network_that_overflows_makes_no_pixels(value):
     frames = torch.zeros(2, 3, 4, 4)
     frames[1, 2, 3, 3] = value
     with pytest.raises(ValueError, match="NaN or infinity"):
-        video.from_network(frames)
+        from_network(frames)

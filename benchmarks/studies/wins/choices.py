@@ -7,7 +7,7 @@ import numpy as np
 import pandas as pd
 from wins import by_clip, printed, spreads
 
-from oasis.score.verdict import ALPHA
+from oasis.score.equivalence import ALPHA
 
 SAME_DEFINITION = ("LPIPS", "DISTS", "NIQE", "MUSIQ")
 """Metrics that have the same name and definition in the rated videos and in the papers."""

@@ -9,7 +9,7 @@ from wins.by_clip import POOR, Scores
 from wins.printed import min_reported_lead
 
 from oasis.score import significance
-from oasis.score.verdict import ALPHA
+from oasis.score.equivalence import ALPHA
 
 CLIPS = (4, 10, 15, 30, 50)
 DRAWS = 20_000

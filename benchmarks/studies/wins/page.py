@@ -14,7 +14,7 @@ from wins import by_clip, choices, claims, errors, printed, spreads
 from oasis import files
 from oasis.files.markdown import markdown_table
 from oasis.score import significance
-from oasis.score.verdict import ALPHA
+from oasis.score.equivalence import ALPHA
 
 
 @dataclass(frozen=True, kw_only=True)

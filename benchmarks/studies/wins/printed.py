@@ -10,8 +10,8 @@ from wins.spreads import SOURCES
 
 from oasis.data import cards
 from oasis.data.cards.reported import card_of_reported_dataset
+from oasis.score.equivalence import ALPHA
 from oasis.score.significance import min_significant_lead
-from oasis.score.verdict import ALPHA
 
 PAPERS = ("DOVE", "FLASHVSR", "OASIS", "SEEDVR", "SEEDVR2", "STAR")
 """Protocols of the complete tables of papers on generative upscaling, each named after the paper's method."""

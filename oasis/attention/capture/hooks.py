@@ -21,7 +21,6 @@ from torch import nn
 from ...errors import UserError
 from ...probe.patching import patched
 from ...versions.pytorch import disable_compiler, hook_for_instances, is_dynamo_compiling, is_exporting, set_stance
-from .wrappers import unwrap as unwrap
 
 PROCESSORS = "_oasis_processors"
 """Attribute of a model that is routed by attention processors instead of the hook."""

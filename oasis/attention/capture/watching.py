@@ -30,13 +30,14 @@ from ..positions.locator import Locator
 from ..positions.tokens import Tokens
 from ..tensors import is_backward_pass, tensors_in
 from .fused.interception import intercepting_kernels
-from .hooks import PROCESSORS, CallPatcher, TurnLock, eager_mode, owner_of, uncompiled, unwrap
+from .hooks import PROCESSORS, CallPatcher, TurnLock, eager_mode, owner_of, uncompiled
 from .interception import AttentionMode, Refusal, active_listeners
 from .layer_checks import DETECTED, LayerChecks
 from .layouts import SLICES, UNKNOWN_HEADS, BatchedHeads, CallFields, by_head, heads_of, join_parts
 from .numbering import TIMES, LayerNumbers, StepCounter, layer_names
 from .omissions import NOT_NAMED, Omissions
 from .query_slices import INCOMPLETE, join_slices
+from .wrappers import unwrap
 
 logger = logging.getLogger("oasis")
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")

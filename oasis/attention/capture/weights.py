@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from ...errors import UserError
 from ..tensors import raw_bytes
-from .hooks import unwrap
+from .wrappers import unwrap
 
 DERIVED = ("to_qkv", "to_kv", "to_added_qkv", "absmax", "quant_map", "quant_state", "SCB")
 """Tensors that diffusers derives from stored ones when it fuses projections, and those of quantisation packages."""

@@ -12,16 +12,10 @@ from torch import Tensor
 from ..patterns import Pattern
 from ..patterns.grid import Grid
 from ..tensors import Float, Int
-from .folded import (
-    CellAttention,
-    attend_in_cells,
-    concatenate,
-    dense_attention,
-    runs_of_equal_patterns,
-)
+from .folded import attend_in_cells, concatenate, dense_attention, runs_of_equal_patterns
 from .head_groups import HeadIndex
-from .masked import MASKED as MASKED
-from .masked import Heads
+from .masked import MASKED, Heads
+from .sliding import CellAttention
 from .summary import attend_with_summary
 
 

@@ -19,8 +19,7 @@ from ..patterns.axes import AxisCells, pattern_axes
 from ..patterns.grid import Grid
 from . import limits, sdpa
 from .masked import Heads
-from .sliding import CellAttention as CellAttention
-from .sliding import attend_in_tiles
+from .sliding import CellAttention, attend_in_tiles
 from .summary import attend_with_summary
 
 PatternAttention = Callable[[Tensor, Tensor, Tensor, Pattern], Tensor]

@@ -11,8 +11,7 @@ from typing import NamedTuple
 from ...errors import UserError
 from ...versions import zip_strict
 from . import Pattern, blocks, tiles
-from .axes import Tile as Tile
-from .axes import pattern_axes, sliding_tiles
+from .axes import Tile, pattern_axes, sliding_tiles
 from .grid import Grid
 
 EXACT = Tile()

@@ -9,7 +9,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from oasis import runs, video
+from oasis import runs
 from oasis.benchmark.costs.timing import CLIP_PIECE
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.model import ModelMethod
@@ -22,6 +22,8 @@ from oasis.results import code_version
 from oasis.results.records import NoteRecord
 from oasis.results.store import ResultStore
 from oasis.runs.user_code import reporting_errors
+from oasis.video.reading import frame_tensors
+from oasis.video.tensors import to_network
 
 MAX_FRAMES = 32
 """The frames of a dataset that are counted. They are spread evenly over it."""
@@ -61,7 +63,7 @@ def _size_of(frames: Tensor) -> Size:
 def _tile_of(frames: Tensor, size: Size) -> Tensor:
     """Return the centre of some frames as the input of a model."""
     centre = crop_centre(frames[: size[0]], ClipSelection(frames=size[0], crop=size[1:]), 1)
-    return video.to_network(centre).transpose(0, 1)[None]
+    return to_network(centre).transpose(0, 1)[None]
 
 
 def _pieces(clips: Sequence[BenchClip], length: int) -> Iterator[Tensor]:
@@ -70,6 +72,4 @@ def _pieces(clips: Sequence[BenchClip], length: int) -> Iterator[Tensor]:
     count = min(len(starts), MAX_FRAMES // min(length, max(clip.size.frames for clip in clips)))
     for number in range(count):
         clip, start = starts[int((number + 0.5) * len(starts) / count)]
-        yield torch.stack(
-            list(itertools.islice(video.frame_tensors(clip.lq), start, min(start + length, clip.size.frames)))
-        )
+        yield torch.stack(list(itertools.islice(frame_tensors(clip.lq), start, min(start + length, clip.size.frames))))

@@ -18,21 +18,23 @@ from oasis.benchmark.costs import content_flops, peak_memory, timing
 from oasis.benchmark.costs.fvcore_count import count_with_fvcore
 from oasis.benchmark.costs.timing import TimedCall
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.methods.base import Method
+from oasis.benchmark.methods.base import Log, Method
 from oasis.benchmark.methods.exclusive_gpus import call_on
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import machine_is_idle
-from oasis.benchmark.request import BenchRequest, Log
+from oasis.benchmark.request import BenchRequest
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
+from oasis.model.cost.operations import cost_rows, total
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import DependsOnContent, Size, format_size
+from oasis.profiling.clips import DependsOnContent, Size
+from oasis.profiling.module_costs import format_size
 from oasis.results import code_version
 from oasis.results.records import CostRecord, TimingRecord
 from oasis.results.store import ResultStore
@@ -275,23 +277,23 @@ def _rows_of_oasis(
 ) -> Iterator[tables.Cost]:
     size = timing.SIZE
     tiled = cost.operations(network.config, size, routing, tiling=protocol.tiling)
-    yield from cost.cost_rows(tiled, subject="", case=format_size(size), itemsize=network.dtype.itemsize)
+    yield from cost_rows(tiled, subject="", case=format_size(size), itemsize=network.dtype.itemsize)
     if not with_fvcore:
         return
     untiled = cost.operations(network.config, SMALL, routing)
-    yield from cost.cost_rows(untiled, subject="", case=format_size(SMALL), itemsize=4)
+    yield from cost_rows(untiled, subject="", case=format_size(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)
     except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
         return
-    yield _total_row(SMALL, "fvcore", flops, cost.total(untiled).parameters)
+    yield _total_row(SMALL, "fvcore", flops, total(untiled).parameters)
 
 
 def _rows_of_full_size() -> Iterator[tables.Cost]:
     thirds = read_or_build_table(THIRDS, WAN_1_3B.name, WAN_1_3B.dit.layers, WAN_1_3B.dit.heads)
     for name, table in {"dense": None, THIRDS: thirds}.items():
         counted = cost.operations(WAN_1_3B, FULL_SIZE, table)
-        yield from cost.cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=format_size(FULL_SIZE), itemsize=2)
+        yield from cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=format_size(FULL_SIZE), itemsize=2)
 
 
 def _total_row(size: Size, kind: Any, flops: int, parameters: int) -> tables.Cost:

@@ -11,8 +11,8 @@ from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size, trace_clip
-from oasis.profiling.flops import is_external
 from oasis.profiling.module_costs import count_trace
+from oasis.profiling.recording.recorder import is_external
 from oasis.profiling.trace.model import Trace
 from oasis.results import code_version
 from oasis.results.records import CostRecord

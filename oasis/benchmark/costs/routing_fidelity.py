@@ -11,17 +11,21 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.heads import adapters
 from oasis.heads.adapters.description import local_head_patterns
 from oasis.heads.profile import measure as profiling
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.redundancy.executing.head_effect import EffectMeter
 from oasis.results import code_version
 from oasis.routing import RoutingTable, decide
+from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices, Rule, random_like
+from oasis.runs.store import Store
 from oasis.studies.degraded import degrade
+from oasis.video.tensors import frames_to_tensor
 
 RATIOS = (0.4, 0.6, 0.8)
 """FLOP budgets at which routings are compared, as fractions of dense attention."""
@@ -33,7 +37,7 @@ RECIPE = "uneven"
 
 def profile_heads(model: str, device: str, folder: Path) -> Path:
     """Profile the heads of a model on the training clips (cached), and return the path of heads.csv."""
-    request = profiling.ProfileRequest(
+    request = ProfileRequest(
         model=model, data="builtin-train", frames=FRAMES, crop=CROP, device=device, command="oasis bench"
     )
     return profiling.find_or_write_profile(request, folder)
@@ -53,7 +57,7 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
     }
     settings = {"device": runs.device_name(device), "ratios": RATIOS, "seeds": SEEDS, "code": code_version.current()}
     key = runs.hash_of_values(**metadata, **settings)
-    store = runs.Store(work / "fidelity" / key[:16])
+    store = Store(work / "fidelity" / key[:16])
 
     def write(path: Path) -> None:
         tables.write_rows(path, tables.Fidelity, list(_rows(adapter, heads_csv, store)), metadata)
@@ -61,7 +65,7 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
     return store.file("fidelity.csv", write)
 
 
-def _rows(adapter: adapters.ModelAdapter, heads_csv: Path, store: runs.Store) -> Iterator[tables.Fidelity]:
+def _rows(adapter: adapters.ModelAdapter, heads_csv: Path, store: Store) -> Iterator[tables.Fidelity]:
     """Yield the rows of all clips, caching those of each clip in `store`."""
     routings = list(_routings(heads_csv))
 
@@ -76,7 +80,7 @@ def _rows(adapter: adapters.ModelAdapter, heads_csv: Path, store: runs.Store) ->
 
 def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable]]:
     """For each budget, yield the routing with the lowest KL, and random routings with the same pattern counts."""
-    choices = Choices.of(decide.read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
+    choices = Choices.of(read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
     for ratio in RATIOS:
         chosen = decide.route(choices, Rule(name="budget", parameters={"ratio": ratio}))
         yield {"arm": CHOSEN, "control": 0, "seed": None}, chosen
@@ -94,7 +98,7 @@ def _effects(
     gt = clean[:FRAMES, top : top + height, left : left + width].copy()
     lq, _ = degrade(gt, RECIPE, f"{name}-clean", seed=0)
     with torch.inference_mode():
-        meter = EffectMeter(adapter.dense(lq), video.frames_to_tensor(gt))
+        meter = EffectMeter(adapter.dense(lq), frames_to_tensor(gt))
         for columns, table in routings:
             effect = meter.effect_of(local_head_patterns(table))
             yield {

@@ -27,12 +27,13 @@ from oasis.benchmark.methods.stopwatch import Stopwatch
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.networks.loader import LoadedModel
-from oasis.profiling.clips import Size, count_clip, format_size
+from oasis.profiling.clips import Size, count_clip
+from oasis.profiling.module_costs import format_size
 from oasis.routing.shares import THIRDS, patterns_by_shares
-from oasis.runs import timing
 from oasis.runs.precision import exact_float32
+from oasis.runs.timing import rounds
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.runs.timing.rounds import MIN_ROUNDS
+from oasis.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
 from oasis.runs.user_code import reporting_errors
 from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import Network
@@ -152,19 +153,17 @@ def _attention_dtype(device: str) -> str:
 
 def time_calls(calls: Calls, turns: int, device: str) -> list[TimedCall]:
     """Time all calls in interleaved rounds after one warm-up round, and return each call of each round."""
-    wall_clock = timing.wall_clock(device)
+    wall_clock = rounds.wall_clock(device)
     timed_calls: list[TimedCall] = []
 
     def clock_with_load(call: Callable[[], Any]) -> dict[str, float]:
         turn = len(timed_calls) // len(calls) - 1  # negative during the warm-up
         stopwatch = Stopwatch()
         seconds = wall_clock(call)
-        timed_calls.append(
-            replace(calls[call], turn=turn, seconds=seconds[timing.TOTAL], busy=stopwatch.elapsed().busy)
-        )
+        timed_calls.append(replace(calls[call], turn=turn, seconds=seconds[TOTAL], busy=stopwatch.elapsed().busy))
         return seconds
 
-    timing.measure({str(index): call for index, call in enumerate(calls)}, turns, warm_up=1, clock=clock_with_load)
+    measure({str(index): call for index, call in enumerate(calls)}, turns, warm_up=1, clock=clock_with_load)
     return [call for call in timed_calls if call.turn >= 0]
 
 

@@ -5,10 +5,10 @@ import itertools
 from collections.abc import Sequence
 from pathlib import Path
 
-from oasis import video
 from oasis.results.aggregate import FrameDraw
 from oasis.score import sampled_metrics
 from oasis.video import folders, pixels
+from oasis.video.source import frame_arrays
 
 MAX_BLANK_FRAMES = 8
 """A sample scores about so many of a clip's blank frames."""
@@ -45,4 +45,4 @@ def draw_frames(metric: str, length: int, blank: Sequence[int], *, size: int, se
 
 
 def _are_blank(path: Path) -> list[bool]:
-    return list(map(pixels.is_blank, video.frame_arrays(path)))
+    return list(map(pixels.is_blank, frame_arrays(path)))

@@ -8,9 +8,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from oasis import runs, video
+from oasis import runs
 from oasis.benchmark.datasets import pair_checks
 from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
+from oasis.data.cards.dataset import DatasetCard
 from oasis.data.dataset_discovery import DatasetCopy
 from oasis.data.degrade.recipes import SCALE
 from oasis.data.pairs import Version
@@ -19,7 +20,8 @@ from oasis.report.board.datasets import canonical_name, card_of
 from oasis.report.html import file_name
 from oasis.results.file_hashes import hash_if_readable
 from oasis.score.output_matching import is_lossy
-from oasis.video import folders
+from oasis.video.entries import visible_entries
+from oasis.video.source import Info, clip_info
 
 BUILTIN = "builtin-test"
 DEFAULT_RECIPE = "bi"
@@ -51,7 +53,7 @@ class Dataset:
         different: Clips that do not match their fingerprint on the card.
     """
 
-    card: cards.DatasetCard
+    card: DatasetCard
     clips: tuple[str, ...]
     gt_paths: Mapping[str, Path]
     inputs: Mapping[str, Path]
@@ -79,9 +81,9 @@ class Dataset:
         return [*self.gt_paths.values(), *self.inputs.values()]
 
     @cached_property
-    def infos(self) -> dict[Path, video.Info]:
+    def infos(self) -> dict[Path, Info]:
         """What each file states about itself."""
-        return {path: video.clip_info(path) for path in self.paths}
+        return {path: clip_info(path) for path in self.paths}
 
     @cached_property
     def sizes(self) -> dict[str, InputSize]:
@@ -181,7 +183,7 @@ def unused_folders(data: Path, datasets: Sequence[Dataset], ignored: Collection[
         return []
     used = [*ignored, *(path for dataset in datasets for path in dataset.paths)]
     taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
-    others = (entry for entry in folders.visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
+    others = (entry for entry in visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
     return [entry for entry in others if not pairs.role_of_name(entry.name)]
 
 
@@ -280,7 +282,7 @@ def _published_dataset(copy: DatasetCopy, name: str) -> Dataset:
     return replace(dataset, remark=_remark_on_input(card, name) if lq else "")
 
 
-def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
+def _remark_on_input(card: DatasetCard, name: str) -> str:
     if card.task != "synthetic":
         return ""
     if name == "dove":

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.benchmark.datasets.discovery import BUILTIN, Dataset, InputSize
 from oasis.data import prepare
 from oasis.data.degrade import recipes
@@ -17,12 +17,15 @@ from oasis.results import code_version
 from oasis.results.file_hashes import hash_if_readable
 from oasis.results.output_files import OutputVersions
 from oasis.results.store import ResultStore
+from oasis.runs.store import Store
 from oasis.score.align.check import UNSTATED
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES, Matrix
 from oasis.video import folders
 from oasis.video.lossless import copy_without_conversion
-from oasis.video.source import has_high_bit_depth
+from oasis.video.source import clip_info, frame_arrays, has_high_bit_depth
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 SEED = 0
 MAX_LISTED_CLIPS = 8
@@ -72,8 +75,8 @@ class BenchClip:
         """Yield some LQ frames. With a `recipe` they are generated now, so that `lq` need not exist."""
         mask = np.isin(range(self.size.frames), list(numbers)).tolist()
         if self.recipe and self.gt:
-            return map(recipes.FIXED[self.recipe], video.frame_arrays(self.gt, mask=mask))
-        return video.frame_arrays(self.lq, keep_depth=True, mask=mask)
+            return map(recipes.FIXED[self.recipe], frame_arrays(self.gt, mask=mask))
+        return frame_arrays(self.lq, keep_depth=True, mask=mask)
 
     def scratch_path(self, method: str, suffix: str) -> Path:
         """Return where a method's output is written, before it is stored."""
@@ -288,7 +291,7 @@ class PreparedDataset:
             make()
             return {"code": code_version.current()}
 
-        records = runs.Store(folder / "checked")
+        records = Store(folder / "checked")
         is_outdated = code_version.is_outdated((records.get(stem) or {}).get("code", code_version.UNKNOWN))
         records.refresh(stem, make_and_note_code, lambda _: fingerprint(), force=is_outdated)
 
@@ -313,12 +316,10 @@ def first_frames(path: Path, count: int, target: Path, matrix: int | None = None
         if stays_untagged:
             copy_without_conversion(path, video_path, count)
             return
-        frames = video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True, mask=[True] * count)
-        video.write_clip(video_path, map(video.frames_to_tensor, frames), video.clip_info(path, frames=2).fps)
+        frames = frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True, mask=[True] * count)
+        write_clip(video_path, map(frames_to_tensor, frames), clip_info(path, frames=2).fps)
 
-    runs.Store(target.parent / "checked").refresh(
-        target.name, write, lambda _: {"of": made_of, "made": _hashes(video_path)}
-    )
+    Store(target.parent / "checked").refresh(target.name, write, lambda _: {"of": made_of, "made": _hashes(video_path)})
     return video_path
 
 

@@ -11,13 +11,13 @@ from einops import reduce
 from jaxtyping import Float, UInt8
 from numpy import ndarray
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.score.align import matrix
 from oasis.score.align.colour import compare_colours
 from oasis.score.align.policy import Matrix
 from oasis.score.align.registration import register
 from oasis.video import pixels
+from oasis.video.source import clip_info, frame_arrays
 
 MAX_CLIPS = 3
 MAX_SIDE = 512
@@ -70,7 +70,7 @@ def with_matrix_of_gt(gt_paths: Mapping[str, Path], inputs: Mapping[str, Path], 
 def _is_disputed(path: Path | None) -> bool:
     if path is None or not matrix.is_untagged_video(path):
         return False
-    return matrix.assumed_matrix(video.clip_info(path, frames=1)) == matrix.DISPUTED
+    return matrix.assumed_matrix(clip_info(path, frames=1)) == matrix.DISPUTED
 
 
 def _first_frames(
@@ -79,7 +79,7 @@ def _first_frames(
     """Yield the ground truth, the input and their scale, cropped to the part that they share."""
     for name in itertools.islice((name for name in inputs if name in gt_paths), MAX_CLIPS):
         with contextlib.suppress(OSError, ValueError):  # scoring reports an unreadable clip
-            gt, lq = (next(video.frame_arrays(paths[name])) for paths in (gt_paths, inputs))
+            gt, lq = (next(frame_arrays(paths[name])) for paths in (gt_paths, inputs))
             scale = max(1, round(gt.shape[1] / lq.shape[1]))
             height, width = (min(gt.shape[axis] // scale, lq.shape[axis]) for axis in (0, 1))
             yield gt[: scale * height, : scale * width], lq[:height, :width], scale

@@ -15,17 +15,16 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from oasis import video
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.execution.jobs import Execution
-from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.planning.plan import Item
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
-from oasis.benchmark.request import Log
 from oasis.results import code_version
 from oasis.runs import limits
 from oasis.runs.executor import Executor
+from oasis.video.source import frame_arrays
 
 REMARK = "reuses outputs and times from earlier code of OASIS, which gave the same pixels in a check"
 
@@ -56,7 +55,7 @@ class _Outdated:
         if new.record.sha256 == old.record.sha256 or old.is_deleted:
             return new.record.sha256 == old.record.sha256
         with contextlib.suppress(OSError, ValueError):  # another encoder writes the same pixels as other bytes
-            clips = (video.frame_arrays(path, keep_depth=True) for path in (new.path, old.path))
+            clips = (frame_arrays(path, keep_depth=True) for path in (new.path, old.path))
             return all(itertools.starmap(np.array_equal, zip(*clips, strict=True)))
         return False
 

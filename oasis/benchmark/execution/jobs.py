@@ -21,13 +21,12 @@ from oasis import runs
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
 from oasis.benchmark.methods import exclusive_gpus
-from oasis.benchmark.methods.base import Method, MethodOutput
+from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.planning import scores
 from oasis.benchmark.planning.forecast import PlanForecast, ready_jobs
 from oasis.benchmark.planning.plan import Item, PlannedJob
 from oasis.benchmark.planning.rows import BenchRow, Wanted
-from oasis.benchmark.request import Log
 from oasis.errors import UserError, one_line
 from oasis.report.board.datasets import title
 from oasis.results import output_files

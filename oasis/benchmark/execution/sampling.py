@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from oasis.benchmark.execution.jobs import Execution
+from oasis.benchmark.methods.base import Log
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws, SampleCell, SampleRound, SampleStep, cells_of
-from oasis.benchmark.request import Log
 from oasis.report.board.estimates import NOT_SAMPLED
 from oasis.runs import limits
 from oasis.runs.executor import Executor

@@ -16,7 +16,7 @@ from pathlib import Path
 import torch
 from tqdm import tqdm
 
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import routing_notes
@@ -47,6 +47,9 @@ from oasis.score.output_matching import find_outputs, match_only_output, match_o
 from oasis.scripts.jobs import Job, Reports
 from oasis.scripts.logs import describe_log, lines_in_log
 from oasis.video.lossless import copy_without_conversion
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 INPUT, OUTPUT = "{input}", "{output}"
 WARM_UP_FRAMES = 2
@@ -372,7 +375,7 @@ class CommandMethod(Method):
         if padded == clip.size and not self.script.recipe.untagged_bt601:
             return path.rename(clip.scratch_path(self.name, "" if path.is_dir() else path.suffix))
         scale = clip.size.scale
-        info = video.clip_info(path)
+        info = clip_info(path)
         if (info.height, info.width) != (scale * padded.height, scale * padded.width):
             raise UserError(
                 f"{self.title} made {info.width}x{info.height} pixels of {clip.name}, which is not x{scale} of its "
@@ -387,11 +390,9 @@ class CommandMethod(Method):
         if matrix is None and is_untagged_video(path):  # the alignment check chooses its matrix
             copy_without_conversion(path, target, count, (scale * height, scale * width))
             return target
-        frames = itertools.islice(
-            video.frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count
-        )
-        cropped = (video.frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
-        video.write_clip(target, cropped, fps)
+        frames = itertools.islice(frame_arrays(path, untagged=matrix and MATRICES[matrix], keep_depth=True), count)
+        cropped = (frames_to_tensor(frame[: scale * height, : scale * width]) for frame in frames)
+        write_clip(target, cropped, fps)
         return target
 
 
@@ -403,5 +404,5 @@ def _pixels_of_call(finished: Sequence[BenchClip], first: BenchClip, *, warm_up:
 
 def _readable_frames(path: Path) -> int:
     with contextlib.suppress(OSError, ValueError):
-        return sum(1 for _ in video.frame_arrays(path))
+        return sum(1 for _ in frame_arrays(path))
     return 0

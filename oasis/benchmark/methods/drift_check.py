@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from oasis import video
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.stack import drift
 from oasis.stack.build import build_stack, isolated
@@ -11,6 +10,8 @@ from oasis.stack.interface import Frame, Output, as_stepper, numbered
 from oasis.stack.restarts import with_restarts
 from oasis.upscale.network import Network
 from oasis.upscale.worker import downscale
+from oasis.video.reading import frame_tensors
+from oasis.video.tensors import from_network, to_network
 
 TOLERANCE = 4 * drift.TOLERANCE
 """The excess that is worth a warning: from there on, BasicVSR lost more than 1 dB on training clips."""
@@ -25,12 +26,12 @@ def record_drift(model: Network, clip: BenchClip, out: Path) -> int | None:
     def afresh(frames: Iterable[Frame]) -> Iterator[Output]:
         for output in stack(Frame(frame.pixels.to(model.dtype), frame.number) for frame in frames):
             smaller = downscale(output.pixels[None], max(model.scale // clip.size.scale, 1))[0].nan_to_num()
-            yield Output(output.source, video.to_network(video.from_network(smaller)).cpu())  # as it would be stored
+            yield Output(output.source, to_network(from_network(smaller)).cpu())  # as it would be stored
 
     def stored(frames: Iterable[Frame]) -> Iterator[Output]:
-        return map(Output, frames, map(video.to_network, video.frame_tensors(out)))
+        return map(Output, frames, map(to_network, frame_tensors(out)))
 
     outputs = with_restarts(as_stepper(stored), afresh, clip.name, TOLERANCE)(
-        numbered(map(video.to_network, video.frame_tensors(clip.lq)))
+        numbered(map(to_network, frame_tensors(clip.lq)))
     )
     return next((output.source.number for output in outputs if output.made == "restarted"), None)

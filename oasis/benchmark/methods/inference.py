@@ -19,7 +19,6 @@ from jaxtyping import Float, UInt
 from torch import Tensor
 from tqdm import tqdm
 
-from oasis import video
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
@@ -27,13 +26,18 @@ from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
 from oasis.errors import UserError
 from oasis.networks.base import Bicubic, SingleImage
 from oasis.networks.loader import LoadedModel
-from oasis.networks.state import preserved_state, seeded
+from oasis.networks.state import preserved_state
 from oasis.results.records import OutputRecord
 from oasis.runs import user_code
 from oasis.runs.precision import exact_float32
+from oasis.runs.seeding import seeded
 from oasis.stack.build import build_stack
 from oasis.stack.interface import numbered
 from oasis.upscale.worker import downscale
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.timestamps import FPS
 
 BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""
@@ -173,13 +177,13 @@ def write_output(
             total = None if frames else clip.size.frames
             yield from _with_progress(clock.timing(outputs), total, f"{title}, {clip.name}")
 
-    fps = video.FPS if clip.recipe else video.clip_info(clip.lq, frames=2 if frames else None).fps
+    fps = FPS if clip.recipe else clip_info(clip.lq, frames=2 if frames else None).fps
     stopwatch = Stopwatch()
     # Features are spilled to the work folder, because /tmp is often small, or in RAM.
     with mock.patch.object(tempfile, "tempdir", str(out.parent.absolute())), contextlib.closing(computed()) as outputs:
         rest = _merged(outputs, earlier, shares)
         first = list(itertools.islice(rest, BUFFERED_FRAMES if frames else 0))
-        video.write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
+        write_clip(out, itertools.chain(first, rest), fps, fast=frames is not None)
     elapsed = stopwatch.elapsed()
     is_whole = len(shares) == clip.size.frames or frames is None
     record = OutputRecord(
@@ -248,7 +252,7 @@ def _upscale_clip(
         yield from _upscale(loaded, protocol, clock.reading(_read(clip.lq)), shrink, wanted)
     elif wanted:  # no other frame is even decoded
         numbers = sorted(wanted)
-        frames = clock.reading(map(video.frames_to_tensor, clip.input_frames(numbers)))
+        frames = clock.reading(map(frames_to_tensor, clip.input_frames(numbers)))
         if len(numbers) == 1 and not clock.earlier:  # the second run has no start-up
             numbers, frames = numbers * 2, iter(list(frames) * 2)
         with contextlib.closing(_upscale(loaded, protocol, frames, shrink)) as outputs:
@@ -256,7 +260,7 @@ def _upscale_clip(
 
 
 def _read(path: Path) -> Iterator[UInt[Tensor, "3 h w"]]:
-    return map(video.frames_to_tensor, video.frame_arrays(path, keep_depth=True))
+    return map(frames_to_tensor, frame_arrays(path, keep_depth=True))
 
 
 def _with_progress(outputs: Iterable[_Upscaled], total: int | None, label: str) -> Iterator[_Upscaled]:

@@ -11,9 +11,10 @@ from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides, proto
 from oasis.data.cards.methods import MethodCard
 from oasis.deploy.dispatch import GraphCall
 from oasis.model.tiling import Tiling
-from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loader import LoadedModel
 from oasis.networks.loading.custom import FunctionModule
-from oasis.profiling.flops import is_external
+from oasis.networks.spec import ModelSpec
+from oasis.profiling.recording.recorder import is_external
 from oasis.results import code_version, dependencies, file_hashes, legacy
 from oasis.results.store import ResultStore
 

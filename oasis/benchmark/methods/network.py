@@ -17,8 +17,8 @@ from oasis.benchmark.methods.network_choices import NetworkChoice
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides
 from oasis.data.cards.methods import MethodCard
 from oasis.model.loading import NO_ROUTING, select_routing
-from oasis.networks.loader import LoadedModel, kind_of
-from oasis.networks.loading.sources import DIFFUSERS_PREFIX
+from oasis.networks.loader import LoadedModel
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.published import dove
 from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable

@@ -17,8 +17,8 @@ from oasis.model import spandrel
 from oasis.model.configs import MODELS
 from oasis.model.loading import NO_ROUTING, select_routing
 from oasis.networks import loader
-from oasis.networks.loader import LoadedModel, kind_of
-from oasis.networks.loading.sources import DIFFUSERS_PREFIX
+from oasis.networks.loader import LoadedModel
+from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.report.html import file_names
 from oasis.routing import RoutingTable
 from oasis.routing.rules import DEFAULT_BUDGET

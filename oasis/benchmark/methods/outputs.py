@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from oasis import runs, video
+from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, plain_name
 from oasis.benchmark.datasets.inputs import BenchClip, first_frames
 from oasis.benchmark.methods.base import Method, MethodOutput
@@ -19,7 +19,8 @@ from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.output_matching import find_outputs, is_lossy, match_only_output, match_outputs
-from oasis.video import folders
+from oasis.video.entries import visible_entries
+from oasis.video.source import clip_info
 
 
 class OutputsMethod(Method):
@@ -82,7 +83,7 @@ class OutputsMethod(Method):
             yield f"{self.title}: matched {first}" + (f", and {len(more)} more likewise" if more else "")
 
     def _outputs_of_dataset(self, dataset: Dataset, sets: Sequence[Dataset]) -> dict[str, Path]:
-        inside = list(filter(Path.is_dir, folders.visible_entries(self.folder))) if self.folder.is_dir() else []
+        inside = list(filter(Path.is_dir, visible_entries(self.folder))) if self.folder.is_dir() else []
         dataset_folders = [entry for entry in inside if plain_name(entry.name) in dataset.spellings]
         dataset_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
         folder = dataset_folders[0] if dataset_folders else self.folder
@@ -104,7 +105,7 @@ class OutputsMethod(Method):
     def warnings(self, dataset: Dataset) -> list[str]:
         """Return a warning if the outputs are lossily compressed, which affects the scores."""
         with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
-            if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
+            if any(is_lossy(clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
                 return [f"The outputs of {self.title} are lossily compressed"]
         return []
 

@@ -23,8 +23,10 @@ from oasis.heads.routing.loaded_routing import route_loaded
 from oasis.networks import loader
 from oasis.networks.base import SCALE
 from oasis.networks.inference import convention_of
-from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.networks.loader import LoadedModel
 from oasis.networks.loading import detection
+from oasis.networks.loading.trial import NoConventionError, trial_clip
+from oasis.networks.spec import ModelSpec
 from oasis.networks.state import copy_module
 from oasis.results.observation import Observation
 from oasis.results.store import ResultStore
@@ -151,7 +153,7 @@ def _load_leniently(model: loader.Model, options: dict[str, Any], *, isolated: b
         if not isolated:
             raise
         return loader.load(model, stateful=False, **options)  # a fresh process resets any state
-    except detection.NoConventionError as error:
+    except NoConventionError as error:
         if isinstance(model, ModelSpec) and model.declared():
             raise
         options |= {"layout": "tchw", "value_range": "0..1", "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -187,7 +189,7 @@ def _inspect(
 
 def _sample_output(loaded: LoadedModel) -> str:
     """Hash the output for a tiny clip, which also reflects what could not be observed."""
-    frames = (255 * detection.trial_clip(2, 32, 32)).byte()
+    frames = (255 * trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit):
         output = torch.stack([frame for frame, _ in inference.upscale(loaded, protocol_of(loaded), frames)])
         return hashlib.sha256(output.numpy().tobytes()).hexdigest()

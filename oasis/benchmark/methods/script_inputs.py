@@ -7,9 +7,12 @@ from pathlib import Path
 
 import numpy as np
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.video import ffmpeg
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.timestamps import FPS
 
 
 def write_input(source: Path, original: InputSize, size: InputSize, path: Path) -> None:
@@ -19,7 +22,7 @@ def write_input(source: Path, original: InputSize, size: InputSize, path: Path) 
     """
 
     def frames() -> Iterator[np.ndarray]:
-        for frame in itertools.islice(video.frame_arrays(source), original.frames):
+        for frame in itertools.islice(frame_arrays(source), original.frames):
             margins = ((0, size.height - original.height), (0, size.width - original.width), (0, 0))
             padded = np.pad(frame, margins, mode="reflect")
             yield padded
@@ -27,9 +30,9 @@ def write_input(source: Path, original: InputSize, size: InputSize, path: Path) 
 
     path.parent.mkdir(exist_ok=True)
     if not path.suffix:
-        video.write_clip(path, map(video.frames_to_tensor, frames()), video.FPS)
+        write_clip(path, map(frames_to_tensor, frames()), FPS)
         return
-    options = f"-f rawvideo -pix_fmt rgb24 -s {size.width}x{size.height} -r {video.FPS} -i -"
+    options = f"-f rawvideo -pix_fmt rgb24 -s {size.width}x{size.height} -r {FPS} -i -"
     with ffmpeg.ffmpeg_with_pipe(path, [*options.split(), "-c:v", "libx264rgb", "-qp", "0", str(path)]) as pipe:
         pipe.writelines(frame.tobytes() for frame in frames())
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_inputs import ReadWatch, write_input
 from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
@@ -20,6 +19,9 @@ from oasis.score.output_matching import find_outputs, match_only_output, match_o
 from oasis.scripts.jobs import Job
 from oasis.scripts.logs import lines_in_log
 from oasis.scripts.programs import UNCHANGED_CLONE, Program, title_of
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 CLIP = "clip0000"
 
@@ -35,9 +37,9 @@ class ScriptOnClip(Program):
         self.has_input = not script.placeholders.isdisjoint(INPUTS)
         self.clip = clip if self.has_input else ""
         self._source = frames
-        info = video.clip_info(frames)
+        info = clip_info(frames)
         self.takes_many_clips = script.takes_many_clips
-        length = length or sum(1 for _ in video.frame_arrays(frames))
+        length = length or sum(1 for _ in frame_arrays(frames))
         self.length = length if self.has_input else None
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
         self.padded = script.padded(self.size, script.padding)
@@ -49,7 +51,7 @@ class ScriptOnClip(Program):
         """Yield a script with a temporary clip, for a run on shapes."""
         with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder:
             clip = Path(folder, "black")
-            video.write_clip(clip, torch.zeros(size.frames, 3, size.height, size.width, dtype=torch.uint8), video.FPS)
+            write_clip(clip, torch.zeros(size.frames, 3, size.height, size.width, dtype=torch.uint8), FPS)
             yield cls(script, clip.name, clip, size.scale)
 
     def start(self, job: Job, scratch: Path, log: Path) -> int:
@@ -74,7 +76,7 @@ class ScriptOnClip(Program):
         matched = match_outputs(folder, paths, [CLIP], (), [WARM_UP_CLIP]) if self.takes_many_clips else {}
         if not (matched := matched or match_only_output(folder, paths, CLIP, ())):
             raise UserError(f"{self.title} wrote neither numbered frames nor a video to {{output}}")
-        for frame in itertools.islice(video.frame_arrays(matched[CLIP]), self.size.frames):
+        for frame in itertools.islice(frame_arrays(matched[CLIP]), self.size.frames):
             height, width = frame.shape[:2]
             yield frame[
                 : height * self.size.height // self.padded.height, : width * self.size.width // self.padded.width

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from tqdm import tqdm
 
-from oasis import video
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.benchmark.methods.script_process import Script
@@ -21,6 +20,9 @@ from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.scripts.jobs import Job
 from oasis.scripts.value_trials import check_invented_values
+from oasis.video.reading import frame_tensors
+from oasis.video.target import write_clip
+from oasis.video.timestamps import FPS
 
 TOLERANCE = 1e-3
 """Shapes must give the real count at the real size to within this share."""
@@ -47,8 +49,8 @@ def flops_at_table_size(
     may_be_slow = growth > 1 and counted.flops * growth**2 > CHEAP_FLOPS
     with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder:
         table_clip = replace(clip, lq=Path(folder, "frames"), size=wanted)
-        frames = itertools.islice(video.frame_tensors(clip.lq), clip.size.frames)
-        video.write_clip(table_clip.lq, (at_table_size(frame[None])[0] for frame in frames), video.FPS)
+        frames = itertools.islice(frame_tensors(clip.lq), clip.size.frames)
+        write_clip(table_clip.lq, (at_table_size(frame[None])[0] for frame in frames), FPS)
         if may_be_slow:
             tqdm.write(f"running {script.title} on shapes, for its FLOPs at 320x180", file=sys.stderr)
             with contextlib.suppress(UserError):

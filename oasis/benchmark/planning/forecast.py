@@ -8,8 +8,7 @@ from graphlib import TopologicalSorter
 
 from oasis.benchmark.planning.plan import STORED_BYTES, PlannedJob, Settings
 from oasis.runs.formatting import counted, format_duration
-from oasis.runs.placement import Placement, Resources
-from oasis.score import workload
+from oasis.runs.placement import WORKER_BYTES, Placement, Resources
 from oasis.score.metrics import costs
 
 NETWORK_SECONDS = {
@@ -141,7 +140,7 @@ class PlanForecast:
         estimate = self.estimate()
         yield (
             f"estimated: about {format_duration(estimate.seconds + extra_seconds)}, "
-            f"{_gigabytes(estimate.memory + workload.WORKER_BYTES)} of memory at the peak, and "
+            f"{_gigabytes(estimate.memory + WORKER_BYTES)} of memory at the peak, and "
             f"{_gigabytes(estimate.disk)} of disk space ({free_bytes / 1e9:.0f} GB are free)"
         )
 
@@ -151,7 +150,7 @@ class PlanForecast:
             needs = job.needs
             if needs.gpu and needs.gpu_memory > self.resources.gpu_memory > 0:
                 yield self._describe_lack(job, needs.gpu_memory, self.resources.gpu_memory, "GPU memory")
-            elif not needs.gpu and needs.memory - workload.WORKER_BYTES > self.resources.memory:
+            elif not needs.gpu and needs.memory - WORKER_BYTES > self.resources.memory:
                 yield self._describe_lack(job, needs.memory, self.resources.memory, "memory")
         if (disk := self.estimate().disk) > free_bytes:
             option = "fewer --workers" if self.settings.deletes_outputs else "--delete-outputs"

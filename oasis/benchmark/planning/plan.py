@@ -8,7 +8,7 @@ from typing import Literal
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning import previews
-from oasis.runs.placement import Needs
+from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
 from oasis.score import workload
 from oasis.score.metrics import costs
 
@@ -195,15 +195,15 @@ def _jobs_of_group(group: Sequence[Item], earlier: tuple[PlannedJob, ...], setti
 def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:
     seconds = inference.seconds
     if inference.is_copy:
-        needs = Needs(memory=workload.WORKER_BYTES)
+        needs = Needs(memory=WORKER_BYTES)
     elif settings.device == "cpu":
         is_timed = item.dataset in settings.timed
         threads = settings.threads if is_timed else min(settings.threads, SHARED_THREADS)
         seconds *= (settings.threads / threads) ** 0.7  # the speed-up is sublinear
-        memory = workload.WORKER_BYTES + inference.memory
+        memory = WORKER_BYTES + inference.memory
         needs = Needs(cpus=threads, memory=memory, alone=is_timed, in_caller=inference.in_caller)
     else:
-        memory = workload.GPU_WORKER_BYTES
+        memory = GPU_WORKER_BYTES
         needs = Needs(memory=memory, gpu=True, gpu_memory=inference.memory, in_caller=inference.in_caller)
     frames = item.computed_frames * item.frame_area
     one_run = inference.overhead + frames * (seconds + FILE_SECONDS)

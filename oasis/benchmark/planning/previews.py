@@ -10,11 +10,12 @@ import numpy as np
 from einops import repeat
 from PIL import Image
 
-from oasis import files, video
+from oasis import files
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.base import MethodOutput
 from oasis.report.board.site import GT_NAME, SLICE
 from oasis.score.align.policy import MATRICES
+from oasis.video.source import frame_arrays
 from oasis.video.upright import Pixels
 
 MAX_SIZE = (288, 480)
@@ -64,7 +65,7 @@ class ClipPreviews(NamedTuple):
                     write_previews(source, image.parent, image.stem, untagged)
                 elif not image.exists():
                     mask = [number == self.frame for number in frames or range(self.clip.size.frames)]
-                    (pixels,) = video.frame_arrays(source, untagged=untagged, mask=mask)
+                    (pixels,) = frame_arrays(source, untagged=untagged, mask=mask)
                     _save(image, _centre(pixels))
 
     def copy(self, method: str, folder: Path) -> None:
@@ -93,7 +94,7 @@ def write_previews(clip: Path, folder: Path, name: str, untagged: int | None = N
     downwards.
     """
     frame_path, slice_path = _paths(folder, name)
-    parts = [_centre(frame) for frame in islice(video.frame_arrays(clip, untagged=untagged), MAX_FRAMES)]
+    parts = [_centre(frame) for frame in islice(frame_arrays(clip, untagged=untagged), MAX_FRAMES)]
     rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
     _save(slice_path, repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT))
     _save(frame_path, parts[2 * len(parts) // 3])

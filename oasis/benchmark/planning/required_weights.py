@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Iterator, Mapping
 
-from oasis.benchmark.request import Log
+from oasis.benchmark.methods.base import Log
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.score import failed_checks, fetch, registry

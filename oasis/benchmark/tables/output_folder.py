@@ -15,10 +15,9 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from oasis import files, runs
-from oasis.benchmark.methods.base import Method
+from oasis import files
+from oasis.benchmark.methods.base import Log, Method
 from oasis.benchmark.planning.scores import Scored
-from oasis.benchmark.request import Log
 from oasis.benchmark.result import BenchResult
 from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.files import tables
@@ -30,6 +29,7 @@ from oasis.report.board.site import SLICE
 from oasis.report.leaderboard import write_leaderboard
 from oasis.report.reported_rows import ReportedRow
 from oasis.results import legacy
+from oasis.runs.store import Store
 from oasis.score.sampled_metrics import sampled_name
 
 TABLES = ("table.tex", "table.md", "table.csv")
@@ -72,13 +72,13 @@ class ResultsFolder:
     @cached_property
     def _labels(self) -> dict[str, Any]:
         """The identity of each name, the code of OASIS behind its scores, and the card that was generated for it."""
-        return runs.Store(self.out / "results").get(LABELS) or {}
+        return Store(self.out / "results").get(LABELS) or {}
 
     def label(self, name: str, **fields: Any) -> None:
         """Record what a name stands for."""
         if (label := self._labels.get(name, {}) | fields) != self._labels.get(name):
             self._labels[name] = label
-            runs.Store(self.out / "results").put(LABELS, self._labels)
+            Store(self.out / "results").put(LABELS, self._labels)
 
     def note_code(self, name: str, dataset: str, keys: Collection[str]) -> None:
         """Record by which versions of the code of OASIS a name got its scores on a dataset."""

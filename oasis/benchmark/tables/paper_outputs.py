@@ -8,8 +8,8 @@ from pathlib import Path
 
 from oasis import files, runs
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.methods.base import Method
-from oasis.benchmark.request import BenchRequest, Log
+from oasis.benchmark.methods.base import Log, Method
+from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
 from oasis.errors import UserError, errors_as_warnings
@@ -18,6 +18,7 @@ from oasis.report.html import file_name
 from oasis.report.reported_rows import read_reported
 from oasis.report.stored_run import FIGURES, write_quality_plots
 from oasis.results.file_hashes import hash_if_readable
+from oasis.runs.store import Store
 
 _STYLE = 3
 """The version of the qualitative figure's layout. Figures of another version are drawn again."""
@@ -85,7 +86,7 @@ class Paper:
             for number, region in enumerate(regions, start=1):
                 path = result.out / FIGURES / f"qualitative-{name}{f'-{number}' if number > 1 else ''}.pdf"
                 with errors_as_warnings(path.name):
-                    paths += self._write_comparison(prepared, region, titles, path, runs.Store(work / "pictures"))
+                    paths += self._write_comparison(prepared, region, titles, path, Store(work / "pictures"))
         return replace(result, figures=(*paths, *write_quality_plots(result.rows, result.out)))
 
     def _write_comparison(
@@ -94,7 +95,7 @@ class Paper:
         region: FigureRegion | None,
         titles: Mapping[str, str],
         path: Path,
-        store: runs.Store,
+        store: Store,
     ) -> list[Path]:
         comparisons, identities = {}, []
         for clip in prepared.clips:

@@ -10,11 +10,11 @@ from typing import NamedTuple, Self
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.errors import UserError
 from oasis.report.qualitative import CropBox, Panel, as_pdf, draw_comparison
 from oasis.score.align.policy import MATRICES
+from oasis.video.source import frame_arrays
 
 SEARCHED_FRAMES = 64
 """Frames of a dataset that are searched for the largest difference, shared among its clips; at least 2 of each."""
@@ -69,7 +69,7 @@ class FigureClip:
         """Yield frames in the size of the output: the input enlarged by repetition, others cropped or padded."""
         height, width, scale = self.size.height * self.size.scale, self.size.width * self.size.scale, self.size.scale
         untagged = MATRICES.get(self.matrices.get(path) or 0)
-        for frame in islice(video.frame_arrays(path, untagged=untagged), span.start, span.stop):
+        for frame in islice(frame_arrays(path, untagged=untagged), span.start, span.stop):
             part = (frame.repeat(scale, 0).repeat(scale, 1) if path == self.lq else frame)[:height, :width]
             yield np.pad(part, ((0, height - part.shape[0]), (0, width - part.shape[1]), (0, 0)), mode="edge")
 

@@ -19,7 +19,7 @@ from oasis.benchmark.planning.sample_plan import Draws
 from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.files.tables import Estimate, Score
-from oasis.profiling.clips import format_size
+from oasis.profiling.module_costs import format_size
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.estimates import NOT_SAMPLED

@@ -6,12 +6,7 @@ from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from oasis.data.cards.dataset import Anchor as Anchor
-from oasis.data.cards.dataset import Clips as Clips
-from oasis.data.cards.dataset import DatasetCard as DatasetCard
-from oasis.data.cards.dataset import FrameSize as FrameSize
-from oasis.data.cards.dataset import Layout as Layout
-from oasis.data.cards.dataset import read_card
+from oasis.data.cards.dataset import DatasetCard, FrameSize, read_card
 from oasis.errors import UserError
 
 PROTOCOLS_OF_INPUTS = {

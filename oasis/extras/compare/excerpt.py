@@ -14,11 +14,14 @@ import numpy as np
 from jaxtyping import Float
 from numpy import ndarray
 
-from oasis import files, video
+from oasis import files
 from oasis.errors import UserError
 from oasis.video import cuts, pixels
 from oasis.video.random_access import FRAMES, describe_video, read_frames
-from oasis.video.source import Pixels, Source
+from oasis.video.source import Source, frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
+from oasis.video.upright import Pixels
 
 SIDES = (128, 224)
 """Height and width of the compared crop; small enough for the page to show the 4x output unscaled."""
@@ -178,13 +181,13 @@ def _hash_clips(folder: Path) -> dict[str, str]:
 def write_frames(path: Path, frames: Sequence[Pixels], source: Source) -> None:
     """Write images as a clip at the frame rate of `source`, creating the parent folder."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    video.write_clip(path, (video.frames_to_tensor(frame.copy()) for frame in frames), source.fps)
+    write_clip(path, (frames_to_tensor(frame.copy()) for frame in frames), source.fps)
 
 
 def holds_frames(path: Path, frames: Sequence[Pixels]) -> bool:
     """Return whether a clip exists and consists of exactly these images."""
     try:
-        return np.array_equal(list(video.frame_arrays(path)), frames)
+        return np.array_equal(list(frame_arrays(path)), frames)
     except (OSError, ValueError):
         return False
 

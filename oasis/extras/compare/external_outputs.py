@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.extras.compare.excerpt import SCALE, Excerpt, Region, holds_frames, liveliest, write_frames
 from oasis.extras.compare.registration import MAX_LAG, Placement, find_placement
 from oasis.extras.compare.upscalers import UpscaledExcerpt, output_path
 from oasis.runs.formatting import counted
 from oasis.video.random_access import FRAMES, describe_video, read_frames
-from oasis.video.source import Pixels, Source
+from oasis.video.source import Source, count_frames
+from oasis.video.upright import Pixels
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -98,7 +98,7 @@ def common_region(source: Source, placements: Sequence[Placement]) -> Region | N
 
 def crop_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -> UpscaledExcerpt:
     """Crop an output to the excerpt, resize it to 4x and write it, unless an identical clip exists."""
-    count = video.count_frames(excerpt.clip)
+    count = count_frames(excerpt.clip)
     frames = read_frames(output.clip, excerpt.first + placement.lag)[:count]
     if len(frames) < count:
         raise UserError(f"{output.clip.path}: ends within the compared frames; choose an earlier time with --at")

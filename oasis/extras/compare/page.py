@@ -8,17 +8,18 @@ from typing import Any
 import numpy as np
 from PIL import Image
 
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.data.weights import WEIGHTS
 from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
 from oasis.files.redaction import clean_command
-from oasis.report.board import tables
-from oasis.report.board.tables import BoardTable, Column, Line, TableCell
+from oasis.report.board.cells import BoardTable, Column, Line, TableCell, three_digits
 from oasis.report.html import TEMPLATES, link_address, render_template
 from oasis.runs.formatting import format_duration
+from oasis.runs.store import Store
 from oasis.score import registry
 from oasis.upscale.job import format_time
+from oasis.video.source import frame_arrays
 
 DETAIL = (48, 64)
 """Height and width, in input pixels, of the detail crops that are shown side by side."""
@@ -38,7 +39,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
     """Write index.html and its assets to the comparison folder. `best` is the model shown first."""
     source, folder = excerpt.source, excerpt.folder
     _write_scripts_and_styles(folder / "site")
-    frames = list(video.frame_arrays(excerpt.clip))
+    frames = list(frame_arrays(excerpt.clip))
     numbers = sorted({0, len(frames) // 2, len(frames) - 1})
     detail = busiest_region(frames, *DETAIL)
     images_by_name = {
@@ -93,14 +94,14 @@ def _write_scripts_and_styles(site: Path) -> None:
 
 def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], detail: Region) -> list[str]:
     """Write frames of a clip and a detail crop of the middle one, unless up to date; return their URLs."""
-    store = runs.Store(folder / FRAMES_FOLDER / clip.parent.name)
+    store = Store(folder / FRAMES_FOLDER / clip.parent.name)
     paths = [store.folder / f"{name}.png" for name in (*numbers, "detail")]
     rows, columns = enlarged(detail, scale)
     corners = [rows.start, rows.stop, columns.start, columns.stop]
     made_of = runs.hash_of_values(clip=files.sha256(clip), frames=list(numbers), detail=corners)
 
     def write_images() -> None:
-        frames = [frame for number, frame in enumerate(video.frame_arrays(clip)) if number in numbers]
+        frames = [frame for number, frame in enumerate(frame_arrays(clip)) if number in numbers]
         middle = frames[len(frames) // 2]
         store.folder.mkdir(parents=True, exist_ok=True)
         for path, image in zip(paths, [*frames, middle[rows, columns]], strict=True):
@@ -128,7 +129,7 @@ def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
         cells = _cells_of_time(output, frames)
         for metric in metrics:
             value = output.values.get(metric.name)
-            cells.append(TableCell() if value is None else TableCell(tables.three_digits(value), "", value))
+            cells.append(TableCell() if value is None else TableCell(three_digits(value), "", value))
         lines.append(Line(output.name, output.name, "", "", tuple(cells)))
     origins = [f"{output.name} is {output.origin}." for output in outputs if output.origin]
     notes = (NOTE, *origins, NOTE_ON_OTHERS) if origins else (NOTE,)
@@ -139,5 +140,5 @@ def _cells_of_time(output: UpscaledExcerpt, frames: int) -> list[TableCell]:
     """Return the cells for time per frame and total time, marking times that were not measured here."""
     if output.seconds is None:
         return [TableCell(), TableCell()]
-    texts = tables.three_digits(output.seconds), format_duration(output.seconds * frames)
+    texts = three_digits(output.seconds), format_duration(output.seconds * frames)
     return [TableCell(f"{text} (stated)" if output.origin else text, "", output.seconds) for text in texts]

@@ -9,9 +9,9 @@ import torch
 
 from oasis.data import weights
 from oasis.extras.compare.excerpt import CLIP, Excerpt
-from oasis.report.board import tables
+from oasis.report.board.cells import three_digits
 from oasis.report.html import file_name
-from oasis.runs.timing import TOTAL, wall_clock
+from oasis.runs.timing.rounds import TOTAL, wall_clock
 from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
@@ -19,7 +19,8 @@ from oasis.upscale.defaults import REASON, RECOMMENDED
 from oasis.upscale.estimate import computed_share
 from oasis.upscale.network import LoadedNetwork, Network
 from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.video.source import Pixels, describe_source
+from oasis.video.source import describe_source
+from oasis.video.upright import Pixels
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
@@ -119,7 +120,7 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
         values = {output.name: output.values[metric.name] for output in outputs if metric.name in output.values}
         if len(values) == len(outputs) > 1:
             best, second, *_ = sorted(values, key=values.__getitem__, reverse=metric.better == "higher")
-            best_value, second_value = (tables.three_digits(values[name]) for name in (best, second))
+            best_value, second_value = (three_digits(values[name]) for name in (best, second))
             numbers = f"{metric.label} {best_value}; {second} {second_value}"
             return f"On these frames {best} is closest to the ground truth ({numbers}).", best
     if any(output.name == RECOMMENDED for output in outputs):

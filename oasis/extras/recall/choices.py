@@ -12,12 +12,13 @@ from einops import rearrange
 from jaxtyping import Bool, Float
 from torch import Tensor
 
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError
 from oasis.extras.recall.blocks import Blocks
 from oasis.extras.recall.functions import UserFunction
 from oasis.extras.recall.masks import mask_of_result, read_mask
 from oasis.heads import AttentionCall
-from oasis.routing import Pattern, RoutingTable, parse_pattern
+from oasis.routing import Pattern, RoutingTable
 from oasis.routing.blocks import visible_keys
 
 Choice: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Iterator[Bool[Tensor, "#b #heads #r n"]]]

@@ -16,7 +16,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
-from oasis import files, heads
+from oasis import files
+from oasis.attention.positions.tokens import Tokens
 from oasis.errors import UserError
 from oasis.extras.recall import budgets, kernels
 from oasis.extras.recall.blocks import Blocks, partition_into_blocks
@@ -24,7 +25,9 @@ from oasis.extras.recall.choices import ESTIMATES, Choice, grid_tokens, parse_ch
 from oasis.extras.recall.functions import UserFunction
 from oasis.extras.recall.saved_tensors import Layout, read_calls
 from oasis.extras.recall.summary import Summary, summary_without_page
-from oasis.heads import AttentionCall, DiffusersOptions, Tokens
+from oasis.heads import AttentionCall
+from oasis.heads.adapters import load
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.runs.result_folders import replacing_results
 
 if TYPE_CHECKING:
@@ -146,7 +149,7 @@ def measure(request: RecallRequest, out: Path) -> Summary:
         from oasis.data import clips  # imported lazily: saved attention inputs do not need PyAV
 
         selection = request.cut or clips.ClipSelection()
-        adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+        adapter = load(request.model, options=request.diffusers, device=request.device)
         description = adapter.description
         table.record |= {"trained": description.trained, "model": description.name}
         selected = clips.load_selected_clips(

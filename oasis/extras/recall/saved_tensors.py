@@ -9,8 +9,9 @@ from typing import Literal, TypeAlias
 import torch.nn.functional as F
 from torch import Tensor
 
+from oasis.attention.positions.tokens import Tokens
 from oasis.errors import UserError
-from oasis.heads import AttentionCall, Tokens
+from oasis.heads import AttentionCall
 from oasis.model import tensors
 
 Layout: TypeAlias = Literal["hnd", "nhd"]

@@ -16,7 +16,8 @@ from numpy import ndarray
 from oasis.extras.repair.flashes import is_flash
 from oasis.extras.repair.quality import FrameQuality, measure_quality
 from oasis.video import cuts, folders, pixels
-from oasis.video.source import Pixels, Source, describe_source, with_missing_images
+from oasis.video.source import Source, describe_source, with_missing_images
+from oasis.video.upright import Pixels
 
 LONGEST_DEFECT = 8
 """Maximum number of consecutive bad frames; longer stretches are considered part of the content."""

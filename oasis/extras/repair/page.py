@@ -12,7 +12,8 @@ from oasis.extras.repair.run import RepairJob
 from oasis.report.html import render_template
 from oasis.upscale.job import format_time
 from oasis.video import pixels
-from oasis.video.source import Pixels, upright_frames
+from oasis.video.source import upright_frames
+from oasis.video.upright import Pixels
 
 MAX_EXAMPLES = 8
 """Maximum number of frames shown, sampled evenly from the bad ones."""

@@ -13,7 +13,6 @@ from jaxtyping import Float, Float32
 from numpy import ndarray
 from torch import Tensor
 
-from oasis import video
 from oasis.data.opencv import OpenCVMissing
 from oasis.extras.repair.detection import COLOURLESS, DAMAGED, MISSING, REPEATED, RUINED
 from oasis.extras.repair.quality import LUMA_WEIGHTS
@@ -22,7 +21,8 @@ from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import OPENCV_SIDE, dis_flow
 from oasis.upscale.defaults import cheapest_tiling
 from oasis.video import pixels
-from oasis.video.source import Pixels
+from oasis.video.tensors import frames_to_tensor, from_network, to_network
+from oasis.video.upright import Pixels
 from oasis.video.warp import sample_along_flow
 
 Frame = Float[Tensor, "1 3 h w"]
@@ -65,7 +65,7 @@ def restore_frames(
     """
     indices = list(defects) if indices is None else indices
     stretch = _Stretch(
-        clip=[video.to_network(video.frames_to_tensor(frame)[None]) for frame in frames],
+        clip=[to_network(frames_to_tensor(frame)[None]) for frame in frames],
         good=[index for index in range(len(frames)) if index not in defects],
     )
     blurred = []
@@ -80,7 +80,7 @@ def restore_frames(
         for index, estimate in zip(blurred, stretch.estimates(model, blurred, start), strict=True):
             stretch.clip[index] = stretch.with_details(index, estimate)
     dtype = torch.uint8 if frames[0].dtype == np.uint8 else torch.uint16
-    levels = (video.from_network(stretch.clip[index], dtype) for index in indices)
+    levels = (from_network(stretch.clip[index], dtype) for index in indices)
     return [rearrange(frame, "1 c h w -> h w c").contiguous().numpy() for frame in levels]
 
 
@@ -318,7 +318,7 @@ def _optical_flow(first: Frame, second: Frame) -> Float32[ndarray, "h w 2"]:
     height, width = first.shape[2:]
     if min(height, width) >= OPENCV_SIDE:
         try:
-            images = (rearrange(video.from_network(frame), "1 c h w -> h w c").numpy() for frame in (first, second))
+            images = (rearrange(from_network(frame), "1 c h w -> h w c").numpy() for frame in (first, second))
             return dis_flow(*map(pixels.rgb_to_grey, images))
         except OpenCVMissing as error:
             warnings.warn(f"{error}; degraded frames are restored without motion compensation until then", stacklevel=1)

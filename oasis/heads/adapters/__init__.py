@@ -21,13 +21,13 @@ from oasis.heads.adapters.dit import OasisAdapter
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import NO_ROUTING, find_config
 from oasis.networks import loader
+from oasis.networks.loading.sources import kind_of
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.published import dove
 from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable
-from oasis.routing.heads import PATTERNS as PATTERNS
-from oasis.routing.heads import parse_local_patterns as parse_local_patterns
+from oasis.routing.heads import PATTERNS
 
 PREFIX = "diffusers:"
 """Marks a model's name as the folder of a diffusers pipeline."""
@@ -116,7 +116,7 @@ def load(
     """
     check_backend(backend)
     spec = _spec_of(model)
-    kind, name = loader.kind_of(spec.source), spec.source
+    kind, name = kind_of(spec.source), spec.source
     if kind != "oasis" and backend != "folded":
         raise UserError(f"--backend {backend} only applies to OASIS models; remove it for {name}")
     if kind == "diffusers":
@@ -149,7 +149,7 @@ def _spec_of(model: str | ModelSpec) -> ModelSpec:
 def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
     """Return the local patterns to try for the heads of a model, named as in `load`."""
     source = _spec_of(model).source
-    kind = loader.kind_of(source)
+    kind = kind_of(source)
     if kind not in ("oasis", "diffusers"):
         return upscalers.PATTERNS
     config = find_config(source) if kind == "oasis" else None

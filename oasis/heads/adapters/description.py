@@ -8,9 +8,10 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from oasis.attention.kernels import attend
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
-from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing import Pattern, RoutingTable
 
 Changes = Mapping[tuple[int, int], Pattern]
 """The pattern of every changed head, by (layer, head)."""

@@ -11,9 +11,9 @@ from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.attention.calls import AttentionCall, Observer
 from oasis.attention.kernels import attend
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.tokens import Tokens
 from oasis.errors import UserError
@@ -32,7 +32,8 @@ from oasis.model.loading import route
 from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import crop_clip, pad_clip, unshuffle
 from oasis.networks.pipelines.layers import WatchedLayer
-from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing import Pattern, RoutingTable
+from oasis.video.tensors import to_network
 
 
 @dataclass(frozen=True)
@@ -203,7 +204,7 @@ def as_probe(observe: Observer, grid: Grid, backend: str) -> Probe:
 
 def network_input(model: Oasis, frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "1 3 f y x"]:
     """Return a clip as the model reads it: in [-1, 1], padded, in its dtype and on its device."""
-    clip = video.to_network(frames).transpose(0, 1)[None]
+    clip = to_network(frames).transpose(0, 1)[None]
     return pad_clip(clip.to(model.prompt), model.config.scale, model.config.dit.patch)
 
 

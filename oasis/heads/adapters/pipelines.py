@@ -13,7 +13,6 @@ from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.attention.calls import AttentionCall, Observer
 from oasis.attention.capture.watching import attention_modules, watch
 from oasis.attention.patterns.grid import Grid
@@ -26,6 +25,7 @@ from oasis.heads.routing.routed import attend_by
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.pipelines.loading import DiffusersOptions, Pipeline, find_transformer_folder, load_pipeline
 from oasis.routing import RoutingTable
+from oasis.video.tensors import to_network
 
 SEED = 0
 """Seed of the noise, which is the same for all clips of one size."""
@@ -202,7 +202,7 @@ def padded_network_input(
     frames: UInt8[Tensor, "t 3 h w"], strides: tuple[int, int], patch: tuple[int, int, int]
 ) -> Float[Tensor, "1 3 f y x"]:
     """Return a clip in [-1, 1], padded by repeating its last frame, row and column until VAE and patches divide it."""
-    clip = video.to_network(frames).transpose(0, 1)[None]
+    clip = to_network(frames).transpose(0, 1)[None]
     t, h, w = clip.shape[2:]
     temporal, spatial = strides
     padding = (-(t - 1) % temporal, -h % (spatial * patch[1]), -w % (spatial * patch[2]))

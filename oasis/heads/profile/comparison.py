@@ -15,7 +15,6 @@ import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import KEPT_RECORDS
 from oasis.data import builtin, clips
@@ -27,6 +26,7 @@ from oasis.heads.savings import DENSE, Forward, median_of, rounds_against_dense
 from oasis.routing import RoutingTable, routing_ratio
 from oasis.runs.precision import exact_float32
 from oasis.runs.timing.rounds import MIN_ROUNDS, median_bounds, wall_clock
+from oasis.video.tensors import frames_to_tensor
 
 BUILTIN_CLIPS = ("chelsea-over-flower", "astronaut-over-china")
 """The preferred clip of each split, which has colour and a moving object."""
@@ -71,7 +71,7 @@ def _unused_builtin_clip(split: builtin.Split | None, clean: bool) -> tuple[Tens
     others = builtin.builtin_clip_names("train" if split == "test" else "test")
     name = next((name for name in others if name in BUILTIN_CLIPS), others[0])
     clip = builtin.render_clip(name, seed=None if split else UNUSED_SEED)
-    frames = video.frames_to_tensor(clip.hr if clean else clip.lq)
+    frames = frames_to_tensor(clip.hr if clean else clip.lq)
     description = name if split else f"the photographs of {name} with new motion and degradation"
     return frames, description
 

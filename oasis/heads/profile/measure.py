@@ -20,6 +20,7 @@ from tqdm import tqdm
 import oasis
 from oasis import files, runs
 from oasis.attention.calls import CombinedObserver, Observer
+from oasis.attention.map_format import spread
 from oasis.explorer import storage
 from oasis.files.redaction import clean_command
 from oasis.heads import probe
@@ -30,14 +31,13 @@ from oasis.heads.adapters.upscalers import UpscalerAdapter
 from oasis.heads.importance import with_importance
 from oasis.heads.profile import comparison, savings, summaries
 from oasis.heads.profile.pipeline import write_profile
-from oasis.heads.profile.plan import ProfilePlan, make_plans
-from oasis.heads.profile.plan import ProfileRequest as ProfileRequest
+from oasis.heads.profile.plan import ProfilePlan, ProfileRequest, make_plans
 from oasis.heads.profile.recording import MapRecorder
 from oasis.heads.profile.startup import RenderedClips
 from oasis.heads.profile.typical_heads import TypicalMaps
-from oasis.heads.profile.typical_heads import select_typical_heads as select_typical_heads
 from oasis.networks.published import dove
 from oasis.routing import RoutingTable, candidates, densities
+from oasis.runs.store import Store
 
 MAX_PARALLEL_WIDTH = 512
 """Maximum model width for profiling clips in parallel, one per thread; torch's own threads would mostly idle."""
@@ -86,7 +86,7 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
         hashes = {path.name: files.sha256(path) if path.is_file() else None for path in paths}
         return {"settings": plan.settings_sha256, **hashes}
 
-    runs.Store(folder).refresh("kept", write, fingerprint)
+    Store(folder).refresh("kept", write, fingerprint)
     return folder / "heads.csv"
 
 
@@ -117,7 +117,7 @@ class _ModelProfiler:
         """Keep the densities and maps at one of --steps, and return the rows that it adds to heads.csv."""
         plan, own = self._plan, self._plan.adapter.description
         others = [step for step in plan.request.steps or () if plan.request.explorer_detail and step != own.timestep]
-        explored = [others[index] for index in storage.spread(storage.MAX_RECORDINGS, len(others))] if others else []
+        explored = [others[index] for index in spread(storage.MAX_RECORDINGS, len(others))] if others else []
         with plan.adapter.at_timestep(timestep) as adapter:
             recorders = [_map_recorder(plan, adapter)] if timestep in explored else []
             observers = [(plan.explored.name, recorder) for recorder in recorders]

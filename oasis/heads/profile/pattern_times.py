@@ -11,7 +11,7 @@ from oasis.attention.candidates import candidate_calls
 from oasis.attention.patterns import Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.heads.savings import Forward, rounds_against_dense
-from oasis.runs import timing
+from oasis.runs.timing.rounds import device_clock, thread_clock
 
 TIMED_ROUNDS = 7
 LONG_SECONDS = 2.0
@@ -22,7 +22,7 @@ LONG_SECONDS = 2.0
 def relative_times(call: AttentionCall, patterns: Sequence[Pattern], grid: Grid) -> dict[str, float]:
     """Return the time of each pattern on a grid as a share of dense attention's: the median of interleaved rounds."""
     setups = {name: partial(_ready, forward) for name, forward in candidate_calls(call, patterns, grid).items()}
-    clock = timing.thread_clock if call.query.is_cpu else timing.device_clock(call.query.device)
+    clock = thread_clock if call.query.is_cpu else device_clock(call.query.device)
     (dense_seconds,), _ = rounds_against_dense(setups, 1, clock)  # the warm-up
     _, ratios = rounds_against_dense(setups, TIMED_ROUNDS if dense_seconds < LONG_SECONDS else 1, clock)
     medians = {name: median(values) for name, values in ratios.items()}

@@ -18,8 +18,9 @@ from oasis.heads.probe import HeadTables
 from oasis.heads.profile import answer
 from oasis.heads.profile.plan import ProfileRequest
 from oasis.routing import RoutingTable, candidates, decide
+from oasis.routing.heads import read_heads
 from oasis.routing.needs import Needs
-from oasis.routing.rules import Choices
+from oasis.routing.rules import Choices, Rule, default_rule, parse_rule
 from oasis.runs.result_folders import replacing_results
 
 
@@ -67,10 +68,10 @@ def write_profile(profiler: Profiler, out: Path) -> RoutingTable:
             if len(rows):  # there is no text.csv without text tokens
                 files.write_csv(folder / f"{name}.csv", rows, 9)
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
-        heads = decide.read_heads(folder / "heads.csv")
+        heads = read_heads(folder / "heads.csv")
         sha256 = files.sha256(folder / "heads.csv")
         choices = Choices.of(heads, request.statistic, sha256)
-        rule = decide.parse_rule(request.rule) if request.rule else decide.default_rule(choices)
+        rule = parse_rule(request.rule) if request.rule else default_rule(choices)
         recordings = profiler.finish_maps(heads, folder)
         routings = _write_routings(profiler, choices, rule, folder)
         record = _run_record(profiler, routings, out) | {"rule": str(rule), "heads_csv_sha256": sha256}
@@ -87,7 +88,7 @@ def write_profile(profiler: Profiler, out: Path) -> RoutingTable:
     return routings[answer.ROUTED]
 
 
-def _write_routings(profiler: Profiler, choices: Choices, rule: decide.Rule, folder: Path) -> dict[str, RoutingTable]:
+def _write_routings(profiler: Profiler, choices: Choices, rule: Rule, folder: Path) -> dict[str, RoutingTable]:
     table = decide.route(choices, rule)
     table.save(folder / answer.FILES[answer.ROUTED])
     routings = {answer.ROUTED: table, answer.RANDOM: decide.random_of_equal_cost(choices, table, seed=0)}

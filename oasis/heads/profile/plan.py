@@ -14,22 +14,23 @@ import torch
 from torch import Tensor
 
 import oasis
-from oasis import files, runs, video
+from oasis import files, runs
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.statistics import QUERIES
 from oasis.data import builtin, clips
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
-from oasis.heads import probe
-from oasis.heads.adapters import PATTERNS, ModelAdapter, common_grid, load, parse_local_patterns, upscalers
+from oasis.heads.adapters import ModelAdapter, common_grid, load, upscalers
 from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.adapters.upscalers import UpscalerAdapter
 from oasis.heads.profile import summaries
 from oasis.heads.profile.recording import choose_clip
 from oasis.heads.profile.startup import RenderedClips
 from oasis.networks.pipelines.loading import DiffusersOptions
-from oasis.routing import FRAME, Pattern, decide
-from oasis.routing.heads import IMPORTANCE
-from oasis.routing.rules import DEFAULT_BUDGET, Choices
+from oasis.routing import FRAME, Pattern
+from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
+from oasis.routing.rules import DEFAULT_BUDGET, STATISTICS, Choices, Rule, default_rule, parse_rule
+from oasis.video.tensors import frames_to_tensor
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,7 +70,7 @@ class ProfileRequest:
     patterns: tuple[str, ...] = PATTERNS
     frames: int = 17
     crop: tuple[int, int] = (48, 80)
-    queries: int = probe.QUERIES
+    queries: int = QUERIES
     steps: tuple[float, ...] | None = None
     run_steps: int | None = None
     backend: str = "folded"
@@ -87,7 +88,7 @@ class ProfileRequest:
     bench: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        if self.statistic not in (allowed := (*decide.STATISTICS, IMPORTANCE)):
+        if self.statistic not in (allowed := (*STATISTICS, IMPORTANCE)):
             raise UserError(f"--statistic is {self.statistic!r}, but must be one of: {', '.join(allowed)}")
         if self.run_size and not self.summaries:
             raise UserError("--run-size only applies to the choice of summary keys; add --summaries, or remove it")
@@ -118,7 +119,7 @@ class ProfilePlan:
     clips: Sequence[tuple[str, Tensor]]
     patterns: Sequence[Pattern]
     grid: Grid
-    rule: decide.Rule
+    rule: Rule
     run_timesteps: Sequence[float]
     started: float
     explored: LoadedClip
@@ -158,7 +159,7 @@ def make_plans(
     Without `every_grid`, it has only the layers of a network's most common token grid, as the ablations do.
     """
     started = time.monotonic()
-    rule = None if request.rule is None else decide.parse_rule(request.rule)
+    rule = None if request.rule is None else parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
     adapter = load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
     run_timesteps = adapter.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
@@ -185,7 +186,7 @@ def make_plans(
         clips=cropped,
         patterns=patterns,
         grid=grid,
-        rule=rule or decide.Rule(name="budget", parameters={"ratio": DEFAULT_BUDGET}),
+        rule=rule or Rule(name="budget", parameters={"ratio": DEFAULT_BUDGET}),
         run_timesteps=run_timesteps,
         started=started,
         explored=choose_clip(selected, request.explorer_clip),
@@ -212,7 +213,7 @@ def _load_clips(
     def load_clip(render: Callable[[str], clips.LoadedClip], name: str) -> clips.LoadedClip:
         if name not in rendered:
             return render(name)
-        lq, hr = (video.frames_to_tensor(frames) for frames in (rendered[name].lq, rendered[name].hr))
+        lq, hr = (frames_to_tensor(frames) for frames in (rendered[name].lq, rendered[name].hr))
         return clips.LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
 
     def mapper(render: Callable[[str], clips.LoadedClip], names: Sequence[str]) -> Iterator[clips.LoadedClip]:
@@ -221,11 +222,9 @@ def _load_clips(
     return clips.load_clips(request.data, frames=request.frames, mapper=mapper)
 
 
-def _check_rule_is_feasible(
-    rule: decide.Rule | None, patterns: Sequence[Pattern], grid: Grid, shape: tuple[int, int]
-) -> decide.Rule:
+def _check_rule_is_feasible(rule: Rule | None, patterns: Sequence[Pattern], grid: Grid, shape: tuple[int, int]) -> Rule:
     """Return the rule or the default rule; raise `UserError` if no head statistics could satisfy it."""
     choices = Choices.of_patterns(patterns, grid, np.zeros((*shape, len(patterns))))
-    rule = rule or decide.default_rule(choices)
+    rule = rule or default_rule(choices)
     rule.choose(choices)
     return rule

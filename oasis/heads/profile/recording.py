@@ -9,13 +9,14 @@ from jaxtyping import UInt8
 from torch import Tensor
 
 from oasis.attention.calls import AttentionCall
+from oasis.attention.map_format import Placement, spread
+from oasis.attention.maps import items_of
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
-from oasis.explorer import storage
-from oasis.explorer.storage import Placement, Recording
+from oasis.explorer.storage import Recording
 from oasis.heads.adapters import ModelAdapter
 from oasis.heads.adapters.upscalers import UpscalerAdapter
-from oasis.heads.sampled_maps import image_of_frame, items_of, record_layer
+from oasis.heads.sampled_maps import image_of_frame, record_layer
 from oasis.routing import Pattern
 
 MAX_ITEMS = 3
@@ -58,7 +59,7 @@ class MapRecorder:
         if call.layer is None:
             return
         items = items_of(call)
-        for item in (items[index] for index in storage.spread(MAX_ITEMS, len(items))):
+        for item in (items[index] for index in spread(MAX_ITEMS, len(items))):
             label = f"{self._label}, batch item {item}" if len(items) > 1 else self._label
             recording = self._recordings.setdefault(item, Recording(label))
             record_layer(recording, call, self.patterns, self._placement(call, item), self._backgrounds, self.detail)

@@ -11,11 +11,12 @@ import numpy as np
 import pandas as pd
 from numpy.typing import NDArray
 
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
 from oasis.errors import UserError
 from oasis.files import records, tables
-from oasis.routing import RoutingTable, identity_of, parse_pattern
+from oasis.routing import RoutingTable, identity_of
 from oasis.routing.heads import read_heads
 from oasis.routing.layers import has_names, parts_of
 

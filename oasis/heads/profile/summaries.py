@@ -19,29 +19,28 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 from oasis.attention.calls import AttentionCall, Observer
-from oasis.attention.capture.hooks import unwrap
 from oasis.attention.capture.watching import watch
+from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import head_flops, with_costs
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import check_summary_backend
 from oasis.attention.positions.records import keeping_positions
 from oasis.attention.positions.tokens import Contents
 from oasis.errors import UserError, one_line
-from oasis.heads.adapters import PATTERNS, ModelAdapter, parse_local_patterns
+from oasis.heads.adapters import ModelAdapter
 from oasis.heads.importance import PASSES, estimate_importance, frozen
 from oasis.heads.profile.output_change import OUTPUT_CHANGE, output_changes
 from oasis.heads.profile.pattern_times import relative_times
 from oasis.heads.savings import first_tensor
 from oasis.heads.weight_hash import weights_sha256
-from oasis.routing import GLOBAL, Pattern
+from oasis.routing import Pattern
 from oasis.routing.candidates import COLUMNS, Candidates, budget_of, candidate_patterns
-from oasis.routing.heads import IMPORTANCE
+from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
 from oasis.routing.layers import joined_rows
 from oasis.routing.rules import Rule
 from oasis.runs.gradients import NoGradient, memory_limit
 from oasis.runs.limits import available_memory
-
-__all__ = ["Candidates", "profile_summaries"]
 
 MAX_CLIPS = 4
 """`oasis profile` takes this many clips, evenly spaced; each costs about ten dense forward passes."""

@@ -9,9 +9,10 @@ from torch import Tensor
 from oasis.attention import routed, summary_limits
 from oasis.attention.calls import AttentionCall
 from oasis.attention.kernels.masked import MASKED, mask_between
+from oasis.attention.patterns import parse_pattern
 from oasis.attention.positions.tokens import Tokens, check_text_tokens, warn_if_far
 from oasis.errors import UserError
-from oasis.routing import Pattern, parse_pattern
+from oasis.routing import Pattern
 
 Layout = tuple[int, int, int, int, int]
 """A sequence: tokens before the grid, the frames, rows and columns of the grid, and tokens after it."""

@@ -13,12 +13,12 @@ from torch import Tensor, nn
 
 from oasis.attention import summary_limits
 from oasis.attention.capture.hooks import PROCESSORS
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.positions.tokens import Tokens
 from oasis.attention.tensors import is_backward_pass
 from oasis.errors import UserError
 from oasis.heads.routing.kernel import Layout, routed_attention
 from oasis.heads.routing.routing_config import RoutingSettings, profiled_grid
-from oasis.routing import GLOBAL
 
 
 class NoProcessorError(Exception):

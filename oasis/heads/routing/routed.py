@@ -11,9 +11,10 @@ from typing import Literal, get_args
 from torch import Tensor, nn
 
 from oasis.attention.calls import AttentionCall, Observer
-from oasis.attention.capture.hooks import PROCESSORS, unwrap
+from oasis.attention.capture.hooks import PROCESSORS
 from oasis.attention.capture.numbering import FIRST_AXIAL, layer_names
-from oasis.attention.capture.watching import NUMBERED_BY_NAME, Watcher, attention_modules, check_not_routed, watcher_of
+from oasis.attention.capture.watching import NUMBERED_BY_NAME, Watcher, check_not_routed, watcher_of
+from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import layer_name
 from oasis.attention.kernels import check_backend
 from oasis.attention.patterns.pairs import check_summary_backend
@@ -28,7 +29,6 @@ from oasis.routing import Pattern, RoutingTable
 
 Method = Literal["auto", "processor", "hook"]
 logger = logging.getLogger("oasis")
-__all__ = ["attend_by", "attention_modules", "route", "unroute", "weights_sha256"]
 
 
 def route(

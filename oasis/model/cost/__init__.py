@@ -1,37 +1,34 @@
 """Count the attention pairs, FLOPs, parameters and bytes of OASIS from shapes. Only `operations` needs torch."""
 
-from oasis.attention.patterns.pairs import EXACT, Tile, attended_pairs, executed_pairs, uniform_kl
+from oasis.attention.patterns.axes import Tile
+from oasis.attention.patterns.pairs import EXACT
 from oasis.model.configs import OasisConfig
 from oasis.model.cost.operations import (
-    ITEMSIZE,
+    ITEMSIZE as ITEMSIZE,
+)
+from oasis.model.cost.operations import (
     Operation,
-    OperationCount,
-    SumLevel,
-    cost_rows,
-    format_table,
-    sums_by_level,
-    total,
+)
+from oasis.model.cost.operations import (
+    OperationCount as OperationCount,
+)
+from oasis.model.cost.operations import (
+    SumLevel as SumLevel,
+)
+from oasis.model.cost.operations import (
+    cost_rows as cost_rows,
+)
+from oasis.model.cost.operations import (
+    format_table as format_table,
+)
+from oasis.model.cost.operations import (
+    sums_by_level as sums_by_level,
+)
+from oasis.model.cost.operations import (
+    total as total,
 )
 from oasis.model.tiling import Tiling
-from oasis.routing import RoutingTable, routing_ratio
-
-__all__ = [
-    "EXACT",
-    "ITEMSIZE",
-    "Operation",
-    "OperationCount",
-    "SumLevel",
-    "Tile",
-    "attended_pairs",
-    "cost_rows",
-    "executed_pairs",
-    "format_table",
-    "operations",
-    "routing_ratio",
-    "sums_by_level",
-    "total",
-    "uniform_kl",
-]
+from oasis.routing import RoutingTable
 
 
 def operations(

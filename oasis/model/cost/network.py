@@ -16,14 +16,16 @@ import torch.nn.functional as F
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
+from oasis.attention.patterns import GLOBAL
+from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.patterns.pairs import KERNELS, Tile, attended_pairs, executed_pairs, padded_pairs
+from oasis.attention.patterns.pairs import KERNELS, attended_pairs, executed_pairs, padded_pairs
 from oasis.model.configs import OasisConfig
 from oasis.model.cost.operations import Operation, OperationCount, Phase, SumLevel
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import unshuffle
-from oasis.routing import GLOBAL, Pattern, RoutingTable
+from oasis.routing import Pattern, RoutingTable
 from oasis.runs.sections import report_sections_to
 
 SELF_ATTENTION = "self-attention scores and values"

@@ -15,9 +15,9 @@ from torch import nn
 
 from oasis.errors import UserError
 from oasis.networks.loading import restrictions
-from oasis.networks.state import seeded
 from oasis.probe import cuda_calls
 from oasis.runs import user_code
+from oasis.runs.seeding import seeded
 
 _MAX_REBUILT_PARAMETERS = 50_000_000
 """Parameters up to which a model is built twice to see whether its weights are random."""

@@ -14,7 +14,7 @@ from oasis.errors import UserError, one_line
 from oasis.files.pth import read_archive, read_pth
 from oasis.model import tensors
 from oasis.networks.loading import averaged_weights
-from oasis.networks.loading.averaged_weights import State as State
+from oasis.networks.loading.averaged_weights import State
 
 _WRAPPERS = ("module", "_orig_mod", "_forward_module")  # added by DataParallel, torch.compile and Lightning
 _BOOKKEEPING = ("num_batches_tracked", "total_ops", "total_params", "step_counter", "n_averaged")

@@ -19,10 +19,12 @@ from oasis.model.tiling import Tiling
 from oasis.networks import probes
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loading import align_corners, border, cells, gradient_checkpointing
-from oasis.networks.spec import RANGES, Convention
-from oasis.networks.state import preserved_state, seeded
+from oasis.networks.spec import Convention
+from oasis.networks.state import preserved_state
 from oasis.probe import cuda_calls
+from oasis.runs.seeding import seeded
 from oasis.runs.user_code import SHARED_STATE, ImportScope
+from oasis.score.metric_conventions import RANGES
 from oasis.stack.capabilities import Capabilities, SlidingWindow
 from oasis.stack.chunking import sliding_windows
 from oasis.stack.interface import twice

@@ -25,8 +25,10 @@ from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.loading.onnx_graph import GraphCost, OnnxGraph
 from oasis.networks.loading.onnx_reference import ReferenceSession, checked
 from oasis.networks.loading.sources import with_absolute_paths
-from oasis.networks.spec import RANGES, Convention, ModelSpec, describe
-from oasis.networks.state import seeded
+from oasis.networks.loading.trial import NoConventionError, trial_clip
+from oasis.networks.spec import Convention, ModelSpec, describe
+from oasis.runs.seeding import seeded
+from oasis.score.metric_conventions import RANGES
 
 CONVENTION_KEY = "oasis.convention"
 """The metadata entry in which a file states fields of `Convention`, as JSON."""
@@ -191,7 +193,7 @@ def _probe(model: CustomNetwork) -> Tensor:
     upscaler: Any = model.network
     convention, inputs = model.convention, list[Tensor]()
     frames = convention.window or (convention.padded_length(2) if convention.takes_clips else 1)
-    clip = detection.trial_clip(frames, *[convention.network_side(_TRIAL_SIDE + 2 * convention.margin)] * 2)
+    clip = trial_clip(frames, *[convention.network_side(_TRIAL_SIDE + 2 * convention.margin)] * 2)
     with seeded(), upscaler.graph.register_forward_pre_hook(lambda _, arguments: inputs.extend(arguments)):
         model.call(torch.lerp(clip, torch.rand_like(clip), 0.2))
     return inputs[0]
@@ -291,7 +293,7 @@ def _detect(model: CustomNetwork, path: Path) -> list[str]:
         model.convention = replace(declared, min_frames=max(lengths, default=None))
     try:
         problems = detection.detect(model)
-    except detection.NoConventionError as error:
+    except NoConventionError as error:
         raise UserError(
             f"{path} does not upscale a trial clip: {_describe_trial(upscaler, declared)}. It must return RGB or luma "
             "frames at an integer scale; if it needs certain sizes, declare them with --size-multiple or --min-size"

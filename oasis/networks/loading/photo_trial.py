@@ -16,7 +16,7 @@ from torch import Tensor
 from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.spec import Convention
-from oasis.networks.state import seeded
+from oasis.runs.seeding import seeded
 
 _PHOTOS = ("astronaut", "chelsea", "coffee", "ihc", "motorcycle", "rocket")
 _PLACES = ((0.5, 0.5), (0.25, 0.3), (0.75, 0.7), (0.4, 0.8))

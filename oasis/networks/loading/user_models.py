@@ -11,8 +11,8 @@ import torch
 from torch import nn
 
 from oasis import files, networks, runs
+from oasis.attention.capture.weights import sha256_of_state
 from oasis.errors import UserError
-from oasis.model import tensors
 from oasis.model.oasis import Oasis
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loaded import LoadedModel
@@ -23,8 +23,9 @@ from oasis.networks.loading.custom import CustomNetwork, FunctionModule
 from oasis.networks.loading.onnx_weights import load_onnx_weights
 from oasis.networks.loading.sources import with_absolute_paths
 from oasis.networks.spec import Convention, ModelSpec, describe
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.runs import user_code
+from oasis.runs.seeding import seeded
 
 
 def load_user_code(
@@ -83,7 +84,7 @@ def load_object(target: object, spec: ModelSpec, device: str | torch.device, nam
         return _prepare(CustomNetwork(name, network, Convention(**spec.declared()), method), spec, device, trained=True)
     check_no_options(spec, network.name, takes_weights=False)
     network.to(device).eval().requires_grad_(False)
-    sha256 = tensors.sha256_of_state(network.state_dict())
+    sha256 = sha256_of_state(network.state_dict())
     return LoadedModel(network, network.name, sha256, code_sha256=secrets.token_hex(32))
 
 
@@ -108,7 +109,7 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
         problems.append(f"{model.name} has random weights; pass a checkpoint with --weights")
     state = {name: value for name, value in network.state_dict().items() if isinstance(value, torch.Tensor)}
     state = {name: x for name, x in state.items() if x.layout == torch.strided and not (x.is_quantized or x.is_meta)}
-    sha256 = tensors.sha256_of_state(state) if state else ""
+    sha256 = sha256_of_state(state) if state else ""
     lines += [f"warning: {warning}" for warning in problems]
     return LoadedModel(model, model.name, sha256, trained, assumed=tuple(lines), code_sha256=secrets.token_hex(32))
 

@@ -33,8 +33,9 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
 from oasis.runs.failures import is_out_of_memory
+from oasis.runs.seeding import seeded
 from oasis.stack.capabilities import capabilities_of
 
 Folds = dict[str, dict[str, Any]]

@@ -13,7 +13,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 from oasis.networks.reduced.plain_layers import WithoutActivation
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.state import copy_module
+from oasis.runs.seeding import seeded
 
 _CONVOLUTIONS = (nn.Conv1d, nn.Conv2d, nn.Conv3d)
 _GROWTH = 12

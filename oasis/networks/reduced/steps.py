@@ -7,13 +7,13 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.attention.patterns import parse_pattern
 from oasis.networks.base import PublishedNetwork, Recurrent
 from oasis.networks.inference import root_of
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.reduced import dynamic_int8, layers
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.wrappers import Autocast, Wrapped
-from oasis.routing import parse_pattern
 
 HALF_TYPES = ("bfloat16", "float16")
 

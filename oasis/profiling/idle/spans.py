@@ -10,8 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from oasis.profiling.gpu.estimate import Scope
-from oasis.profiling.idle.stages import Stages as Stages
-from oasis.profiling.idle.stages import weights_in
+from oasis.profiling.idle.stages import Stages, weights_in
 from oasis.profiling.trace import records
 from oasis.profiling.trace.records import AUTOCAST, AUTOGRAD, GPU
 from oasis.profiling.trace.steps import Dependence, Step, Storage

@@ -8,7 +8,7 @@ import torch
 from torch import Tensor
 
 from ...attention.capture.fused.calls import KernelCall
-from ...attention.kernels.biased import MASKED
+from ...attention.kernels.masked import MASKED
 from ...attention.tensors import is_capturing
 from ...versions.pytorch import is_fake
 from ..kinds import AttentionKind

@@ -10,7 +10,6 @@ from torch import Tensor, nn
 
 from oasis.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip, is_frame_wise
-from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
@@ -21,6 +20,7 @@ from oasis.redundancy.ranking.axes import apply_steps
 from oasis.redundancy.ranking.axes.regions import Composite
 from oasis.redundancy.ranking.axis import Variant
 from oasis.runs.failures import is_out_of_memory
+from oasis.runs.seeding import seeded
 from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 Result = dict[str, Any]

@@ -22,9 +22,9 @@ from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.inference import convention_of, forward_clip, root_of
 from oasis.networks.key_frames import unsuitable_reason
 from oasis.networks.reduced.graphs import frame_graph, part_graph
-from oasis.networks.state import seeded
-from oasis.profiling.flops import is_external
+from oasis.profiling.recording.recorder import is_external
 from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OriginalModel
+from oasis.runs.seeding import seeded
 from oasis.stack.capabilities import capabilities_of
 
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))

@@ -15,7 +15,6 @@ import pandas as pd
 import torch
 
 import oasis
-from oasis import runs
 from oasis.data import clips
 from oasis.errors import one_line
 from oasis.heads import adapters
@@ -27,6 +26,7 @@ from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY
 from oasis.routing import Pattern
 from oasis.runs import dist
 from oasis.runs.gradients import NoGradient
+from oasis.runs.store import ClipPart, Store
 from oasis.score.devices import torch_threads
 
 
@@ -105,7 +105,7 @@ class HeadAblation:
             return heads
 
     def execute(
-        self, batches: Sequence[Batch], clip_count: int, store: runs.Store, *, workers: int, engine: dist.Engine
+        self, batches: Sequence[Batch], clip_count: int, store: Store, *, workers: int, engine: dist.Engine
     ) -> list[dict[str, Any]]:
         """Execute every batch on every clip; a resumed run reuses what `store` holds.
 
@@ -114,7 +114,7 @@ class HeadAblation:
             `EffectMeter` measures it, and `psnr_y_dense`.
         """
         jobs = [
-            runs.ClipPart(request=(self, batch), clip=clip, part=part)
+            ClipPart(request=(self, batch), clip=clip, part=part)
             for clip in range(clip_count)
             for part, batch in enumerate(batches)
         ]
@@ -155,7 +155,7 @@ def _dense_pass(ablation: HeadAblation, number: int) -> tuple[str, EffectMeter]:
 
 
 @torch_threads(1)
-def _run_batch(job: runs.ClipPart) -> dict[str, Any]:
+def _run_batch(job: ClipPart) -> dict[str, Any]:
     """Execute one batch on one clip; equal variants run once."""
     ablation, batch = job.request
     name, meter = _dense_pass(ablation, job.clip)

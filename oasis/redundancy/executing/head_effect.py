@@ -5,7 +5,7 @@ from typing import Any
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.heads import DenseForward
+from oasis.heads.adapters import DenseForward
 from oasis.heads.adapters.description import Changes
 from oasis.redundancy.quality import lpips, psnr_y
 from oasis.score.metrics.psnr import psnr_from_mse

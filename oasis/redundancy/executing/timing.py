@@ -15,7 +15,6 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis import video
 from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import ExportError
@@ -23,7 +22,6 @@ from oasis.errors import UserError
 from oasis.keyframes.overhead import transfer_call
 from oasis.keyframes.selection import MAX_INTERVAL
 from oasis.keyframes.settings import KeyFrameSettings
-from oasis.networks.state import seeded
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.executing.exporting import ExportPlan
@@ -32,12 +30,14 @@ from oasis.redundancy.inputs.samples import Frames
 from oasis.redundancy.options import Workload
 from oasis.redundancy.ranking.axis import Variant
 from oasis.runs import failures
+from oasis.runs.seeding import seeded
 from oasis.runs.timing import comparison
 from oasis.runs.timing.comparison import Seconds, ratios_of
 from oasis.runs.user_code import describe_error
 from oasis.stack.build import upscale_frames
 from oasis.stack.capabilities import Model, capabilities_of
 from oasis.video.regions import WORTHWHILE
+from oasis.video.tensors import to_network
 
 HOPELESS = 5
 """A variant of one axis that takes this many times as long as the baseline is timed only if the budget allows."""
@@ -229,7 +229,7 @@ class Timer:
         """
         for clip in clips:
             (lq,) = _within([clip[: MAX_INTERVAL + 1]], (MAX_INTERVAL + 1) * math.prod(self.size[1:]))
-            frames = video.to_network(lq).to(self.network.options.device)
+            frames = to_network(lq).to(self.network.options.device)
             transfer = transfer_call(frames, capabilities_of(variant.model).scale)
             if transferred := transfer():
                 upscale = functools.partial(_upscale, variant.model, lq[:1])

@@ -12,11 +12,13 @@ from oasis.deploy.dispatch import remove_graphs
 from oasis.networks import loader
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.reduced.folding import apply_folds
+from oasis.networks.spec import ModelSpec
 from oasis.redundancy.executing.execution import Batch, Result, run_batch
 from oasis.redundancy.inputs.original_model import OriginalModel, use_default_dtype
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 
@@ -36,7 +38,7 @@ class Workers:
     """
 
     key: str
-    spec: loader.ModelSpec | None
+    spec: ModelSpec | None
     folds: Mapping[str, Any]
     count: int
     engine: dist.Engine
@@ -47,9 +49,7 @@ class Workers:
             return False
         return self.engine != "local" or (device == "cpu" and min(self.count, batch_count) > 1)
 
-    def run(
-        self, network: OriginalModel, batches: Sequence[Batch]
-    ) -> Iterator[tuple[int, list[Result] | dist.LostJob]]:
+    def run(self, network: OriginalModel, batches: Sequence[Batch]) -> Iterator[tuple[int, list[Result] | LostJob]]:
         """Yield the index and the results of every batch as it finishes; `LostJob` if its worker kept dying."""
         release_memory()
         count = max(1, min(self.count, len(batches)))

@@ -13,9 +13,9 @@ import numpy as np
 import torch
 from PIL import Image, ImageDraw, ImageFilter, ImageFont, ImageOps
 
-from oasis import video
 from oasis.data import builtin
 from oasis.redundancy.inputs.samples import Cropping, Frames, Sample, read_samples
+from oasis.video.tensors import frames_to_tensor
 
 SMOOTH_CLIPS = {
     "train": ("astronaut-zoom", "coffee-turn", "china-pan"),
@@ -78,9 +78,7 @@ def _smooth_clip(name: str, frames: int, size: tuple[int, int], scale: int) -> F
     length = FRAME_STEP * (frames - 1) + 1
     sharp = builtin.render_clip(name, frames=length, height=height, width=width, degraded=False).hr[::FRAME_STEP]
     blur = ImageFilter.GaussianBlur(DEFOCUS * scale)
-    clip = video.frames_to_tensor(
-        np.stack([np.asarray(Image.fromarray(frame).filter(blur)) for frame in sharp])
-    ).float()
+    clip = frames_to_tensor(np.stack([np.asarray(Image.fromarray(frame).filter(blur)) for frame in sharp])).float()
     clip += GRAIN * torch.randn(clip[:, :1].shape, generator=torch.Generator().manual_seed(0))
     return clip.round().clamp(0, 255).to(torch.uint8)
 
@@ -102,7 +100,7 @@ def _shapes_clip(subtitle: str, frames: int, size: tuple[int, int], scale: int) 
         position = width / 2, height - 12 * pixel
         draw.text(position, subtitle, "white", font, anchor="mm", stroke_width=pixel // 2, stroke_fill="black")
         clip.append(np.asarray(image.reduce(_SUPERSAMPLING)))
-    return video.frames_to_tensor(np.stack(clip))
+    return frames_to_tensor(np.stack(clip))
 
 
 def _test_card(number: int, size: tuple[int, int], scale: int) -> Image.Image:
@@ -156,4 +154,4 @@ def _write(image: Image.Image, text: str, colour: str, box: tuple[float, float, 
 
 
 def _panned(image: Image.Image, frames: int) -> Frames:
-    return video.frames_to_tensor(np.stack([np.roll(np.asarray(image), frame, axis=1) for frame in range(frames)]))
+    return frames_to_tensor(np.stack([np.roll(np.asarray(image), frame, axis=1) for frame in range(frames)]))

@@ -17,7 +17,8 @@ from oasis.deploy.quantization import Int8Parameters
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, is_frame_wise, root_of
 from oasis.networks.state import copy_module
-from oasis.profiling.flops import FlopCount, count_flops
+from oasis.profiling.flops import count_flops
+from oasis.profiling.trace.counts import FlopCount
 from oasis.redundancy.inputs.refit import InputStatistics
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options

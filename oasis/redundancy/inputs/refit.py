@@ -11,8 +11,8 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy.calibration import sample_patches
-from oasis.networks.reduced.layers import TRANSPOSED, channel_dim, filters, remaining
+from oasis.deploy.calibration import TRANSPOSED, sample_patches
+from oasis.networks.reduced.layers import channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200
 MAX_PATCH_ENTRIES = 64_000_000

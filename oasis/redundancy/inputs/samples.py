@@ -14,10 +14,10 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.redundancy.options import MIN_SIDE, TooSmall
+from oasis.video.tensors import frames_to_tensor, to_network
 
 Clips: TypeAlias = str | Path | Tensor | np.ndarray | Sequence[Any] | Mapping[str, Any]
 """A path, the name of the built-in clips, one clip as an array, or a list or dictionary of clips."""
@@ -46,7 +46,7 @@ class Sample:
 
     def input(self, device: str) -> Float[Tensor, "1 3 t h w"]:
         """Return the LQ frames as models take them, in [-1, 1]."""
-        return video.to_network(self.lq).transpose(0, 1)[None].to(device)
+        return to_network(self.lq).transpose(0, 1)[None].to(device)
 
     def part(self, frames: slice | Tensor) -> "Sample":
         """Return some of the frames."""
@@ -228,7 +228,7 @@ def _degraded(name: str, gt: Frames, scale: int) -> Frames:
     # The blur is drawn for x4, in pixels of the clean clip; it keeps its width in LQ pixels.
     recipe |= {"scale": scale, "blur_sigma": [sigma * scale / recipes.SCALE for sigma in recipe["blur_sigma"]]}
     frames = np.ascontiguousarray(gt.movedim(1, 3).numpy())
-    return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(recipe, frames, seed))))
+    return frames_to_tensor(np.stack(list(strengths.degrade_frames(recipe, frames, seed))))
 
 
 def _builtin(split: builtin.Split, cropping: Cropping) -> list[functools.partial[Sample]]:

@@ -13,10 +13,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.inputs.samples import MIN_CONTRAST, Clips, Cropping, Frames, Sample, is_textured
+from oasis.video.reading import frame_tensors
 from oasis.video.source import clip_info
 
 FRAMES = 20
@@ -116,7 +116,7 @@ def _length(name: str, clip: Any) -> int:
 def _windows(name: str, clip: Any, size: int) -> Iterator[tuple[int, Frames]]:
     """Yield a clip in parts of `size` frames, each with the number of its first frame."""
     is_path = isinstance(clip, str | Path)
-    frames: Iterator[Tensor] = video.frame_tensors(clip) if is_path else iter(samples.first_frames(name, clip, None))
+    frames: Iterator[Tensor] = frame_tensors(clip) if is_path else iter(samples.first_frames(name, clip, None))
     for start in itertools.count(0, size):
         window = list(itertools.islice(frames, size))
         if len(window) < size:

@@ -17,7 +17,7 @@ from oasis.profiling import breakdown
 from oasis.profiling.kinds import NO_KERNELS
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axis import Removal
-from oasis.runs.timing import TOTAL, wall_clock
+from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 PASSES = 3
 

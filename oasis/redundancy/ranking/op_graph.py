@@ -9,13 +9,13 @@ from torch import Tensor, nn
 
 from oasis.attention.tensors import tensors_in
 from oasis.networks.inference import root_of
-from oasis.networks.state import seeded
 from oasis.profiling.flops import record_call
 from oasis.profiling.recording.device import Device
 from oasis.profiling.recording.meta_device import is_view
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace import dataflow
 from oasis.profiling.trace.steps import ModuleCall
+from oasis.runs.seeding import seeded
 
 
 class _Poisoning(Device):

@@ -13,8 +13,7 @@ from tqdm import tqdm
 from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
-from oasis.networks.state import seeded
-from oasis.profiling.flops import is_external
+from oasis.profiling.recording.recorder import is_external
 from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OUT_OF_MEMORY, OriginalModel
 from oasis.redundancy.ranking.axes import AXES, apply_steps
 from oasis.redundancy.ranking.axis import Axis, NotApplicable, Plan
@@ -22,6 +21,7 @@ from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
 from oasis.redundancy.ranking.temporal import Profile
 from oasis.runs import failures as noted_failures
 from oasis.runs.gradients import Effects, NoGradient, backpropagate_noise, memory_limit
+from oasis.runs.seeding import seeded
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""

@@ -15,6 +15,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.deploy.calibration import TRANSPOSED
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
@@ -302,7 +303,7 @@ def refit_readers(model: nn.Module, branches: Sequence[str], inputs: Sequence[Te
     for reader, indices in lost.items():
         layer: Any = root.get_submodule(reader)
         # A layer without a bias needs the constant input to supply the mean.
-        has_bias = layer.bias is not None and not isinstance(layer, layers.TRANSPOSED)
+        has_bias = layer.bias is not None and not isinstance(layer, TRANSPOSED)
         if has_bias and len(indices) < layers.widths(layer)[0]:
             statistics.refit(reader, layer, sorted(indices))
             layers.filters(layer)[:, sorted(indices)] = 0

@@ -19,13 +19,13 @@ from tqdm import tqdm
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, is_frame_wise
-from oasis.networks.state import seeded
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, untimed_deployment
 from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, read_samples
 from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
 from oasis.runs.gradients import backpropagate_noise, memory_limit
 from oasis.runs.precision import exact_float32
+from oasis.runs.seeding import seeded
 from oasis.stack.capabilities import capabilities_of
 
 Profile = Sequence[Mapping[str, Any]]

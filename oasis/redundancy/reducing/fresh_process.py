@@ -15,16 +15,16 @@ from safetensors.torch import load_file, save_file
 from torch.utils._python_dispatch import _disable_current_modes
 
 import oasis
-from oasis import video
 from oasis.deploy.dispatch import GraphFallbackWarning
-from oasis.networks.state import seeded
 from oasis.redundancy.inputs.samples import Frames
 from oasis.runs.failures import noting_out_of_memory
 from oasis.runs.precision import exact_float32
+from oasis.runs.seeding import seeded
 from oasis.runs.user_code import describe_error
 from oasis.stack.build import upscale_frames
 from oasis.stack.capabilities import capabilities_of
 from oasis.upscale.network import load_network
+from oasis.video.tensors import from_network, to_network
 
 
 class Upscaled(NamedTuple):
@@ -80,11 +80,11 @@ def upscale(model: Any, lq: Frames, device: str, **options: Any) -> Upscaled:
     """
     frames, computed, has_key_frames = [], [], bool(options.get("key_frames") or capabilities_of(model).key_frames)
     with without_fallback(device), seeded(), noting_out_of_memory():
-        levels = lq if hasattr(model, "dtype") else video.to_network(lq).to(device)  # a module with hooks
+        levels = lq if hasattr(model, "dtype") else to_network(lq).to(device)  # a module with hooks
         for output in upscale_frames(model, levels, check=False, **options):
             if not output.pixels.sum().isfinite():
                 raise RuntimeError("its output contains NaN or infinity")
-            frames.append(video.from_network(output.pixels).cpu())
+            frames.append(from_network(output.pixels).cpu())
             computed.append(output.computed if has_key_frames else 1.0)
     return Upscaled(torch.stack(frames).contiguous(), torch.tensor(computed, dtype=torch.float64))
 

@@ -15,7 +15,6 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from oasis import video
 from oasis.errors import UserError
 from oasis.keyframes.selection import MIN_SIDE
 from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
@@ -36,6 +35,7 @@ from oasis.redundancy.reducing.reduction import ACCEPTED, Candidate, Reducer, de
 from oasis.redundancy.reducing.search import UNCHANGED, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT
 from oasis.runs.user_code import describe_error
+from oasis.video.tensors import from_network, to_network
 
 NAME = "key frames"
 LEVELS = (1.0, 0.5, 0.2)
@@ -239,6 +239,6 @@ def _control(lq: Frames, original: Frames, is_key: Tensor, selection: str) -> Up
     """Return the original's output for the key frames, and something cheap between them."""
     frames = original.clone()
     for number in (~is_key).nonzero().flatten().tolist():
-        enlarged = F.interpolate(video.to_network(lq[number, None]), frames.shape[2:], mode="bicubic")[0]
-        frames[number] = frames[number - 1] if selection == "repeat" else video.from_network(enlarged)
+        enlarged = F.interpolate(to_network(lq[number, None]), frames.shape[2:], mode="bicubic")[0]
+        frames[number] = frames[number - 1] if selection == "repeat" else from_network(enlarged)
     return Upscaled(frames, is_key.double())

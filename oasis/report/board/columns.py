@@ -4,7 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from oasis.data.cards import DatasetCard
+from oasis.data.cards.dataset import DatasetCard
 from oasis.report.board.cells import COSTS, Column
 from oasis.score import registry
 from oasis.score.registry import Metric

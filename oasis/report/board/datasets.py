@@ -7,7 +7,7 @@ as in reds4-bi+estimates.
 from functools import lru_cache
 
 from oasis.data import cards
-from oasis.data.cards import DatasetCard
+from oasis.data.cards.dataset import DatasetCard
 
 CORE_DATASETS = ("reds4", "videolq", "udm10")
 """The datasets that the leaderboard mentions even if nothing was measured on them."""

@@ -5,12 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from oasis.report.board import captions, datasets
-from oasis.report.board.cells import SIGNS, TEST, legend
-from oasis.report.board.cells import BoardTable as BoardTable
-from oasis.report.board.cells import Column as Column
-from oasis.report.board.cells import Line as Line
-from oasis.report.board.cells import TableCell as TableCell
-from oasis.report.board.cells import three_digits as three_digits
+from oasis.report.board.cells import SIGNS, TEST, BoardTable, Column, Line, TableCell, legend, three_digits
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours, tables_by_source
 from oasis.report.board.rows import Rows

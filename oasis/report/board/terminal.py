@@ -16,7 +16,8 @@ from oasis.report.board.statistics import why_no_winner
 from oasis.report.escaping import escape_markdown
 from oasis.report.html import render_template
 from oasis.score import registry
-from oasis.score.verdict import Comparison, with_unit
+from oasis.score.equivalence import with_unit
+from oasis.score.verdict import Comparison
 
 
 def check_folder(results: Path, cards: Path) -> Iterator[str]:

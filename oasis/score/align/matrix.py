@@ -8,26 +8,28 @@ import contextlib
 from dataclasses import replace
 from pathlib import Path
 
-from oasis import video
+from av.video.reformatter import Colorspace
+
 from oasis.score.align.colour import MATRIX_MISTAKES, ColourFit
 from oasis.score.align.policy import Matrix
+from oasis.video.source import Info, clip_info
 
 DISPUTED = 709
 """The matrix that is assumed for the videos on which programs disagree."""
 _ROLES = {"output": "output", "reference": "ground truth"}
 
 
-def assumed_matrix(info: video.Info | None) -> int | None:
+def assumed_matrix(info: Info | None) -> int | None:
     """Return the colour matrix that is assumed for a clip without a tag, and None for any other clip."""
     if info is None or not info.colour.assumed:
         return None
-    return 601 if info.colour.matrix == video.Colorspace.ITU601 else 709
+    return 601 if info.colour.matrix == Colorspace.ITU601 else 709
 
 
 def is_untagged_video(path: Path | None) -> bool:
     """Return whether a path is a readable video whose colour matrix has to be assumed."""
     with contextlib.suppress(OSError, ValueError):
-        return path is not None and path.is_file() and video.clip_info(path, frames=1).colour.assumed
+        return path is not None and path.is_file() and clip_info(path, frames=1).colour.assumed
     return False
 
 

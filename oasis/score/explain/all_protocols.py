@@ -22,6 +22,7 @@ from tqdm import tqdm
 from oasis.data import opencv
 from oasis.errors import UserError, one_line
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.runs.user_code import describe_bug
 from oasis.score import clip
 from oasis.score.metrics import pixel
@@ -59,7 +60,7 @@ def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
         results = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
         tried = dict(tqdm(results, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False))
     return [
-        TriedClip(clip=jobs[index].clip, problem=str(result)) if isinstance(result, dist.LostJob) else result
+        TriedClip(clip=jobs[index].clip, problem=str(result)) if isinstance(result, LostJob) else result
         for index, result in sorted(tried.items())
     ]
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from oasis import video
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.score import registry, workload
@@ -17,6 +16,7 @@ from oasis.score.explain.matching import Candidate, Finding, Reading
 from oasis.score.explain.reported import ReportedValue
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
+from oasis.video.source import frame_arrays
 
 POLICIES = ("common", "as-is", "crop:left=0,top=0", "resize")
 """Alignment policies to try for outputs that do not match their ground truth."""
@@ -224,7 +224,7 @@ def describe_input(plan: Plan) -> str:
     job = next((job for job in plan.jobs if job.lq and job.reference), None)
     if job is None or job.lq is None or job.reference is None:
         return ""
-    gt, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
+    gt, lq = (next(iter(frame_arrays(path))) for path in (job.reference, job.lq))
     if gt.shape[:2] != (recipes.SCALE * lq.shape[0], recipes.SCALE * lq.shape[1]):
         return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
     errors = {

@@ -12,12 +12,12 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from PIL import Image
 
-from oasis import video
 from oasis.data import weights
 from oasis.runs import allocator
 from oasis.score import failed_checks, passed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
 from oasis.score.registry import Example
+from oasis.video.source import frame_arrays
 
 
 class MeterGroup(NamedTuple):
@@ -120,7 +120,7 @@ def measure_example(names: Sequence[str], path: Path | None, device: str = "cpu"
     if path is None:
         clips: list[Iterable[Pixels]] = [[frame] for frame in example_frames()]
     else:
-        clips = [[np.array(Image.open(path).convert("RGB"))] if path.suffix == ".bmp" else video.frame_arrays(path)]
+        clips = [[np.array(Image.open(path).convert("RGB"))] if path.suffix == ".bmp" else frame_arrays(path)]
     make = importlib.import_module(module_of(names[0])).make
     results = measure_clip(make, names, *clips, clip="example", device=device)  # the name seeds DOVER's sampling
     return {name: result.value for name, result in results.items()}

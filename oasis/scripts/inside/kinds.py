@@ -6,7 +6,7 @@ import contextlib
 from collections import Counter
 from typing import Any
 
-from ...attention.capture.hooks import unwrap
+from ...attention.capture.wrappers import unwrap
 from ...profiling import breakdown
 from .reporting import Settings, read_input, report
 from .spans import Call, Meter, Span

@@ -11,9 +11,8 @@ from typing import Any
 from torch import nn
 
 from ...attention.calls import Observer
-from ...attention.capture.hooks import unwrap
 from ...attention.capture.watching import Watcher, watcher_of
-from ...attention.costs import why_routing_saves_nothing as why_routing_saves_nothing
+from ...attention.capture.wrappers import unwrap
 from ...attention.positions.locator import Locator
 from ...profiling.kinds import AUTOENCODER
 from ...versions.pytorch import WeakIdKeyDictionary

@@ -9,6 +9,7 @@ from oasis.errors import UserError
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable, decide
+from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices
 from oasis.train.stages import SCHEDULES
 
@@ -65,7 +66,7 @@ class Arm:
 def routing_arms(heads_csv: Path) -> list[Arm]:
     """Return the dense arm, an arm per routing rule at equal cost (such as `quota`), and the controls (`random-0`)."""
     arms = [Arm(name="dense", rule="uniform:pattern=global")]
-    choices = Choices.of(decide.read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
+    choices = Choices.of(read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
     for rule in decide.rules_to_compare(choices):
         parameter = CONTROLS.get(rule.name)  # other parameters follow from the statistics
         name = rule.name if parameter is None else f"{rule.name}-{rule.parameters[parameter]}"

@@ -6,16 +6,18 @@ from pathlib import Path
 
 from tqdm import tqdm
 
-from oasis import video
 from oasis.data import builtin, prepare
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 from oasis.studies.ablation.arms import Arm
 from oasis.studies.ablation.quality import ClipScore, upscale_clip
 from oasis.studies.ablation.request import FRAMES, AblationRequest
+from oasis.video.reading import read_clip
+from oasis.video.target import write_clip
 
 DATASET = "builtin-test"
 METRICS = "basic,ewarp@true-flow-x1000,ewarp_excess@true-flow-x1000,flicker@static"
@@ -60,8 +62,8 @@ def _write_upscaled_clips(request: AblationRequest, arm: Arm, lq: Path, out: Pat
     out.mkdir(parents=True, exist_ok=True)
     network = arm.load(request.device)
     for name in tqdm(missing, desc="upscaling", unit="clip", disable=None, dynamic_ncols=True):
-        frames = video.read_clip(lq / name).frames[: request.frames]
-        video.write_clip(out / f"{name}.mkv", upscale_clip(network, frames), builtin.FPS)
+        frames = read_clip(lq / name).frames[: request.frames]
+        write_clip(out / f"{name}.mkv", upscale_clip(network, frames), builtin.FPS)
 
 
 def _score_folders(
@@ -72,7 +74,7 @@ def _score_folders(
     rows = {}
     with tqdm(total=len(jobs), desc="scoring", unit="arm", disable=None, dynamic_ncols=True) as progress:
         for number, answer in dist.run_jobs(_score_folder, jobs, workers=max(1, min(workers, len(jobs)))):
-            if isinstance(answer, dist.LostJob):
+            if isinstance(answer, LostJob):
                 raise UserError(f"scoring {folders[number]}: {answer}")
             rows[folders[number]] = answer
             progress.update()

@@ -16,28 +16,32 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs, video
-from oasis.runs import legacy
+from oasis import files
 from oasis.data import prepare
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.heads.adapters import PATTERNS
 from oasis.heads.profile import measure as profiling
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.model.checkpoint import save
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import decide
+from oasis.routing.heads import PATTERNS, read_heads
 from oasis.routing.rules import Choices
-from oasis.runs.timing import TOTAL, machine, measure
+from oasis.runs import legacy
+from oasis.runs.store import SETTINGS_FILE, Store
+from oasis.runs.timing import machine
+from oasis.runs.timing.rounds import TOTAL, measure
 from oasis.studies.ablation import heldout, quality
 from oasis.studies.ablation.arms import CONSTANT, SCHEDULE_ARMS, Arm, choose_arms, routing_arms, schedule_arms
-from oasis.studies.ablation.request import AblationRequest as AblationRequest
+from oasis.studies.ablation.request import AblationRequest
 from oasis.train import run as training
 from oasis.train import stages
 from oasis.train.selection import held_out_videos
 from oasis.train.shards import Shards
 from oasis.train.stages import FAMILIES, PRESETS, Stage
 from oasis.train.videos import hashes_of_videos
+from oasis.video.reading import read_clip
 
 ROUNDS = 6
 COMMAND = "oasis ablate"
@@ -64,7 +68,7 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
         crops = Shards(request.shards).index
         unseen = held_out_videos(request.videos, crops["videos"].values(), crops.get("first_frames", ()))
         videos = list(quality.degrade_videos(dict(list(unseen.items())[: request.clips]), recipes, request.frames))
-    if not legacy.find_settings_file(work / runs.SETTINGS_FILE).exists():
+    if not legacy.find_settings_file(work / SETTINGS_FILE).exists():
         taken = [work / name for name in (*_WORK_ENTRIES, *(request.recipes or ()))]
         files.check_overwrite(taken, advice="pass another folder as --work")
     with files.locked_folder(work):
@@ -109,7 +113,7 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
         "weights_sha256": record["weights_sha256"],
     }
     results = (*_WORK_ENTRIES, *(request.recipes or ()))
-    runs.Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings, results=results)
+    Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings, results=results)
 
 
 def _ablation_rows(
@@ -168,7 +172,7 @@ def _arms_of_schedules(request: AblationRequest) -> tuple[list[Arm], list[Arm]]:
 def _check_routings(arms: Sequence[Arm], work: Path) -> None:
     """Raise `UserError` if `work` has arms with other routings, as happens when the profiled clips change."""
     routings = {arm.name: "/".join(arm.table.layers) for arm in arms if arm.table is not None}
-    stored = runs.Store(work).record("arms", lambda: routings)
+    stored = Store(work).record("arms", lambda: routings)
     for name, layers in routings.items():
         if stored.get(name, layers) != layers:
             raise UserError(
@@ -229,17 +233,17 @@ def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path)
 
     def measure_ratios() -> dict[str, float | None]:
         first_clip = work / "test" / "lq" / request.builtin_names("test")[0]
-        lq = video.read_clip(first_clip).frames[: request.frames]
+        lq = read_clip(first_clip).frames[: request.frames]
         networks = {arm.name: arm.load(request.device) for arm in arms}
         calls = {name: functools.partial(quality.upscale_clip, network, lq) for name, network in networks.items()}
         return {name: phases[TOTAL].ratio for name, phases in measure(calls, ROUNDS, device=request.device).items()}
 
-    return runs.Store(work).record("seconds", measure_ratios)
+    return Store(work).record("seconds", measure_ratios)
 
 
 def _profile_heads(request: AblationRequest, work: Path, folder: Path, model: str | None = None) -> Path:
     """Profile a model's heads unless the result is cached, and return the path of heads.csv."""
-    profile_request = profiling.ProfileRequest(
+    profile_request = ProfileRequest(
         model=model or request.studied_model,
         data=request.profiled or str(work / "train" / "lq"),
         patterns=request.patterns or PATTERNS,
@@ -260,5 +264,5 @@ def _kl_of_routing(request: AblationRequest, arm: Arm, work: Path) -> float | No
     if arm.steps is not None:
         return None
     folder = work / "heads" if arm.seed is None else Path(arm.model).parent / "profile"
-    heads = decide.read_heads(_profile_heads(request, work, folder, arm.model))
+    heads = read_heads(_profile_heads(request, work, folder, arm.model))
     return decide.total_loss(Choices.of(heads), arm.table)

@@ -11,7 +11,7 @@ from oasis import files
 from oasis.files import tables
 from oasis.report import charts, plotting
 from oasis.score import intervals, registry
-from oasis.score.verdict import equivalence_test, margin_of
+from oasis.score.equivalence import equivalence_test, margin_of
 
 PLOTTED_METRICS = ("psnr@y", "ssim@y", "ms_ssim@pyiqa", "gmsd@pyiqa", "ewarp_excess@dis-full-occ-x1000")
 

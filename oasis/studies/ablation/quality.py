@@ -11,13 +11,14 @@ from einops import rearrange
 from jaxtyping import Bool, UInt8
 from torch import Tensor
 
-from oasis import runs, upscale
 from oasis.data import clips
 from oasis.errors import UserError
+from oasis.runs.store import Store
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
 from oasis.studies.ablation.arms import Arm
 from oasis.studies.degraded import degrade
+from oasis.upscale.frames import upscale
 from oasis.upscale.network import Network
 
 METRICS = ("psnr@y", "ssim@y")
@@ -82,7 +83,7 @@ def score_arms(
     arms: Sequence[Arm], degraded: Sequence[DegradedClip], work: Path, device: str
 ) -> dict[str, list[ClipScore]]:
     """Return the scores on all clips by arm folder, cached in `work` under a hash of the clips."""
-    store = runs.Store(work / "quality" / hash_of_clips(degraded)[:16])
+    store = Store(work / "quality" / hash_of_clips(degraded)[:16])
 
     def measure(arm: Arm) -> dict[str, list[ClipScore]]:
         network = arm.load(device)
@@ -94,7 +95,7 @@ def score_arms(
 
 def upscale_clip(network: Network, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 y x"]]:
     """Return the frames of a clip, upscaled as `oasis upscale` does."""
-    return [frame.cpu() for frame in upscale.upscale(network, frames, network.tiling(*frames.shape[2:]))]
+    return [frame.cpu() for frame in upscale(network, frames, network.tiling(*frames.shape[2:]))]
 
 
 def _score_clip(network: Network, clip: DegradedClip) -> Iterator[ClipScore]:

@@ -11,21 +11,23 @@ from typing import Any
 
 import pandas as pd
 
-from oasis import files, runs
+from oasis import files
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.heads import DiffusersOptions, common_grid
+from oasis.heads.adapters import common_grid
 from oasis.heads.adapters.description import local_head_patterns
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.redundancy.executing.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.sections import Section
 from oasis.routing import RoutingTable, decide, rules
-from oasis.routing.decide import Rule
 from oasis.routing.heads import IMPORTANCE, read_heads
+from oasis.routing.rules import Rule
 from oasis.runs import dist
 from oasis.runs.result_folders import replacing_results
-from oasis.runs.timing import StoppingRule
+from oasis.runs.store import Store
 from oasis.runs.timing.results import time_functions
+from oasis.runs.timing.rounds import StoppingRule
 from oasis.score.devices import torch_threads
 from oasis.studies.frontier import page as frontier_page
 from oasis.studies.frontier.tables import BUDGETS, INVERSE, RANDOM, RANDOM_AT_COST, pareto_fronts
@@ -87,7 +89,7 @@ def run(request: FrontierRequest, work: Path, out: Path, *, workers: int = 1, en
     with files.locked_folder(work):
         write_frontier_table(request, work, out, workers=workers, engine=engine)
         # Cached with the jobs, because it depends on the same settings.
-        store = runs.Store(work / "frontier-chunks")
+        store = Store(work / "frontier-chunks")
         times = store.file("seconds.csv", functools.partial(time_some_routings, request))
         files.write_text(out / times.name, times.read_text(encoding="utf-8"))
         (out / "lpips.csv").unlink(missing_ok=True)  # from an earlier run
@@ -107,7 +109,7 @@ def write_frontier_table(
         Batch([HeadVariant(local_head_patterns(table), columns) for table, columns in step])
         for step in routings_by_step(request).values()
     ]
-    store = runs.Store(work / "frontier-chunks")
+    store = Store(work / "frontier-chunks")
     store.check_settings(settings, __name__)
     results = ablation.execute(batches, len(loaded_clips), store, workers=workers, engine=engine)
     rows = [tables.ExecutedRouting(**row) for part in results for row in part["rows"]]

@@ -14,9 +14,9 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 from torch import Tensor
 
-from oasis import heads
 from oasis.data import clips
-from oasis.heads import ModelAdapter, probe
+from oasis.heads.adapters import ModelAdapter, load
+from oasis.heads.maps import attention_maps
 from oasis.heads.profile.attention_maps import RgbImage, brightness, draw_mosaic, overlay
 from oasis.heads.profile.results import ProfiledRun, read_run
 from oasis.report.plotting import series_colors
@@ -32,7 +32,7 @@ def write_for_report(report: Report) -> None:
     """Write this study's section for `oasis study`, using the same clip as the profile's attention maps."""
     request, run = report.request, read_run(report.chapter("profile"))
     clip = next(clip for clip in clips.load_clips(request.data) if clip.name == run.attention_maps["clip"].item())
-    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    adapter = load(request.model, options=request.diffusers, device=request.device)
     frames = clips.crop_clip(clip, request.cut, adapter.description.clean, adapter.description.enlarge).lq
     write_page(adapter, run, frames, report.out / "gallery", run.record)
 
@@ -43,7 +43,7 @@ def write_page(
     """Write the section into `folder`; `frames` is the clip of the run's attention maps, with the same crop."""
     t, y, x = query = tuple(run.attention_maps["query"].tolist())
     all_heads = list(np.ndindex(len(run.table.layers), run.table.heads))
-    attention = probe.attention_maps(adapter, frames, all_heads, query)
+    attention = attention_maps(adapter, frames, all_heads, query)
     rows = attention_mass(attention, t, run.table)
     frame_mass, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
     return write_section(

@@ -18,23 +18,25 @@ from einops import einsum
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import files, runs
-from oasis.runs import legacy
+from oasis import files
 from oasis.attention.kernels import attend
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import attended_pairs
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import adapters
 from oasis.model.configs import with_stored_window
-from oasis.model.cost import attended_pairs
 from oasis.redundancy.executing.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.sections import Section
-from oasis.routing import GLOBAL, Pattern
-from oasis.runs import dist
+from oasis.routing import Pattern
+from oasis.routing.heads import PATTERNS, parse_local_patterns
+from oasis.runs import dist, legacy
 from oasis.runs.result_folders import replacing_results
-from oasis.runs.timing import StoppingRule
+from oasis.runs.store import SETTINGS_FILE, Store
 from oasis.runs.timing.results import time_functions
+from oasis.runs.timing.rounds import StoppingRule
 from oasis.score.devices import torch_threads
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest
@@ -50,12 +52,12 @@ class HarmRequest(StudyRequest):
     """
 
     cut: clips.ClipSelection = field(default_factory=lambda: clips.ClipSelection(clips=4))
-    patterns: tuple[str, ...] = adapters.PATTERNS
+    patterns: tuple[str, ...] = PATTERNS
     pairs: int = 64
     backend: str = "folded"
 
     def __post_init__(self) -> None:
-        adapters.parse_local_patterns(self.patterns)
+        parse_local_patterns(self.patterns)
         if self.pairs < 0 or self.seed < 0:
             raise UserError(f"--pairs is {self.pairs} and --seed is {self.seed}; use integers of at least 0")
 
@@ -69,7 +71,7 @@ class HarmRequest(StudyRequest):
 def patterns_to_resume(defaults: Sequence[str], work: Path) -> tuple[str, ...]:
     """Return a model's default patterns, with fixed cells for the sliding window if the run in `work` used cells."""
     try:
-        path = legacy.find_settings_file(work / "chunks" / runs.SETTINGS_FILE)
+        path = legacy.find_settings_file(work / "chunks" / SETTINGS_FILE)
         record = json.loads(path.read_text(encoding="utf-8"))
         return with_stored_window(defaults, record.get("settings", record)["patterns"])
     except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the store itself reports a damaged file
@@ -89,7 +91,7 @@ def run(request: HarmRequest, work: Path, out: Path, *, workers: int = 1, engine
     with files.locked_folder(work):
         grid = write_harm_tables(request, work, out, workers=workers, engine=engine)
         # Cached with the jobs, because it depends on the same settings.
-        times = runs.Store(work / "chunks").file("latency.csv", functools.partial(time_patterns, request, grid))
+        times = Store(work / "chunks").file("latency.csv", functools.partial(time_patterns, request, grid))
         files.write_text(out / times.name, times.read_text(encoding="utf-8"))
         return harm_page.write_page(out)
 
@@ -105,7 +107,7 @@ def write_harm_tables(
     ablation = request.ablation
     adapter, loaded_clips = ablation.subject, ablation.load_clips()
     grid = adapters.common_grid(adapter, [(clip.name, clip.lq) for clip in loaded_clips])
-    patterns = adapters.parse_local_patterns(request.patterns, adapter.description.text)
+    patterns = parse_local_patterns(request.patterns, adapter.description.text)
     for pattern in patterns:
         if attended_pairs(pattern, grid) == attended_pairs(replace(GLOBAL, text=pattern.text), grid):
             raise UserError(
@@ -123,7 +125,7 @@ def write_harm_tables(
         settings["asked"] = json.loads(json.dumps(asdict(request.diffusers), default=str))
         if not request.diffusers.enlarge:  # runs that were stored without this option still resume
             del settings["asked"]["enlarge"]
-    store = runs.Store(work / "chunks")
+    store = Store(work / "chunks")
     store.check_settings(settings, __name__)
     clip_count, layers = len(loaded_clips), adapter.description.shape[0]
     planned = plan_head_changes(adapter.description.shape, patterns, pairs=request.pairs, seed=request.seed)
@@ -256,7 +258,7 @@ def time_patterns(request: HarmRequest, grid: Grid, path: Path) -> None:
     generator = torch.Generator().manual_seed(0)
     shape = (1, heads, description.text + grid.tokens, description.head_dim)
     q, k, v = (torch.randn(shape, generator=generator).to(request.device) for _ in range(3))
-    local = sorted(adapters.parse_local_patterns(request.patterns, description.text), key=lambda pattern: pattern.name)
+    local = sorted(parse_local_patterns(request.patterns, description.text), key=lambda pattern: pattern.name)
     calls = {
         pattern.name: functools.partial(attend, q, k, v, (pattern,) * heads, grid, backend=request.backend)
         for pattern in (replace(GLOBAL, text=description.text), *local)

@@ -12,13 +12,14 @@ from einops import rearrange
 from jaxtyping import Float
 from numpy.typing import NDArray
 
+from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.routing import parse_pattern
 from oasis.routing.decide import loss_array
 from oasis.routing.heads import IMPORTANCE, KEY_COLUMNS, read_heads
 from oasis.runs.formatting import counted
-from oasis.score import intervals, registry, verdict
+from oasis.score import intervals, registry
+from oasis.score.equivalence import answers_from_losses
 from oasis.studies import resampling
 
 ClipHeadArray = Float[np.ndarray, "clips layers heads patterns"]
@@ -112,7 +113,7 @@ MARGIN = registry.find("psnr@y").margin or 0.0
 
 def verdicts_against_dense(losses: Float[np.ndarray, "changes clips"]) -> NDArray[np.str_]:
     """Return the verdict of `oasis verify` for each change against the dense model, from its psnr@y losses."""
-    return verdict.answers_from_losses(losses, MARGIN)[2]
+    return answers_from_losses(losses, MARGIN)[2]
 
 
 def _relative_distances(rows: pd.DataFrame) -> Float[np.ndarray, "rows"]:

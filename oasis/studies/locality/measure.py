@@ -1,6 +1,7 @@
 """Run `oasis profile` on the model and clips of a study."""
 
-from oasis.heads.profile.measure import ProfileRequest, profile
+from oasis.heads.profile.measure import profile
+from oasis.heads.profile.plan import ProfileRequest
 from oasis.studies.report import Report, StudyRequest
 
 

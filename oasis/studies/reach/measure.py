@@ -15,13 +15,15 @@ from oasis import files, heads
 from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.files import records
+from oasis.heads.adapters import load
+from oasis.heads.adapters.dit import OasisAdapter
 from oasis.redundancy.quality import psnr_y
 from oasis.report.sections import Section
 from oasis.routing import FRAME
 from oasis.studies.degraded import degrade
 from oasis.studies.reach import page
 from oasis.studies.report import Report
-from oasis.video import frames_to_tensor
+from oasis.video.tensors import frames_to_tensor
 
 RECIPE = "uneven"
 """The degradation recipe that damages some frames heavily."""
@@ -32,12 +34,12 @@ UnevenClip = tuple[clips.LoadedClip, list[bool]]
 def write_for_report(report: Report) -> None:
     """Write this study's section for `oasis study`; it needs an OASIS model and more than one frame."""
     request = report.request
-    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
-    if isinstance(adapter, heads.OasisAdapter) and request.cut.frames > 1:
+    adapter = load(request.model, options=request.diffusers, device=request.device)
+    if isinstance(adapter, OasisAdapter) and request.cut.frames > 1:
         run(adapter, degrade_builtin_clips(request.cut, request.seed), report.out / "reach")
 
 
-def run(adapter: heads.OasisAdapter, uneven_clips: Iterable[UnevenClip], out: Path) -> Section:
+def run(adapter: OasisAdapter, uneven_clips: Iterable[UnevenClip], out: Path) -> Section:
     """Evaluate a model on clips, and write reach.csv and the report section into `out`."""
     rows = pd.DataFrame(measure_reach(adapter, uneven_clips))
     out.mkdir(parents=True, exist_ok=True)
@@ -76,7 +78,7 @@ def read_degraded_clips(lq: Path, selection: clips.ClipSelection) -> Iterator[Un
 
 
 @torch.inference_mode()
-def measure_reach(adapter: heads.OasisAdapter, uneven_clips: Iterable[UnevenClip]) -> Iterator[dict[str, object]]:
+def measure_reach(adapter: OasisAdapter, uneven_clips: Iterable[UnevenClip]) -> Iterator[dict[str, object]]:
     """Yield the PSNR-Y of the damaged ("bad") and undamaged ("good") frames of every clip, per attention variant.
 
     The variants are "dense", "own frame" (every head restricted to its own latent frame), "none" (no self-attention)

@@ -14,9 +14,11 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 import oasis
-from oasis import files, heads, runs
+from oasis import files, runs
 from oasis.data import clips
 from oasis.errors import errors_as_warnings
+from oasis.heads.adapters import ModelAdapter, load
+from oasis.heads.adapters.dit import OasisAdapter
 from oasis.heads.profile import measure as profiling
 from oasis.model.oasis import Oasis
 from oasis.redundancy.executing.head_effect import EffectMeter
@@ -53,7 +55,7 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
         UserError: If the request is invalid.
         OSError: If a file cannot be read or written.
     """
-    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    adapter = load(request.model, options=request.diffusers, device=request.device)
     with replacing_results(out, "redundancy") as folder:
         sections = _write_sections(adapter, request, folder, profile)
         with errors_as_warnings("index.html"):
@@ -63,14 +65,12 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
 
 def write_sections(request: StudyRequest, folder: Path) -> dict[str, str]:
     """Write the sections into an empty folder, and return their titles by the relative paths of their pages."""
-    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    adapter = load(request.model, options=request.diffusers, device=request.device)
     sections = _write_sections(adapter, request, folder, None)
     return {f"{section.name}/index.html": read_section(section).title for section in sections}
 
 
-def _write_sections(
-    adapter: heads.ModelAdapter, request: StudyRequest, folder: Path, profile: Path | None
-) -> list[Path]:
+def _write_sections(adapter: ModelAdapter, request: StudyRequest, folder: Path, profile: Path | None) -> list[Path]:
     if profile is None:
         profile = folder / "profile"
         profiling.profile(request_of_study(request), profile)
@@ -83,7 +83,7 @@ def _write_sections(
     return similarity_page.write_pages(rows, folder, profile, record)
 
 
-def _record(adapter: heads.ModelAdapter, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
+def _record(adapter: ModelAdapter, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
     record = {
         "format": 1,
         "kind": "redundancy",
@@ -99,7 +99,7 @@ def _record(adapter: heads.ModelAdapter, request: StudyRequest, heads_csv_sha256
     return json.loads(json.dumps(record))
 
 
-def _measure_tables(adapter: heads.ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
+def _measure_tables(adapter: ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
     table = RoutingTable.load(profile / "routing.json")
     clusters, groups = statistics.group_heads(read_heads(profile / "heads.csv"), table, seed=request.seed)
     rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in similarity_page.COLUMNS}
@@ -119,7 +119,7 @@ def _measure_tables(adapter: heads.ModelAdapter, request: StudyRequest, profile:
 
 
 def _measure_clip(
-    adapter: heads.ModelAdapter, clip: clips.LoadedClip, seed: int
+    adapter: ModelAdapter, clip: clips.LoadedClip, seed: int
 ) -> Iterator[tuple[str, Iterable[dict[str, Any]]]]:
     """Yield (table name, rows) for one clip."""
     forward, dense = statistics.record_forward(adapter, clip.lq), adapter.dense(clip.lq)
@@ -143,7 +143,7 @@ def _measure_clip(
 
 
 def model_changes(
-    adapter: heads.ModelAdapter,
+    adapter: ModelAdapter,
 ) -> Iterator[tuple[str, dict[str, Any], contextlib.AbstractContextManager[Any]]]:
     """Yield each ablation as (table name, identifying columns, context manager that applies it).
 
@@ -162,7 +162,7 @@ def model_changes(
         constants["cross-attention as a bias"] = replacing_outputs(
             lambda output: output.mean(1, keepdim=True).expand_as(output), prompted
         )
-    if isinstance(adapter, heads.OasisAdapter):
+    if isinstance(adapter, OasisAdapter):
         constants["prompt of padding"] = _padding_prompt(adapter.loaded.model)
         constants |= {f"timestep {timestep:g}": adapter.at_timestep(timestep) for timestep in TIMESTEPS}
     for name, changed in constants.items():

@@ -17,7 +17,7 @@ from sklearn.preprocessing import StandardScaler
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads import ModelAdapter
+from oasis.heads.adapters import ModelAdapter
 from oasis.routing import RoutingTable
 from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.pixel import luma

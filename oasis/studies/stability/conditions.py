@@ -13,17 +13,20 @@ from torch import Tensor
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs
+from oasis import files
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.data import builtin
 from oasis.data.clips import SCALE, ClipSelection, crop_centre, crop_enlarged
 from oasis.errors import UserError
-from oasis.heads import PREFIX, DiffusersOptions, ModelAdapter, OasisAdapter, load, probe
-from oasis.heads.adapters import PATTERNS
-from oasis.routing import GLOBAL, parse_pattern
+from oasis.heads import probe
+from oasis.heads.adapters import PREFIX, ModelAdapter, load
+from oasis.heads.adapters.dit import OasisAdapter
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.routing import shares as routings
-from oasis.routing.heads import read_heads
+from oasis.routing.heads import PATTERNS, read_heads
+from oasis.runs.store import Store
 from oasis.studies.degraded import degrade
-from oasis.video import frames_to_tensor
+from oasis.video.tensors import frames_to_tensor
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -111,7 +114,7 @@ def probe_conditions(
     """Profile a model under every condition, and return the paths of the tables by name.
 
     Each table is written atomically to WORK/conditions/AXIS/NAME/heads.csv and reused when a run resumes. `options` is
-    passed to `oasis.heads.load`.
+    passed to `oasis.heads.adapters.load`.
 
     Raises:
         UserError: If the cached tables have other settings, or a condition does not fit the clips or the model.
@@ -126,7 +129,7 @@ def probe_conditions(
         "weights_sha256": adapter.description.weights_sha256,
         "oasis": oasis.__version__,
     }
-    store = runs.Store(folder)
+    store = Store(folder)
     store.check_settings(settings, __name__)
     _remove_unsure_tables(folder)
     clean = cache(lambda name: builtin.render_clip(name, degraded=False).hr)

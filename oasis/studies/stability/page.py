@@ -15,7 +15,7 @@ import oasis
 from oasis.errors import UserError
 from oasis.report import charts, plotting
 from oasis.report.sections import write_section
-from oasis.routing import decide
+from oasis.routing.rules import parse_rule
 from oasis.runs.result_folders import replacing_results
 from oasis.studies.resampling import mean_from_row
 from oasis.studies.stability import comparisons
@@ -73,7 +73,7 @@ def write_page(
     Raises:
         UserError: If a setting is invalid or the tables cannot be compared.
     """
-    comparison = ComparisonSettings(statistic=statistic, rule=decide.parse_rule(rule), resamples=resamples, seed=seed)
+    comparison = ComparisonSettings(statistic=statistic, rule=parse_rule(rule), resamples=resamples, seed=seed)
     tables = read_tables(paths, comparison)
     if reference is not None and reference not in paths:
         raise UserError(f"--reference is {reference!r}, but must name one of the tables: {', '.join(paths)}")

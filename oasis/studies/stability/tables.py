@@ -11,11 +11,11 @@ from einops import rearrange
 from jaxtyping import Float
 
 from oasis import files
+from oasis.attention.patterns.pairs import uniform_kl
 from oasis.errors import UserError
-from oasis.model.cost import uniform_kl
 from oasis.routing import rules
-from oasis.routing.decide import Rule
 from oasis.routing.heads import KEY_COLUMNS, column_array, read_heads
+from oasis.routing.rules import Rule
 from oasis.score import intervals
 
 FEW_RESAMPLES = 200

@@ -7,11 +7,12 @@ from statistics import fmean
 
 import torch
 
-from oasis import files, runs
+from oasis import files
 from oasis.files.backups import keeping_replaced
 from oasis.model import tensors
 from oasis.model.configs import WAN_SMALL
 from oasis.runs.arguments import check_arguments
+from oasis.runs.store import Store
 from oasis.train.dataset import ClipCrops
 from oasis.train.pretrain import autoencoder, flow, layouts
 from oasis.train.videos import hashes_of_videos, read_videos
@@ -40,7 +41,7 @@ def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
     crops = ClipCrops(read_videos(request.videos), "moderate")
     crops.check([flow.PIECE])
     settings = asdict(request) | {"videos": hashes_of_videos(request.videos)}
-    with runs.Store(out).opened(settings) as store:
+    with Store(out).opened(settings) as store:
         torch.manual_seed(request.seed)
         vae = autoencoder.new_autoencoder(WAN_SMALL.vae)
         autoencoder.train_resampling(vae, crops, CORE_STEPS * request.vae_steps, request.seed)

@@ -13,8 +13,9 @@ from strategies import grids, patterns
 from oasis.attention.kernels import BACKENDS, attend
 from oasis.attention.kernels.folded import runs_of_equal_patterns
 from oasis.attention.kernels.masked import masked, pattern_mask
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.routing import FRAME, Pattern
 
 heads_patterns = st.lists(patterns, min_size=1, max_size=4)
 

@@ -11,8 +11,9 @@ from torch import Tensor
 from oasis.attention.kernels import attend
 from oasis.attention.kernels.flex import BLOCK, block_mask, kernel_options
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.routing import FRAME, Pattern
 
 CPU = torch.device("cpu")
 MIXED = [GLOBAL, FRAME, window(3, 4), window(3, 4, shift=True), Pattern(kind="neighbour", frames=1)]

@@ -15,8 +15,9 @@ from oasis.attention.diagnostics import attention_statistics
 from oasis.attention.kernels import attend
 from oasis.attention.kernels.lse import attention_lse, pattern_lse
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.routing import FRAME, Pattern
 
 precisions = pytest.mark.parametrize(("dtype", "tolerance"), [(torch.float64, 1e-10), (torch.float32, 2e-5)])
 variants = pytest.mark.parametrize("variant", ["blocks", "sliding"])

@@ -15,15 +15,16 @@ from strategies import grids, patterns
 
 from oasis.attention.kernels.lse import attention_lse, pattern_lse
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import GLOBAL, parse_pattern, window
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.patterns.pairs import executed_pairs
+from oasis.attention.patterns.pairs import attended_pairs, executed_pairs, uniform_kl
 from oasis.files.records import Field
 from oasis.model import cost
 from oasis.model.configs import TINY
 from oasis.model.loading import build
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, decide, parse_pattern, window
+from oasis.routing import FRAME, Pattern, RoutingTable, decide, routing_ratio
 from oasis.routing.heads import check_heads
-from oasis.routing.rules import Choices
+from oasis.routing.rules import Choices, parse_rule, random_like
 
 texts = st.sampled_from([0, 1, 5])
 
@@ -44,9 +45,9 @@ def test_the_mask_is_the_videos_with_text_all_around(pattern: Pattern, text: int
 def test_closed_forms_equal_the_mask(pattern: Pattern, text: int, grid: Grid) -> None:
     pattern = joint(pattern, text)
     mask = pattern_mask(pattern, grid)
-    assert cost.attended_pairs(pattern, grid) == int(mask.sum())
+    assert attended_pairs(pattern, grid) == int(mask.sum())
     uniform = (len(mask) / mask[text:].sum(1).double()).log().mean()
-    assert cost.uniform_kl(pattern, grid) == pytest.approx(float(uniform), abs=1e-13)
+    assert uniform_kl(pattern, grid) == pytest.approx(float(uniform), abs=1e-13)
     if pattern.kind != "sliding":  # whose columns are hidden by a mask inside wider calls
         assert executed_pairs(pattern, grid, "folded") == int(mask.sum())
     assert executed_pairs(pattern, grid, "masked") == mask.numel()
@@ -100,15 +101,15 @@ def test_decisions_count_the_text(tmp_path) -> None:
     choices = Choices.of(heads)
     assert [pattern.name for pattern in choices.patterns] == ["global+text7", "frame+text7", "window-2x2+text7"]
     assert choices.pairs.tolist() == [int(pattern_mask(pattern, grid).sum()) for pattern in choices.patterns]
-    table = decide.route_heads(heads, decide.parse_rule("quota:global=0.5,frame+text7=0.5"), heads_csv_sha256="0")
+    table = decide.route_heads(heads, parse_rule("quota:global=0.5,frame+text7=0.5"), heads_csv_sha256="0")
     counts = {table.patterns[letter].name: count for letter, count in table.counts().items()}
     assert counts == {"global+text7": 3, "frame+text7": 3, "window-2x2+text7": 0}
-    short = decide.route_heads(heads, decide.parse_rule("quota:global=0.5,frame=0.5"), heads_csv_sha256="0")
+    short = decide.route_heads(heads, parse_rule("quota:global=0.5,frame=0.5"), heads_csv_sha256="0")
     assert short.layers == table.layers and choices.index("window-2x2") == choices.index("window") == 2
-    assert cost.routing_ratio(table, grid) == pytest.approx(table.rule["attention_flops_ratio"], abs=1e-15)
+    assert routing_ratio(table, grid) == pytest.approx(table.rule["attention_flops_ratio"], abs=1e-15)
     table.save(tmp_path / "routing.json")
     assert RoutingTable.load(tmp_path / "routing.json") == table and table.text == 7
-    assert str(decide.random_like(table, seed=1)) == "random:seed=1,global+text7=3,frame+text7=3,window-2x2+text7=0"
+    assert str(random_like(table, seed=1)) == "random:seed=1,global+text7=3,frame+text7=3,window-2x2+text7=0"
     with pytest.raises(ValueError, match=r"text tokens .0 and 7"):
         check_heads(statistics(("frame", "window-2x2+text7"), grid))
 
@@ -133,10 +134,10 @@ def test_a_model_without_text_in_its_self_attention_refuses_the_table() -> None:
     ],
 )
 def test_uniform_kl_of_even_patterns_is_the_known_logarithm(pattern: Pattern, grid: Grid, share: float) -> None:
-    assert cost.uniform_kl(pattern, grid) == pytest.approx(-np.log(share), abs=1e-14)
+    assert uniform_kl(pattern, grid) == pytest.approx(-np.log(share), abs=1e-14)
 
 
 def test_a_third_of_each_kind_costs_the_mean_of_the_shares() -> None:
     kinds = {"G": GLOBAL, "F": FRAME, "W": window(8, 8)}
     table = RoutingTable(model="m", weights_sha256="0", patterns=kinds, layers=("GGFFWW", "WFGWFG"))
-    assert cost.routing_ratio(table, Grid(5, 24, 40)) == pytest.approx((1 + 1 / 5 + 64 / 960) / 3, abs=1e-15)
+    assert routing_ratio(table, Grid(5, 24, 40)) == pytest.approx((1 + 1 / 5 + 64 / 960) / 3, abs=1e-15)

@@ -15,8 +15,9 @@ from oasis.attention.kernels.lse import (
     pattern_lse,
 )
 from oasis.attention.kernels.masked import masked, pattern_mask
+from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
-from oasis.routing import GLOBAL, Pattern
+from oasis.routing import Pattern
 
 EXACT = 1e-10
 

@@ -11,10 +11,11 @@ from strategies import grids, patterns
 from torch import Tensor
 
 from oasis.attention.kernels.ordered import attend_in_window_order, single_window, token_order
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.model.loading import route
 from oasis.model.sequence_parallel import WindowOrderedTokens, set_attention_backend, share_tokens_over_processes
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
+from oasis.routing import FRAME, Pattern, RoutingTable
 
 CPU = torch.device("cpu")
 windows = st.builds(window, st.integers(1, 8), st.integers(1, 8), shift=st.booleans())

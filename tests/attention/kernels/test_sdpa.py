@@ -9,9 +9,10 @@ import torch.nn.functional as F
 
 from oasis.attention.kernels import attend, sdpa
 from oasis.attention.kernels.folded import fastest_backends, usual_group_sizes
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.model.layers import padding_key_bias
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.routing import FRAME, Pattern
 
 GRID = Grid(2, 5, 7)
 

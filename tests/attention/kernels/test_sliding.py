@@ -12,9 +12,10 @@ from oasis.attention.kernels.biased import Bias
 from oasis.attention.kernels.folded import attend_in_cells
 from oasis.attention.kernels.lse import attention_lse_plain, pattern_lse
 from oasis.attention.kernels.masked import masked, pattern_mask
+from oasis.attention.patterns import parse_pattern
+from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.grid import Grid
-from oasis.attention.patterns.pairs import Tile, attended_pairs, executed_pairs, folded_calls
-from oasis.routing import parse_pattern
+from oasis.attention.patterns.pairs import attended_pairs, executed_pairs, folded_calls
 
 PAPER = parse_pattern("sliding-r1x2x2")
 CASES = [

@@ -12,11 +12,11 @@ from oasis.attention.kernels import attend, clustering, summary
 from oasis.attention.kernels.folded import dense_attention
 from oasis.attention.kernels.lse import pattern_lse
 from oasis.attention.kernels.masked import MASKED, summarised
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
-from oasis.routing import GLOBAL, parse_pattern
 from oasis.runs.precision import exact_float32
 
 ON_GPU = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs CUDA")]

@@ -16,9 +16,10 @@ from oasis.attention.kernels import attend
 from oasis.attention.kernels.masked import masked, pattern_mask
 from oasis.attention.kernels.ordered import cells_of_pattern, is_partition
 from oasis.attention.kernels.varlen import attend_packed, pack_cells
+from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
-from oasis.model.cost import attended_pairs
-from oasis.routing import FRAME, GLOBAL, Pattern, window
+from oasis.attention.patterns.pairs import attended_pairs
+from oasis.routing import FRAME, Pattern
 
 CPU = torch.device("cpu")
 ROUTED = [window(3, 4), GLOBAL, FRAME, window(2, 2, shift=True), GLOBAL, window(3, 4)]

@@ -19,7 +19,7 @@ from profiler import Profile
 from torch import Tensor, nn
 from triton.runtime.interpreter import InterpreterBuilder
 
-from oasis import adapters, load_model, video
+from oasis import adapters, load_model
 from oasis.attention.kernels import attend, choice, sdpa
 from oasis.attention.kernels.biased import Bias
 from oasis.attention.kernels.masked import MASKED, masked, pattern_mask, summarised
@@ -34,6 +34,8 @@ from oasis.networks.loader import LoadedModel
 from oasis.routing import RoutingTable
 from oasis.runs.timing.results import TimingSetting
 from oasis.upscale.job import FinishedSegments
+from oasis.video.target import write_clip
+from oasis.video.tensors import from_network, to_network
 
 GRID = Grid(2, 7, 9)
 SUMMARY = parse_pattern("window-4x5+summary6")
@@ -234,8 +236,8 @@ def test_tiny_with_a_stored_summary_routing_stays_within_one_level(tmp_path: Pat
     layers = tuple("G" * (config.heads - 1) + "AB"[layer % 2] for layer in range(config.layers))
     save_routing(tmp_path / "routing.json", ["frame+summary4", "window-3x4+summary4"], layers, dense)
     model = load_model("tiny", routing=tmp_path / "routing.json").model
-    lq = video.to_network(moving(5, 12, 14)).transpose(0, 1)[None]
-    expected, result = (video.from_network(set_attention_backend(model, name)(lq)[0]) for name in ("folded", "triton"))
+    lq = to_network(moving(5, 12, 14)).transpose(0, 1)[None]
+    expected, result = (from_network(set_attention_backend(model, name)(lq)[0]) for name in ("folded", "triton"))
     assert launched.count("summarise_clusters") == config.layers
     assert (result.int() - expected.int()).abs().max() <= 1
 
@@ -326,7 +328,7 @@ def test_a_resumed_run_keeps_the_triton_kernels(
     monkeypatch.chdir(tmp_path)
     loaded = load_model(checkpoint(tmp_path / "model", layers=1))
     save_routing(tmp_path / "routing.json", ["frame", "window-2x2x4"], ("AB",), loaded)
-    video.write_clip(tmp_path / "clip.mkv", moving(20, 4, 8), 25)
+    write_clip(tmp_path / "clip.mkv", moving(20, 4, 8), 25)
     command = ["upscale", "clip.mkv", "out.mkv", "--model", "model", "--routing", "routing.json", "--tile", "5x8x8"]
     add = FinishedSegments.add
 

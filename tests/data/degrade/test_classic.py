@@ -4,11 +4,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis import video
 from oasis.data import cards
 from oasis.data.clips import HashingFrames
 from oasis.data.degrade import stages
 from oasis.data.degrade.recipes import FIXED
+from oasis.video.source import frame_arrays
 
 CENTRES = {"bi-double": 1.5, "bi-uint8": 1.5, "bd-mmagic": 1.5, "bd-pfnl": 0.0}
 SHRINK = {name: FIXED[name] for name in CENTRES}
@@ -80,7 +80,7 @@ def test_bi_is_matlabs_imresize(precision, seed, scale, rows, columns):
 @pytest.mark.sampled(4)
 def test_bi_of_double_images_is_the_official_input_of_vid4(shared, clip):
     gt = shared(f"data/testsets/vid4/{clip}.mkv")
-    lq = HashingFrames(FIXED[cards.load("vid4").recipes["bi"]](frame) for frame in video.frame_arrays(gt))
+    lq = HashingFrames(FIXED[cards.load("vid4").recipes["bi"]](frame) for frame in frame_arrays(gt))
     assert len(list(lq)) == cards.load("vid4").clips.lengths(clip)[0]
     assert lq.content().sha256 == OFFICIAL_VID4[clip]
 

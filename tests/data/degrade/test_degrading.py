@@ -9,10 +9,12 @@ import torch
 from messages import assert_mentions
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.data.clips import hash_pixels
 from oasis.data.degrade import recipes
+from oasis.video.reading import frame_tensors, read_clip
+from oasis.video.source import clip_info, frame_arrays
+from oasis.video.target import write_clip
 
 
 def pixels(frames=3, height=24, width=32, seed=0):
@@ -20,7 +22,7 @@ def pixels(frames=3, height=24, width=32, seed=0):
 
 
 def write(path, **sizes):
-    video.write_clip(path, torch.from_numpy(pixels(**sizes)).permute(0, 3, 1, 2), 24)
+    write_clip(path, torch.from_numpy(pixels(**sizes)).permute(0, 3, 1, 2), 24)
     return path
 
 
@@ -46,12 +48,12 @@ def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
     assert run(clip, out, "--recipe", name, "--seed", 3) == 0
     record = json.loads((tmp_path / "lq.mkv.json").read_text())
-    result = video.read_clip(out)
+    result = read_clip(out)
     expected = np.stack(list(recipes.apply_recipe(record["recipe"], pixels(), record["noise_seed"])))
     np.testing.assert_array_equal(result.frames.permute(0, 2, 3, 1).numpy(), expected)
     assert result.fps == 24
-    assert record["lq_sha256"] == hash_pixels(video.frame_tensors(out)).sha256
-    assert record["source_sha256"] == hash_pixels(video.frame_tensors(clip)).sha256
+    assert record["lq_sha256"] == hash_pixels(frame_tensors(out)).sha256
+    assert record["source_sha256"] == hash_pixels(frame_tensors(clip)).sha256
     assert (record["clip"], record["seed"], record["cropped_from"]) == ("a", 3, None)
     assert recipes.load_recipe(tmp_path / "lq.mkv.json") == record["recipe"]
     assert record["noise_seed"] == recipes.generator_and_noise_seed("a", 3)[1]
@@ -68,8 +70,8 @@ def test_output_is_a_file_or_a_folder_and_sides_are_cropped_aloud(tmp_path, caps
     assert_mentions(capsys.readouterr().out, "33x27 32x24 cropped")
     written = json.loads((tmp_path / record).read_text())
     assert written["cropped_from"] == [27, 33]
-    assert written["lq_sha256"] == hash_pixels(video.frame_tensors(tmp_path / out)).sha256
-    assert video.read_clip(tmp_path / out).frames.shape == (3, 3, 6, 8)
+    assert written["lq_sha256"] == hash_pixels(frame_tensors(tmp_path / out)).sha256
+    assert read_clip(tmp_path / out).frames.shape == (3, 3, 6, 8)
 
 
 @pytest.mark.slow
@@ -102,9 +104,9 @@ def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_aga
 def test_a_copy_follows_the_frame_rate_of_its_clip(tmp_path, capsys):
     clip, out, record = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv", tmp_path / "lq.mkv.json"
     assert run(clip, out) == 0
-    video.write_clip(clip, video.read_clip(clip).frames, 30)
+    write_clip(clip, read_clip(clip).frames, 30)
     assert run(clip, out) == 0
-    assert video.clip_info(out).fps == 30 and "already" not in capsys.readouterr().out
+    assert clip_info(out).fps == 30 and "already" not in capsys.readouterr().out
     legacy = json.loads(record.read_text())
     del legacy["fps"]
     record.write_text(json.dumps(legacy))
@@ -123,9 +125,7 @@ def test_the_sheet_is_an_image(tmp_path, capsys, name):
     assert str(tmp_path / "s.png") in capsys.readouterr().out
     with Image.open(tmp_path / "s.png") as sheet:
         sheet_colours = colours(np.asarray(sheet.convert("RGB")))
-    assert all(
-        colours(frame[frame.shape[0] // 2]) <= sheet_colours for frame in video.frame_arrays(tmp_path / "lq.mkv")
-    )
+    assert all(colours(frame[frame.shape[0] // 2]) <= sheet_colours for frame in frame_arrays(tmp_path / "lq.mkv"))
     assert colours(pixels()[0, 8:15, 12:19]) <= sheet_colours  # the middle 0.3 of the first frame
 
 

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 from messages import raises_about
 from test_classic import contributions
 
-from oasis.data import degrade
-from oasis.data.degrade import Recipe, stages, strengths
-from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS
+from oasis.data.degrade import stages, strengths
+from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS, Recipe, degrade_array, draw_recipe
 
 LISTS = tuple(LIMITS)
 
@@ -30,13 +29,13 @@ def clip(frames=3, height=24, width=32, seed=0):
 @settings(max_examples=30, deadline=None)
 @given(seed=st.integers(0, 2**32), frames=st.integers(1, 4), height=st.integers(1, 5), width=st.integers(1, 5))
 def test_consistent_is_the_recipe_of_the_built_in_clips_byte_for_byte(seed, frames, height, width):
-    recipe = degrade.draw_recipe(np.random.default_rng(seed))
+    recipe = draw_recipe(np.random.default_rng(seed))
     result = drawn(seed, frames, inconsistent=False)
     assert {name: result[name] for name in ("resize", "scale")} == {"resize": recipe.resize, "scale": recipe.scale}
     for name in LISTS:
         assert result[name] == (None if getattr(recipe, name) is None else [getattr(recipe, name)] * frames)
     pixels = clip(frames, 4 * height, 4 * width, seed)
-    np.testing.assert_array_equal(applied(result, pixels, 7), degrade.degrade_array(recipe, pixels, 7))
+    np.testing.assert_array_equal(applied(result, pixels, 7), degrade_array(recipe, pixels, 7))
 
 
 @settings(max_examples=50, deadline=None)
@@ -79,15 +78,13 @@ def test_what_varies_reaches_the_pixels():
 
 def test_jpeg_is_off_in_three_of_ten_and_every_filter_occurs():
     generator = np.random.default_rng(0)
-    sampled = [degrade.draw_recipe(generator) for _ in range(1000)]
+    sampled = [draw_recipe(generator) for _ in range(1000)]
     assert 250 < sum(recipe.jpeg_quality is None for recipe in sampled) < 350
     assert {recipe.resize for recipe in sampled} == {"bicubic", "area", "bilinear"}
 
 
 def test_without_strength_a_recipe_of_scale_1_is_the_identity():
-    np.testing.assert_array_equal(
-        degrade.degrade_array(Recipe(scale=1, resize="area"), clip(2, 5, 7), 0), clip(2, 5, 7)
-    )
+    np.testing.assert_array_equal(degrade_array(Recipe(scale=1, resize="area"), clip(2, 5, 7), 0), clip(2, 5, 7))
 
 
 def floats(*shape, seed=0):

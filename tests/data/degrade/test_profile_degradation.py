@@ -11,7 +11,7 @@ import pytest
 import torch
 from messages import assert_mentions
 
-from oasis import video
+from oasis.video.target import write_clip
 
 SCRIPT = Path(__file__).parents[3] / "benchmarks/profilers/profile_degradation.py"
 
@@ -43,7 +43,7 @@ def test_a_step_is_not_charged_for_the_steps_before_it(monkeypatch):
 
 def test_rows_are_added_below_what_they_are_called(tmp_path, monkeypatch, capsys):
     pixels = np.random.default_rng(0).integers(0, 256, (2, 3, 128, 160), dtype=np.uint8)
-    video.write_clip(tmp_path / "a.mkv", torch.from_numpy(pixels), 24)
+    write_clip(tmp_path / "a.mkv", torch.from_numpy(pixels), 24)
     assert run(monkeypatch, tmp_path) == run(monkeypatch, tmp_path) == 0
     rows = list(csv.DictReader((tmp_path / "rows.csv").read_text().splitlines()))
     assert [row["recipe"] for row in rows] == ["standard", "bi"] * 2

@@ -9,28 +9,32 @@ import numpy as np
 import pytest
 from mini_models import moving
 
-from oasis import cli, video
-from oasis.cli import compare, options
+from oasis import cli
+from oasis.cli import compare
+from oasis.cli.values import parse_time
 from oasis.extras.compare import excerpt
 from oasis.video import ffmpeg
 from oasis.video.random_access import FRAMES, describe_video, frame_at, read_frames
+from oasis.video.reading import frame_tensors
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
 
 
 @pytest.fixture(scope="module")
 def input_video(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("films") / "a <b>film.mp4"
-    video.write_clip(path, moving(40, 32, 48), 24)
+    write_clip(path, moving(40, 32, 48), 24)
     return path
 
 
 @pytest.mark.slow
 def test_frames_from_the_middle_are_those_of_their_numbers(input_video: Path, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "pictures", video.frame_tensors(input_video), 25)
+    write_clip(tmp_path / "pictures", frame_tensors(input_video), 25)
     for name in ("recording.ts", "raw.h264"):  # without an index, and without times
         assert ffmpeg.run_ffmpeg("-i", f"file:{input_video}", "-c", "copy", str(tmp_path / name))[0]
     for path, first in ((input_video, 0), (input_video, 21), *((path, 21) for path in sorted(tmp_path.iterdir()))):
         result = read_frames(describe_video(path), first)
-        expected = list(video.frame_arrays(path))[first : first + FRAMES]
+        expected = list(frame_arrays(path))[first : first + FRAMES]
         assert len(result) == FRAMES and np.array_equal(result, expected)
 
 
@@ -47,9 +51,7 @@ def test_motion_and_detail_tell_and_a_cut_does_not() -> None:
 @pytest.mark.slow
 def test_a_page_shows_the_video_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video_file = tmp_path / "a <b>film.mp4"
-    video.write_clip(
-        video_file, moving(FRAMES + 1, 32, 48), 1
-    )  # so short that one moment of it is looked at, not twelve
+    write_clip(video_file, moving(FRAMES + 1, 32, 48), 1)  # so short that one moment of it is looked at, not twelve
     arguments = ["compare", str(video_file), "--models", "bicubic", "--at", "0:01", "--out", str(tmp_path / "out")]
     assert cli.main(arguments) == 0
     page = (tmp_path / "out" / "index.html").read_text(encoding="utf-8")
@@ -80,7 +82,7 @@ def test_what_does_not_fit_is_refused(input_video: Path) -> None:
     with pytest.raises(ValueError, match=r"film\.mp4: .*48x32.* 4 times"):
         excerpt.describe_ground_truth(describe_video(input_video), input_video)
     with pytest.raises(ValueError, match="'1m'"):
-        options.parse_time("1m")
+        parse_time("1m")
 
 
 def test_videos_of_the_same_name_get_pages_of_their_own(input_video: Path, tmp_path: Path, monkeypatch) -> None:
@@ -111,7 +113,7 @@ def test_the_comparison_of_another_video_is_never_replaced_without_a_word(
 
 def test_an_excerpt_is_cut_anew_when_an_image_of_its_video_has_changed(tmp_path: Path) -> None:
     video_file, folder = tmp_path / "film", tmp_path / "out"
-    video.write_clip(video_file, moving(2, 16, 16), 25)
+    write_clip(video_file, moving(2, 16, 16), 25)
     folder.mkdir()
     output: list[str] = []
     for _ in range(2):
@@ -120,7 +122,7 @@ def test_an_excerpt_is_cut_anew_when_an_image_of_its_video_has_changed(tmp_path:
     first, second = sorted(video_file.iterdir())
     second.write_bytes(first.read_bytes())  # the time of the folder stays
     written_excerpt = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
-    assert len(output) == 1 and np.array_equal(*video.frame_arrays(written_excerpt.clip))
+    assert len(output) == 1 and np.array_equal(*frame_arrays(written_excerpt.clip))
 
 
 def test_the_best_network_for_video_is_not_left_out_as_slow() -> None:

@@ -8,16 +8,19 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from oasis import cli, video
+from oasis import cli
 from oasis.data import builtin
 from oasis.extras.compare import excerpt, external_outputs
 from oasis.video.random_access import describe_video
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 
 
 def write(path: Path, frames: np.ndarray) -> Path:
-    video.write_clip(path, (video.frames_to_tensor(frame.copy()) for frame in frames), 25)
+    write_clip(path, (frames_to_tensor(frame.copy()) for frame in frames), 25)
     return path
 
 
@@ -64,7 +67,7 @@ def test_an_output_is_cut_to_the_pixels_of_the_ground_truth(
     cropped = external_outputs.crop_output(output, placement, clip)
     rows, columns = (slice(4 * side.start, 4 * side.stop) for side in clip.region())
     expected = gt_frames[first : first + 16, rows, columns].astype(int)
-    assert np.abs(np.stack(list(video.frame_arrays(cropped.clip))) - expected).mean() <= levels
+    assert np.abs(np.stack(list(frame_arrays(cropped.clip))) - expected).mean() <= levels
     assert message in cropped.origin and cropped.seconds is None
 
 

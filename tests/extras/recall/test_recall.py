@@ -18,12 +18,13 @@ from safetensors.torch import save_file
 from torch import Tensor
 from torch.nn.attention.flex_attention import BlockMask
 
+from oasis.attention.positions.tokens import Tokens
 from oasis.cli import main
 from oasis.extras.recall import measure
 from oasis.extras.recall.blocks import partition_into_blocks
 from oasis.extras.recall.choices import grid_tokens, parse_choice
 from oasis.extras.recall.saved_tensors import read_calls
-from oasis.heads import AttentionCall, Tokens
+from oasis.heads import AttentionCall
 from oasis.routing import densities
 
 GRID = (12, 16, 8)

@@ -13,7 +13,6 @@ import torch
 from mini_models import checkpoint, moving
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.extras.repair import run
 from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED
@@ -21,6 +20,8 @@ from oasis.extras.repair.restore import restore_frames
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.video import decoding, ffmpeg, pixels
+from oasis.video.source import clip_info
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 BAD = [11, 12]
@@ -36,7 +37,7 @@ def input_video(tmp_path: Path) -> Path:
     """A video with sound, in H.264 with 4:2:0, in which two frames lost their details."""
     frames = moving(24, 48, 64)
     frames[BAD] = torch.nn.functional.avg_pool2d(frames[BAD].float(), 15, 1, 7, count_include_pad=False).byte()
-    video.write_clip(tmp_path / "silent.mp4", frames, 24)
+    write_clip(tmp_path / "silent.mp4", frames, 24)
     audio = ["-f", "lavfi", "-i", "sine=duration=1"]
     done, output = ffmpeg.run_ffmpeg(
         "-i", str(tmp_path / "silent.mp4"), *audio, "-c:v", "copy", str(tmp_path / "film.mp4")
@@ -68,7 +69,7 @@ def test_all_but_bad_frames_keep_their_samples(
     changed = [number for number, pair in enumerate(zip(before, after, strict=True)) if not np.array_equal(*pair)]
     assert changed == BAD
     assert [stream.type for stream in av.open(str(out)).streams] == ["video", "audio"]
-    assert video.clip_info(out).fps == 24 and video.clip_info(out).colour == video.clip_info(input_video).colour
+    assert clip_info(out).fps == 24 and clip_info(out).colour == clip_info(input_video).colour
     assert [number for number, _ in json.loads(Path(f"{out}.json").read_text())["bad"]] == BAD
     assert Path(f"{out}.html").read_text().count("data:image/jpeg") == 4
 
@@ -138,7 +139,7 @@ def test_a_frame_without_colours_keeps_its_light() -> None:
 
 def test_several_videos_are_several_videos(input_video: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
     good = input_video.with_name("silent.mp4")
-    video.write_clip(good, moving(20, 48, 64), 24)
+    write_clip(good, moving(20, 48, 64), 24)
     assert main(["repair", str(input_video), str(good), "--model", model]) == 0
     assert (
         input_video.with_name("film-repaired.mkv").exists()
@@ -184,7 +185,7 @@ def test_missing_images_are_made_and_all_keep_their_names(
 def test_what_the_decoder_reports_is_named_and_good_frames_stay(
     tmp_path: Path, model: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    video.write_clip(tmp_path / "whole.mkv", moving(20, 48, 64), 24)
+    write_clip(tmp_path / "whole.mkv", moving(20, 48, 64), 24)
     for name, length in (("short", 5), ("long", 10)):
         video_file = tmp_path / f"{name}.mp4"
         options = ["-pix_fmt", "yuv420p", "-x264-params", f"keyint={length}:scenecut=0:bframes=0"]
@@ -205,7 +206,7 @@ def test_what_the_decoder_reports_is_named_and_good_frames_stay(
 
 
 def test_a_good_video_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    video.write_clip(tmp_path / "good.mp4", moving(20, 48, 64), 24)
+    write_clip(tmp_path / "good.mp4", moving(20, 48, 64), 24)
     assert main(["repair", str(tmp_path / "good.mp4")]) == 0
     assert "nothing" in capsys.readouterr().out
     assert [path.name for path in tmp_path.iterdir()] == ["good.mp4"]

@@ -9,15 +9,17 @@ from torch import Tensor
 from torch.utils.flop_counter import FlopCounterMode
 
 from oasis.attention.kernels import attend
+from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
 from oasis.model import cost
 from oasis.model.configs import TINY
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.model.loading import build
 
 pytestmark = pytest.mark.slow
 SIZE = (5, 16, 16)
 PATTERNS = ROUTINGS["one of each"]
 DENSE = 4 * D * len(PATTERNS) * GRID.tokens**2
-USEFUL = 4 * D * sum(cost.attended_pairs(pattern, GRID) for pattern in PATTERNS)
+USEFUL = 4 * D * sum(attended_pairs(pattern, GRID) for pattern in PATTERNS)
 
 
 @pytest.fixture
@@ -30,14 +32,14 @@ def test_fvcore_with_a_handle_counts_half_of_ours_and_norms() -> None:
     model = build(config).requires_grad_(False)
     model.fold_constants()
     lq = torch.zeros(1, 3, *SIZE)
-    ours = cost.sums_by_level(cost.operations(config, SIZE))
-    whole = ours[cost.SumLevel("total")].executed
+    ours = sums_by_level(cost.operations(config, SIZE))
+    whole = ours[SumLevel("total")].executed
     result = analyse_with_fvcore(model, (lq,), handle=True).by_operator()
     norms = result.pop("layer_norm")
     assert norms > 0  # elementwise: not counted here
     assert 2 * result.total() == whole
-    part = cost.SumLevel("dit", "self-attention scores and values")
-    other = cost.SumLevel("dit", "cross-attention scores and values")
+    part = SumLevel("dit", "self-attention scores and values")
+    other = SumLevel("dit", "cross-attention scores and values")
     attention = ours[part].executed + ours[other].executed
     assert 2 * result["scaled_dot_product_attention"] == attention
     assert "scaled_dot_product_attention" not in analyse_with_fvcore(model, (lq,), handle=False).by_operator()
@@ -45,7 +47,7 @@ def test_fvcore_with_a_handle_counts_half_of_ours_and_norms() -> None:
 
 def test_fvcore_without_a_handle_counts_no_attention_at_all(qkv: tuple[Tensor, ...]) -> None:
     assert analyse_with_fvcore(Attention(PATTERNS, "folded"), qkv, handle=False).total() == 0
-    executed = sum(4 * D * cost.executed_pairs(pattern, GRID, "folded") for pattern in PATTERNS)
+    executed = sum(4 * D * executed_pairs(pattern, GRID, "folded") for pattern in PATTERNS)
     assert 2 * analyse_with_fvcore(Attention(PATTERNS, "folded"), qkv, handle=True).total() == executed
 
 
@@ -71,7 +73,7 @@ def test_torch_counts_a_mask_as_dense(qkv: tuple[Tensor, ...]) -> None:
 def test_torch_counts_what_folded_attention_executes_which_is_more_than_useful(qkv: tuple[Tensor, ...]) -> None:
     with torch.no_grad(), FlopCounterMode(display=False) as counter:
         attend(*qkv, PATTERNS, GRID)
-    executed = sum(4 * D * cost.executed_pairs(pattern, GRID, "folded") for pattern in PATTERNS)
+    executed = sum(4 * D * executed_pairs(pattern, GRID, "folded") for pattern in PATTERNS)
     assert USEFUL < counter.get_total_flops() == executed < DENSE
 
 

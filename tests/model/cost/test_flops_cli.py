@@ -4,12 +4,14 @@ from pathlib import Path
 
 import pytest
 
+from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import TINY, WAN_1_3B
+from oasis.model.cost.operations import SumLevel, cost_rows, sums_by_level
 from oasis.model.tiling import Tiling
-from oasis.routing import FRAME, GLOBAL, RoutingTable
+from oasis.routing import FRAME, RoutingTable
 
 
 @pytest.mark.slow
@@ -19,7 +21,7 @@ def test_the_full_size_is_counted_without_its_weights(capsys: pytest.CaptureFixt
     lines = capsys.readouterr().out.splitlines()
     assert any(line.startswith("oasis-wan-1.3b, routed by uniform:pattern=window-8x8; LQ 33x180x320") for line in lines)
     recorded, total = (line.split() for line in lines if line.startswith("total"))
-    work = cost.sums_by_level(cost.operations(WAN_1_3B, (33, 180, 320)))[cost.SumLevel("total")]
+    work = sums_by_level(cost.operations(WAN_1_3B, (33, 180, 320)))[SumLevel("total")]
     assert float(total[1]) == pytest.approx(work.dense / 1e12, abs=1e-4)
     assert float(total[2]) < float(total[3]) < float(total[1])
     assert total[4] == recorded[1] == "1,492,758,099"
@@ -38,7 +40,7 @@ def test_rows_are_written_as_they_were_counted(tmp_path: Path, capsys: pytest.Ca
     assert main(command.split()) == 0
     rows, fingerprint = tables.read_rows(path, tables.Cost)
     operations = cost.operations(TINY, (20, 50, 90), table, tiling=Tiling())
-    assert rows == cost.cost_rows(operations, subject="tiny/half", case="20x50x90", itemsize=4)
+    assert rows == cost_rows(operations, subject="tiny/half", case="20x50x90", itemsize=4)
     assert fingerprint["tile"] == "17x48x80" and fingerprint["dtype"] == "float32"
     before = path.read_bytes()
     assert main(command.split()) == 0 and path.read_bytes() == before

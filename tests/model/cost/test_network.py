@@ -18,7 +18,10 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
 from oasis.attention.kernels.masked import pattern_mask
+from oasis.attention.patterns import GLOBAL, window
+from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import EXACT, executed_pairs
 from oasis.model import cost
 from oasis.model.configs import (
     PRESETS,
@@ -28,13 +31,13 @@ from oasis.model.configs import (
     OasisConfig,
     VAEConfig,
 )
-from oasis.model.cost import Operation, SumLevel
 from oasis.model.cost.network import SELF_ATTENTION, self_attention
+from oasis.model.cost.operations import Operation, SumLevel, cost_rows, sums_by_level, total
 from oasis.model.loading import build
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
-from oasis.routing import FRAME, GLOBAL, Pattern, RoutingTable, window
-from oasis.upscale import upscale
+from oasis.routing import FRAME, Pattern, RoutingTable
+from oasis.upscale.frames import upscale
 
 FAST_VAE = VAEConfig(kind="fast", channels=16, width=8, blocks=2)
 SIZES = [(1, 8, 8), (5, 16, 8), (10, 10, 14)]
@@ -82,19 +85,19 @@ def executed(operations: list[Operation], **where: object) -> int:
         if all(getattr(operation, field) == value for field, value in where.items())
     ]
     assert selected
-    return cost.total(selected).executed
+    return total(selected).executed
 
 
 def per_call(operations: list[Operation]) -> int:
-    return cost.sums_by_level(operations)[SumLevel("total")].executed
+    return sums_by_level(operations)[SumLevel("total")].executed
 
 
 @given(grids, patterns, st.integers(1, 4))
 def test_useful_flops_of_heads_are_their_mask(grid: Grid, pattern: Pattern, heads: int) -> None:
-    work = self_attention(pattern, heads, grid, 12, "folded", cost.EXACT)
+    work = self_attention(pattern, heads, grid, 12, "folded", EXACT)
     assert work.useful == 4 * 12 * heads * int(pattern_mask(pattern, grid).sum())
     assert work.dense == 4 * 12 * heads * grid.tokens**2
-    assert work.executed == 4 * 12 * heads * cost.executed_pairs(pattern, grid, "folded")
+    assert work.executed == 4 * 12 * heads * executed_pairs(pattern, grid, "folded")
 
 
 @pytest.mark.slow
@@ -164,7 +167,7 @@ def test_the_set_up_costs_what_torch_counts(config: OasisConfig) -> None:
 def test_parameters_are_the_modules(config: OasisConfig) -> None:
     model = network_without_values(config)
     expected = parameter_counts(model)
-    sums = {level: work.parameters for level, work in cost.sums_by_level(cost.operations(config, (5, 8, 8))).items()}
+    sums = {level: work.parameters for level, work in sums_by_level(cost.operations(config, (5, 8, 8))).items()}
     keys_and_values = sums[SumLevel("setup", "cross-attention keys and values")]
     assert sums[SumLevel("total")] == expected["total"] == sum(tensor.numel() for tensor in model.state_dict().values())
     assert sums[SumLevel("dit", "patch embedding")] == expected["patch embedding"]
@@ -191,7 +194,7 @@ def test_routed_heads_cost_what_torch_counts_in_the_folded_calls() -> None:
     with counted() as result:
         ready(config, table=table)(torch.zeros(1, 3, 9, 10, 14))
     assert result()["dit"] == executed(operations, phase="dit")
-    work = cost.sums_by_level(operations)[SumLevel("total")]
+    work = sums_by_level(operations)[SumLevel("total")]
     assert work.useful < work.executed < work.dense
 
 
@@ -215,7 +218,7 @@ def test_activations_are_what_goes_into_and_out_of_the_modules(config: OasisConf
     with torch.no_grad():
         model(torch.zeros(1, 3, 9, 16, 8))
     operations = cost.operations(config, (9, 16, 8))
-    sums = {level: work.activations for level, work in cost.sums_by_level(operations).items()}
+    sums = {level: work.activations for level, work in sums_by_level(operations).items()}
     assert sums[SumLevel("dit", "mlp")] == sum(number for name, number in moved.items() if ".mlp." in name)
     assert sums[SumLevel("dit", "head")] == moved["dit.head.projection"]
     for part in ("self-attention", "cross-attention"):
@@ -236,7 +239,7 @@ def test_activations_are_what_goes_into_and_out_of_the_modules(config: OasisConf
 
 def test_only_masked_attention_writes_its_scores() -> None:
     folded, masked = (
-        cost.sums_by_level(cost.operations(little(), (5, 16, 16), backend=backend))[SumLevel("dit", SELF_ATTENTION)]
+        sums_by_level(cost.operations(little(), (5, 16, 16), backend=backend))[SumLevel("dit", SELF_ATTENTION)]
         for backend in ("folded", "masked")
     )
     tokens = 2 * 4 * 4
@@ -258,16 +261,14 @@ def test_a_clip_in_tiles_costs_what_upscale_runs() -> None:
         operations = cost.operations(config, size, tiling=tiling)
         assert per_call(operations) == result()[""]
         once = cost.operations(config, size)
-        assert cost.total(operations).parameters == cost.total(once).parameters
+        assert total(operations).parameters == total(once).parameters
         assert executed(operations, phase="setup") == executed(once, phase="setup")
-        weights = cost.sums_by_level(operations)[SumLevel("total")].weights
-        assert weights == cost.sums_by_level(once)[SumLevel("total")].weights * sizes.total()
+        weights = sums_by_level(operations)[SumLevel("total")].weights
+        assert weights == sums_by_level(once)[SumLevel("total")].weights * sizes.total()
 
 
 def test_tiles_of_a_kernel_touch_only_attention() -> None:
-    exact, padded = (
-        cost.operations(little(WAN_VAE), (5, 12, 12), tile=tile) for tile in (cost.EXACT, cost.Tile(64, 32))
-    )
+    exact, padded = (cost.operations(little(WAN_VAE), (5, 12, 12), tile=tile) for tile in (EXACT, Tile(64, 32)))
     changed = {one.part for one, other in zip(exact, padded, strict=True) if one.work.executed != other.work.executed}
     assert changed == {SELF_ATTENTION, "cross-attention scores and values", "middle"}
     assert all(one.work.useful == other.work.useful for one, other in zip(exact, padded, strict=True))
@@ -281,7 +282,7 @@ def test_a_table_of_other_sizes_is_refused() -> None:
 
 def test_levels_add_up() -> None:
     operations = cost.operations(TINY, (5, 16, 16))
-    sums = cost.sums_by_level(operations)
+    sums = sums_by_level(operations)
     assert next(iter(sums)) == SumLevel("total")
     phases = [work for level, work in sums.items() if not level.part and level.phase not in ("total", "setup")]
     assert sum(work.useful for work in phases) == sums[SumLevel("total")].useful
@@ -289,6 +290,6 @@ def test_levels_add_up() -> None:
         if level.part and level.layer < 0 and not level.detail:
             layers = [item for key, item in sums.items() if key[:2] == level[:2] and key.layer >= 0 and not key.detail]
             assert not layers or sum(layer.executed for layer in layers) == work.executed
-    rows = cost.cost_rows(operations, subject="tiny", case="5x16x16", itemsize=2)
+    rows = cost_rows(operations, subject="tiny", case="5x16x16", itemsize=2)
     assert len(rows) == 3 * len(sums) == len({(row.phase, row.part, row.layer, row.kind) for row in rows})
     assert rows[0].phase == "total" and rows[0].parameters == 5_066_832

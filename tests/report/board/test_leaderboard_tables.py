@@ -20,6 +20,7 @@ from oasis.data import cards
 from oasis.files.tables import Timing, write_rows
 from oasis.report import escaping, leaderboard, paper_table
 from oasis.report.board import figures, rows, statistics, tables
+from oasis.report.board.cells import three_digits
 from oasis.report.board.columns import dataset_metrics
 from oasis.report.board.measured import measured_tables
 from oasis.report.board.published import published_beside_ours, published_tables
@@ -281,12 +282,12 @@ def test_a_routing_shows_its_savings_and_its_loss_in_every_metric() -> None:
 @pytest.mark.parametrize(
     ("write", "value", "text"),
     [
-        (tables.three_digits, 27.2549, "27.3"),
-        (tables.three_digits, 0.2106, "0.211"),
-        (tables.three_digits, -1.0785, "\N{MINUS SIGN}1.08"),
-        (tables.three_digits, 619.4, "619"),
-        (tables.three_digits, 0.0, "0"),
-        (tables.three_digits, math.inf, "∞"),
+        (three_digits, 27.2549, "27.3"),
+        (three_digits, 0.2106, "0.211"),
+        (three_digits, -1.0785, "\N{MINUS SIGN}1.08"),
+        (three_digits, 619.4, "619"),
+        (three_digits, 0.0, "0"),
+        (three_digits, math.inf, "∞"),
         (partial(rounded_text, digits=6), 1 / 3, "0.333333"),
         (partial(rounded_text, digits=6), -1e-17, "0"),
         (partial(rounded_text, digits=6), 30.0, "30"),

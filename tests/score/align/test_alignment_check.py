@@ -9,11 +9,12 @@ from hypothesis import strategies as st
 from messages import raises_about
 from PIL import Image
 
-from oasis import networks, video
+from oasis import networks
 from oasis.data import builtin
 from oasis.score.align import check, inspection
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import NONE, parse_policy
+from oasis.video.source import frame_arrays
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
@@ -200,7 +201,7 @@ QUICK = [  # one for each answer
 
 @cache
 def beginning(path):
-    return list(itertools.islice(video.frame_arrays(path), 5))
+    return list(itertools.islice(frame_arrays(path), 5))
 
 
 @pytest.mark.parametrize(
@@ -223,7 +224,7 @@ def test_published_outputs_lie_where_they_are_known_to_lie(shared, folder, name,
 @pytest.mark.parametrize("name", ["testsets/vid4/walk.mkv", "peers/vimeo7_data2/gt.mp4"])
 def test_the_output_of_a_gan_is_accepted(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
-    gt = np.stack(list(itertools.islice(video.frame_arrays(shared(f"data/{name}")), 2)))
+    gt = np.stack(list(itertools.islice(frame_arrays(shared(f"data/{name}")), 2)))
     size = gt.shape[2] // 4, gt.shape[1] // 4
     lq = np.stack([Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC) for frame in gt])
     output = networks.load("realesr-general-x4v3").model(torch.from_numpy(lq).permute(3, 0, 1, 2)[None] / 127.5 - 1)

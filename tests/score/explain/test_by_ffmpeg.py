@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from imageio_ffmpeg import get_ffmpeg_exe
 
-from oasis import video
 from oasis.cli import main
-from oasis.video import frames_to_tensor
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 
 @pytest.mark.slow
@@ -22,7 +22,7 @@ def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pyt
         gt + random.normal(0, (3, 5, 8, 12), (3, 4)).T[:, None, None] + random.normal(0, 9, gt.shape), 0, 255
     )
     for name, frames in {"out": noisy.astype(np.uint8), "gt": gt}.items():
-        video.write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(frames), 25)
+        write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(frames), 25)
     paths = [str(tmp_path / name) for name in ("out.mkv", "gt.mkv")]
     graph = "format=yuv420p" if plane == "luma" else "null"
     stored = []

@@ -11,11 +11,11 @@ import pytest
 from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import builtin, opencv
 from oasis.files import records
 from oasis.runs import dist
+from oasis.runs.executor import LostJob
 from oasis.score.clip import ClipScores
 from oasis.score.explain.all_protocols import try_clips
 from oasis.score.explain.matching import Finding, Reading, search, value_of
@@ -24,6 +24,9 @@ from oasis.score.explain.reported import parse_value
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ScoreRequest, plan
 from oasis.video.ffmpeg import ffmpeg_with_pipe
+from oasis.video.source import frame_arrays
+from oasis.video.target import write_clip
+from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 Clip = tuple[np.ndarray, np.ndarray]
@@ -34,7 +37,7 @@ WINDOW = dict(gaussian_weights=True, sigma=1.5, use_sample_covariance=False, dat
 def clips(pairs: Path) -> list[Clip]:
     """Return outputs and ground truth, "frames h w 3"."""
     folders = [sorted((pairs / part).iterdir()) for part in ("outputs", "gt")]
-    return [tuple(np.stack([*video.frame_arrays(path)]) for path in both) for both in zip(*folders, strict=True)]  # type: ignore[misc]
+    return [tuple(np.stack([*frame_arrays(path)]) for path in both) for both in zip(*folders, strict=True)]  # type: ignore[misc]
 
 
 @pytest.fixture(scope="module")
@@ -218,7 +221,7 @@ def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys:
 
 @pytest.mark.parametrize("clip", ["", "001"])
 def test_a_clip_whose_worker_died_is_not_left_out(pairs: Path, monkeypatch: pytest.MonkeyPatch, clip: str) -> None:
-    scores, lost = ClipScores(values={"gmsd@pyiqa": Result(value=0.25)}), dist.LostJob("its worker died")
+    scores, lost = ClipScores(values={"gmsd@pyiqa": Result(value=0.25)}), LostJob("its worker died")
     monkeypatch.setattr(
         dist, "run_jobs", lambda _, jobs, **options: enumerate(lost if job.clip == "001" else scores for job in jobs)
     )
@@ -246,7 +249,7 @@ def test_every_stated_protocol_of_a_slow_metric_is_tried(
 
 
 def test_an_input_of_another_width_is_described_by_its_size(pairs: Path, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "000.mkv", video.frames_to_tensor(np.zeros((1, 24, 30, 3), np.uint8)), 25)
+    write_clip(tmp_path / "000.mkv", frames_to_tensor(np.zeros((1, 24, 30, 3), np.uint8)), 25)
     request = ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt", lq=tmp_path)
     assert "30x24" in describe_input(plan(request))
 

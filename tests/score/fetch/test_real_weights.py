@@ -13,13 +13,13 @@ import torch
 from local_server import Server
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.score import fetch, registry
 from oasis.score.metrics import dover, groups, loading, perceptual
 from oasis.score.metrics.meter import Setting, measure_frames
+from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
@@ -137,7 +137,7 @@ def test_short_names_are_scored_as_typed(
         ("out", np.stack([cv2.GaussianBlur(frame, (0, 0), 1) for frame in frames])),
     ):
         (tmp_path / subfolder).mkdir()
-        video.write_clip(tmp_path / subfolder / "clip.mkv", torch.from_numpy(pixels).permute(0, 3, 1, 2), 25)
+        write_clip(tmp_path / subfolder / "clip.mkv", torch.from_numpy(pixels).permute(0, 3, 1, 2), 25)
     monkeypatch.chdir(tmp_path)
     typed = ["score", "--outputs", "out", "--gt", "gt", "--metrics", "psnr,ssim,lpips", "--workers", "1"]
     assert main(typed) == 1

@@ -10,13 +10,13 @@ from disks import other_disk as other_disk
 from local_server import Server
 from PIL import Image
 
-from oasis import video
 from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.cli import main
 from oasis.data import cards, fingerprints, layout
 from oasis.data.clips import hash_pixels
 from oasis.data.degrade import recipes
 from oasis.score import fetch
+from oasis.video.reading import frame_tensors
 
 CLIPS = {"calendar": 3, "city": 2}
 
@@ -51,7 +51,7 @@ def small(folder: Path, server: Server, tmp_path: Path, monkeypatch: pytest.Monk
         (saved / clip).mkdir(parents=True)
         for number in range(count):
             Image.fromarray(frame(clip, number)).save(saved / clip / f"{number}.png")
-    hashes = {clip: hash_pixels(video.frame_tensors(saved / clip)).sha256 for clip in CLIPS}
+    hashes = {clip: hash_pixels(frame_tensors(saved / clip)).sha256 for clip in CLIPS}
     card |= {"clips": clips, "hr_size": "48x32", "lr_size": "12x8", "sha256": hashes}
     (tmp_path / "cards").mkdir()
     (tmp_path / "cards" / "vid4.yaml").write_text(yaml.safe_dump(card), encoding="utf-8")

@@ -21,11 +21,11 @@ from safetensors.numpy import load_file
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
-from oasis import video
 from oasis.data import weights
 from oasis.score.metrics import cpu_networks, feature_cache, loading, perceptual
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
 from oasis.score.registry import METRICS
+from oasis.video.reading import frame_tensors
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
@@ -122,7 +122,7 @@ def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared
 
 def test_imqualitys_brisque_lies_where_it_was_seen(folder: Path, shared: Shared) -> None:
     (folder / "brisque_svr.npz").symlink_to(shared("data/weights/brisque_svr.npz"))
-    first = next(iter(video.frame_tensors(shared("data/peers/vid4_calendar/gt.mkv"))))
+    first = next(iter(frame_tensors(shared("data/peers/vid4_calendar/gt.mkv"))))
     clean = rearrange(first, "c h w -> h w c").numpy().copy()
     blocky = cv2.imdecode(cv2.imencode(".jpg", clean, [cv2.IMWRITE_JPEG_QUALITY, 8])[1], cv2.IMREAD_COLOR)
     recorded = np.stack([clean, blocky, cv2.GaussianBlur(clean, (0, 0), 3)])

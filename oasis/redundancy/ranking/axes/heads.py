@@ -9,10 +9,12 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.attention.calls import Observer
+from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import keep_positions
 from oasis.errors import UserError
-from oasis.heads import AttentionCall, Observer, change, watch
+from oasis.heads import AttentionCall, change, watch
 from oasis.heads.adapters.dit import as_probe
 from oasis.heads.importance import PASSES, ImportanceProbe, Site, flops_saved_per_head
 from oasis.networks.inference import forward_clip, root_of
@@ -27,7 +29,7 @@ from oasis.redundancy.ranking.axis import (
     describe_unreached,
     ranked_batches,
 )
-from oasis.routing import GLOBAL, Pattern, parse_pattern
+from oasis.routing import Pattern
 from oasis.stack.capabilities import capabilities_of
 
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
