@@ -8,6 +8,8 @@ Run it on idle cores, or with --cpu-time.
 
 Each folder must be in the result folder of a published single-image network's analysis. Ground
 truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
+from oasis.score.metrics import of_tensors
+from oasis.score.metrics import of_tensors
 from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
 models upscale the next part of it, so that they see each frame once. The models take turns after every frame.
 
@@ -125,7 +127,7 @@ def compare(
         row |= {f"{name}_{metric}": scores.get(metric) for metric in ("psnr", "lpips")}
         if clip.gt is None:
             row[f"{name}_niqe"] = oasis.evaluate(frames[SCORED], metrics=["niqe@basicsr"])["mean"].item()
-            row[f"{name}_distance"] = quality.lpips(frames[SCORED] / 255, outputs["original"][SCORED], "cpu")
+            row[f"{name}_distance"] = of_tensors.lpips(frames[SCORED] / 255, outputs["original"][SCORED], "cpu")
         row |= {f"{name}_flicker": quality.flicker(frames / 255, clip)}
     if (transferred := torch.tensor(shares) < 1).any():
         row["sharpness"] = quality.sharpness_ratio(outputs["key_frames"][transferred], outputs["original"][transferred])

@@ -32,8 +32,9 @@ from oasis.deploy.runtime import Session
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.spec import Convention
 from oasis.redundancy.inputs.samples import Cropping, read_samples
-from oasis.redundancy.quality import psnr_between, psnr_y
+from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing.tensorrt import FILE as TENSORRT_FILE
+from oasis.score.metrics.of_tensors import psnr_y
 from oasis.video.tensors import frames_to_tensor
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy"

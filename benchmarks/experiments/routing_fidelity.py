@@ -38,6 +38,7 @@ from oasis.routing.heads import parse_local_patterns, read_heads
 from oasis.routing.rules import Choices, default_rule, parse_rule
 from oasis.runs.allocator import keep_freed_memory
 from oasis.runs.timing.rounds import TOTAL, measure, thread_clock
+from oasis.score.metrics import of_tensors
 from oasis.score.metrics.pixel import luma
 from oasis.video.reading import read_clip
 from oasis.video.tensors import frames_to_tensor
@@ -102,8 +103,8 @@ class Tiny:
             if sample.gt is None:
                 return scores
             return scores | {
-                "psnr": quality.psnr_y(clip[scored], sample.gt[scored]),
-                "lpips": quality.lpips(clip[scored], sample.gt[scored], "cpu"),
+                "psnr": of_tensors.psnr_y(clip[scored], sample.gt[scored]),
+                "lpips": of_tensors.lpips(clip[scored], sample.gt[scored], "cpu"),
                 "flicker": quality.flicker(clip, sample),
             }
 

@@ -26,6 +26,7 @@ from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.reducing.fresh_process import upscale
 from oasis.runs.timing.machine import processor_name
+from oasis.score.metrics import of_tensors
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "smaller_networks.csv"
 INPUTS = ("bicubic", "standard")
@@ -66,7 +67,7 @@ def main() -> None:
     parser.add_argument("--crop", type=int, nargs=2, default=(64, 88), help="LQ rows and columns")
     parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
     args = parser.parse_args()
-    if quality.lpips_function("cpu") is None:
+    if of_tensors.lpips_function("cpu") is None:
         parser.error("LPIPS needs its weights; run `oasis fetch alexnet`")
     models = {(run.name, variant): model for run in args.runs for variant, model in variants_of(run)}
     for name, _, source in (pair.partition("=") for pair in args.key_frames):

@@ -16,7 +16,7 @@ from oasis.data.outputs import record_path
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.results import code_version, legacy
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.results.output_files import VERSIONS, keep_output
 from oasis.results.records import OutputRecord
 from oasis.upscale.job import RECORD

@@ -26,7 +26,7 @@ from oasis.redundancy.executing.breakdown import cost_by_part
 from oasis.redundancy.executing.execution import Batch, Evaluator, Result, run_batch
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.executing.workers import Workers
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel, use_default_dtype
+from oasis.redundancy.inputs.original_model import OriginalModel, use_default_dtype
 from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, are_builtin, load_samples, read_samples
 from oasis.redundancy.inputs.scenes import Scenes, sample_scenes
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
@@ -41,6 +41,7 @@ from oasis.runs.executor import LostJob
 from oasis.runs.precision import exact_float32
 from oasis.runs.store import Store, log_cached
 from oasis.runs.timing.machine import processor_name
+from oasis.score.metrics import of_tensors
 
 METHOD = 6
 """Recorded with the results; raise it when rankings or scores change."""
@@ -212,7 +213,7 @@ def _evaluator(network: OriginalModel, samples: Sequence[Sample]) -> Evaluator:
         samples = [sample.part(network.frame_slice) for sample in samples]
     try:
         outputs = [network.output(sample) for sample in samples]
-    except OUT_OF_MEMORY as error:
+    except (MemoryError, torch.OutOfMemoryError) as error:
         raise UserError("the model does not fit into memory; use a smaller --crop or fewer --frames") from error
     finite = [index for index, output in enumerate(outputs) if output.isfinite().all()]
     if not finite:
@@ -220,7 +221,7 @@ def _evaluator(network: OriginalModel, samples: Sequence[Sample]) -> Evaluator:
     if len(finite) < len(samples):
         names = ", ".join(sample.name for index, sample in enumerate(samples) if index not in finite)
         warnings.warn(f"the model returns NaN or infinity for {names}; these clips are left out", stacklevel=2)
-    with_lpips = quality.lpips_function(device) is not None
+    with_lpips = of_tensors.lpips_function(device) is not None
     return Evaluator([samples[index] for index in finite], [outputs[index] for index in finite], device, with_lpips)
 
 

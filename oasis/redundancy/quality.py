@@ -1,7 +1,5 @@
 """The quality of a variant's output, and whether it is within the tolerance."""
 
-import contextlib
-import functools
 import itertools
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -10,19 +8,15 @@ from typing import Any
 import numpy as np
 import torch
 import torch.nn.functional as F
-from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.data.weights import MissingWeights
 from oasis.keyframes.transfer import sharpness
 from oasis.redundancy import self_distance
 from oasis.redundancy.inputs.samples import Frames, Sample, is_textured
 from oasis.redundancy.options import Tolerance
-from oasis.score.metrics import pixel
-from oasis.score.metrics.meter import measure_frames
+from oasis.score.metrics import of_tensors, pixel
 from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
-from oasis.video.tensors import from_network
 
 MAX_PSNR = 100.0
 """Reported for identical frames."""
@@ -52,33 +46,6 @@ def psnr_between(frames: Float[Tensor, "t 3 y x"], other: Tensor) -> float:
     return psnr_from_mse(error, data_range=255, max_psnr=MAX_PSNR)
 
 
-def psnr_y(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"]) -> float:
-    """Return the benchmark's psnr@y in dB of a clip in 0..1, rounded to 8 bits as it would be saved."""
-    output, reference = (
-        np.ascontiguousarray(rearrange(frames, "t c y x -> t y x c").numpy(force=True))
-        for frames in (from_network(2 * clip - 1), gt)
-    )
-    return measure_frames(pixel.make, "psnr@y", output, reference)
-
-
-@functools.cache
-def lpips_function(device: str) -> Callable[[Tensor, Tensor], Tensor] | None:
-    """Return LPIPS (AlexNet), or None if its weights or its package are not installed."""
-    with contextlib.suppress(MissingWeights, ModuleNotFoundError):
-        from oasis.score.metrics.perceptual import lpips_network
-
-        return lpips_network("alex", device)
-    return None
-
-
-@torch.no_grad()
-def lpips(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"], device: str) -> float | None:
-    """Return the mean LPIPS of frames in 0..1, or None if it is not installed."""
-    if (distance := lpips_function(device)) is None:
-        return None
-    return float(np.mean([float(distance(*pair)) for pair in zip(clip.split(1), (gt / 255).split(1), strict=True)]))
-
-
 def scores(
     frames: Tensor, gt: Tensor | None, lpips_device: str | None, *, lpips_frames: int | None = None
 ) -> dict[str, Any]:
@@ -90,11 +57,15 @@ def scores(
     if gt is None:
         return {}
     scored = _scored_frames(gt)
-    by_frame = [min(_MAX_PSNR_TO_GT, psnr_y(*pair)) for pair in zip(frames.split(1), gt.split(1), strict=True)]
+    by_frame = [
+        min(_MAX_PSNR_TO_GT, of_tensors.psnr_y(*pair)) for pair in zip(frames.split(1), gt.split(1), strict=True)
+    ]
     result = {"psnr": float(np.mean([by_frame[index] for index in scored])), "psnr_by_frame": by_frame}
-    if lpips_device and min(gt.shape[2:]) >= MIN_LPIPS_SIDE and lpips_function(lpips_device) is not None:
+    if lpips_device and min(gt.shape[2:]) >= MIN_LPIPS_SIDE and of_tensors.lpips_function(lpips_device) is not None:
         some = _some_frames(scored, lpips_frames)
-        distances = {str(t): lpips((255 * frames[t, None]).round() / 255, gt[t, None], lpips_device) for t in some}
+        distances = {
+            str(t): of_tensors.lpips((255 * frames[t, None]).round() / 255, gt[t, None], lpips_device) for t in some
+        }
         result |= {"lpips": float(np.mean(np.array([*distances.values()]))), "lpips_by_frame": distances}
     return result
 
@@ -106,7 +77,7 @@ def self_distances(
 
     `upscale` runs the original on flipped input: on a few frames, or on all if a frame depends on others.
     """
-    distance = lpips_function(device) if device and sample.gt is None else None
+    distance = of_tensors.lpips_function(device) if device and sample.gt is None else None
     if distance is None or min(original.shape[2:]) < MIN_LPIPS_SIDE:
         return {}
     some = _some_frames(_scored_frames(sample.lq), MAX_LPIPS_FRAMES)
@@ -148,7 +119,7 @@ def compare(
     distances = [psnr_between(*pair) for pair in zip(frames.split(1), original.split(1), strict=True)]
     changes = np.subtract(*(side.get("psnr_by_frame", [math.nan] * len(frames)) for side in (variant, baseline)))
     row = dict[str, Any]()
-    if "self_distance" in baseline and lpips_device and (distance := lpips_function(lpips_device)):
+    if "self_distance" in baseline and lpips_device and (distance := of_tensors.lpips_function(lpips_device)):
         some = _some_frames(_scored_frames(sample.lq), lpips_frames)
         row |= self_distance.compare(to_levels(frames), to_levels(original), baseline["self_distance"], some, distance)
     return row | {

@@ -4,8 +4,8 @@ Draw inside `matplotlib.rc_context(STYLE)`. A figure of one of the `PAPER_WIDTHS
 includes at its natural size. No text in it may be smaller than `SMALL`.
 """
 
-import contextlib
 import io
+import re
 import textwrap
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from pathlib import Path
@@ -20,7 +20,6 @@ from matplotlib.textpath import text_to_path
 from matplotlib.ticker import FuncFormatter
 
 from oasis import files
-from oasis.attention.patterns import parse_pattern
 from oasis.errors import UserError, errors_as_warnings
 from oasis.video import luma
 
@@ -36,6 +35,8 @@ MARKERS = "os^DvPX*p<>dhH8" * 4
 """Marker shapes; they repeat after fifteen series."""
 PATTERN_COLORS = {"global": "#b4b9c1", "frame": COLORS[0], "window": COLORS[1], "sliding": COLORS[2]}
 """The colours of the common kinds of attention patterns."""
+_PATTERN = re.compile(r"(global|frame)(?=$|\+)|(window|sliding)(?=-r?\d+x)")
+"""The kind at the start of the name of an attention pattern."""
 PLAIN_NUMBERS = FuncFormatter(lambda value, _: f"{value:g}".replace("-", "\N{MINUS SIGN}"))
 """Tick formatter for logarithmic axes, which would otherwise show powers of ten."""
 STYLE: Any = {
@@ -141,8 +142,8 @@ def series_colors(names: Iterable[Hashable]) -> dict[Hashable, str]:
     unique, free = list(dict.fromkeys(names)), dict(PATTERN_COLORS)
     colors: dict[Hashable, str] = {}
     for name in unique:
-        with contextlib.suppress(ValueError, KeyError):  # it is no pattern, or not the first of its kind
-            colors[name] = free.pop(parse_pattern(str(name)).kind)
+        if (pattern := _PATTERN.match(str(name))) and pattern[0] in free:
+            colors[name] = free.pop(pattern[0])
     reserved = PATTERN_COLORS.values() if colors else ()
     spare = [color for color in COLORS if color not in reserved]
     others = [name for name in unique if name not in colors]

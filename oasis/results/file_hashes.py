@@ -1,4 +1,4 @@
-"""Hashes of files and clips, which are read again only if their size, inode or timestamps have changed."""
+"""Hashes of files, which are read again only if their size, inode or timestamps have changed."""
 
 import os
 import time
@@ -9,21 +9,6 @@ from oasis import files
 
 remembered: dict[str, list[str]] = {}
 """The state and the hash of each path. The store keeps them between runs."""
-
-
-def hash_if_readable(path: Path) -> str:
-    """Return the SHA-256 of a file or of a folder of frames, or "" if it is missing or unreadable."""
-    try:
-        if not path.is_dir():
-            return hash_unless_remembered(os.path.abspath(path), [str(path)], lambda: files.sha256(path))
-        from oasis.video import folders  # the light package lacks PyAV
-
-        frames = sorted(entry.path for entry in os.scandir(path) if entry.is_file())
-        return hash_unless_remembered(
-            os.path.abspath(path), [str(path), *frames], lambda: folders.hash_clip_files(path)
-        )
-    except (OSError, ValueError):
-        return ""
 
 
 def hash_unless_remembered(key: str, paths: Iterable[str], compute: Callable[[], str]) -> str:
@@ -48,6 +33,8 @@ def identify_file(path: Path) -> str:
     try:
         if path.is_dir():
             return "/".join(sorted(os.listdir(path)))
-        return hash_if_readable(path) if path.is_file() else ""
-    except OSError:
+        if not path.is_file():
+            return ""
+        return hash_unless_remembered(os.path.abspath(path), [str(path)], lambda: files.sha256(path))
+    except (OSError, ValueError):
         return ""

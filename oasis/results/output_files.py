@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oasis import files, runs
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.results.store import FOLDER
 from oasis.runs.store import Store
 

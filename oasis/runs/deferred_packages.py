@@ -5,7 +5,7 @@ architecture needs. A deferred package starts empty, so its submodules can be im
 when a name is requested that is not a submodule, and statements that fail are then skipped.
 
 A framework that is not installed at all is often needed only for its registry of architectures, which gets a stand-in.
-So does a missing package of attention kernels.
+So does a missing package for which the caller has one, such as attention kernels.
 """
 
 import __future__
@@ -15,25 +15,21 @@ import contextlib
 import re
 import sys
 import traceback
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from oasis.attention.capture import fused as kernels
+StandIns = Callable[[Collection[str]], MetaPathFinder | None]
+"""Returns an importer of stand-ins for those of some packages that have one, or None if none has."""
 
 
 def failing_packages(error: BaseException) -> list[str]:
     """Return the packages whose ``__init__.py`` was running when an error was raised, outermost first."""
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>")
     return [frame.f_globals["__name__"] for frame in frames if "__path__" in frame.f_globals]
-
-
-def missing_kernels(error: BaseException) -> str | None:
-    """Return the package of attention kernels that was not found, if it has a stand-in."""
-    return error.name if isinstance(error, ModuleNotFoundError) and error.name in kernels.PACKAGES else None
 
 
 def missing_registry(error: BaseException) -> str | None:
@@ -63,7 +59,8 @@ class _Registry:
 class DeferredPackages(MetaPathFinder, Loader):
     """While it is `installed`, defers the packages in `names`, and stands in for those that do not exist."""
 
-    def __init__(self, names: Collection[str]) -> None:
+    def __init__(self, names: Collection[str] = (), stand_ins: StandIns | None = None) -> None:
+        self.stand_ins = stand_ins
         self.names = frozenset(names)
         self.top_level_names = frozenset(name.partition(".")[0] for name in names)
 
@@ -74,18 +71,20 @@ class DeferredPackages(MetaPathFinder, Loader):
             yield
             return
         with contextlib.ExitStack() as undo:
-            if missing := self.names.intersection(kernels.PACKAGES):
-                from oasis.attention.capture.fused.stand_ins import StandInFinder  # imports torch
-
-                sys.meta_path.append(StandInFinder(missing))
-                undo.callback(sys.meta_path.remove, sys.meta_path[-1])
+            if finder := self.stand_ins and self.stand_ins(self.names):
+                sys.meta_path.append(finder)
+                undo.callback(sys.meta_path.remove, finder)
             sys.meta_path.insert(0, self)
             undo.callback(sys.meta_path.remove, self)
             yield
 
+    def has_stand_in(self, name: str) -> bool:
+        """Return whether a package gets a stand-in if it is missing."""
+        return bool(self.stand_ins and self.stand_ins([name]))
+
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a deferred package as Python would, and take over its loading."""
-        if name not in self.names or name in kernels.PACKAGES:
+        if name not in self.names or self.has_stand_in(name):
             return None
         finders = (finder for finder in sys.meta_path if not isinstance(finder, DeferredPackages))
         spec = next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)

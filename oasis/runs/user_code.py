@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Any, ClassVar
 
 from oasis.errors import UserError, one_line
-from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_kernels, missing_registry
+from oasis.runs.deferred_packages import DeferredPackages, StandIns, failing_packages, missing_registry
 from oasis.runs.registries import RegistryConflicts
 
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
@@ -59,8 +59,10 @@ class ImportScope:
 
     _latest: ClassVar["ImportScope | None"] = None
 
-    def __init__(self, folders: Sequence[str] = (), program: str = "", deferred: Collection[str] = ()) -> None:
-        self.deferred = DeferredPackages(deferred)
+    def __init__(
+        self, folders: Sequence[str] = (), program: str = "", deferred: DeferredPackages | None = None
+    ) -> None:
+        self.deferred = deferred or DeferredPackages()
         self.folders, self.program = list(folders), program
         self.modules: dict[str, ModuleType] = {}
         self.entry = ""
@@ -74,7 +76,7 @@ class ImportScope:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Modules cannot be pickled; they are imported again on demand."""
-        return ImportScope, (self.folders, self.program, self.deferred.names)
+        return ImportScope, (self.folders, self.program, self.deferred)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -166,7 +168,7 @@ def _is_installed(name: str) -> bool:
 
 
 def import_source(
-    source: str, root: Path | None = None, deferred: Collection[str] = ()
+    source: str, root: Path | None = None, deferred: Collection[str] = (), stand_ins: StandIns | None = None
 ) -> tuple[ModuleType, ImportScope]:
     """Import a file or a module in a new scope.
 
@@ -176,6 +178,7 @@ def import_source(
         source: The path of a ``.py`` file, or the dotted name of a module.
         root: The folder in which a dotted name is looked up, instead of the working directory.
         deferred: Packages of a dotted name whose ``__init__.py`` is known to fail.
+        stand_ins: Replaces packages that are not installed.
 
     Returns:
         The module, and the scope in which its code should be called.
@@ -183,14 +186,14 @@ def import_source(
     importlib.invalidate_caches()
     if not source.endswith(".py"):
         run = functools.partial(importlib.import_module, source)
-        return _import_deferring([str(root or os.getcwd())], source, run, _parents(source), deferred)
+        return _import_deferring([str(root or os.getcwd())], source, run, _parents(source), stand_ins, deferred)
     path = Path(source).expanduser().resolve(strict=True)
     packages = _packages_around(path)
     folders = _search_path(path, packages)
     if not packages:
-        return _import_deferring(folders, str(path), lambda: _run_file(path), [])
+        return _import_deferring(folders, str(path), lambda: _run_file(path), [], stand_ins)
     name = ".".join([*(folder.name for folder in packages), path.stem]).removesuffix(".__init__")
-    return _import_deferring(folders, str(path), lambda: importlib.import_module(name), _parents(name))
+    return _import_deferring(folders, str(path), lambda: importlib.import_module(name), _parents(name), stand_ins)
 
 
 def _parents(name: str) -> list[str]:
@@ -202,6 +205,7 @@ def _import_deferring(
     program: str,
     run: Callable[[], ModuleType],
     parents: Sequence[str],
+    stand_ins: StandIns | None,
     known: Collection[str] = (),
 ) -> tuple[ModuleType, ImportScope]:
     """Import code, and try again without the ``__init__.py`` of its packages and of each package that fails."""
@@ -211,7 +215,7 @@ def _import_deferring(
     causes: dict[str, str] = {}
     conflicts = RegistryConflicts()
     while True:
-        scope = ImportScope(folders, program, deferred)
+        scope = ImportScope(folders, program, DeferredPackages(deferred, stand_ins))
         try:
             with scope.entered(), removed_apis.without_script_modules():
                 module = run()
@@ -223,16 +227,17 @@ def _import_deferring(
                 raise
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
-            if not _defer_more(error, deferred, parents, causes):
+            missing = error.name if isinstance(error, ModuleNotFoundError) else None
+            if missing and missing not in deferred and scope.deferred.has_stand_in(missing):
+                deferred.add(missing)
+            elif not _defer_more(error, deferred, parents, causes):
                 raise _import_failure(error, causes) from error
 
 
 def _defer_more(error: Exception, deferred: set[str], parents: Sequence[str], causes: dict[str, str]) -> bool:
     """Add what an import failed on to `deferred`, with its cause; return whether another attempt may succeed."""
     failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
-    if (package := missing_kernels(error)) and package not in deferred:
-        deferred.add(package)
-    elif failing and failing[0] not in deferred:
+    if failing and failing[0] not in deferred:
         causes[failing[0]] = describe_error(error)
         deferred |= {failing[0], *parents}
     elif (registry := missing_registry(error)) and registry not in deferred:

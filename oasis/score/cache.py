@@ -12,10 +12,10 @@ from tqdm import tqdm
 
 from oasis import runs
 from oasis.files import records, tables
-from oasis.results import dependencies, legacy
+from oasis.results import dependencies
 from oasis.runs.code_hashes import library_versions
 from oasis.runs.store import Store
-from oasis.score import provenance, registry, undefined_frames
+from oasis.score import legacy, provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE
 from oasis.score.request import ClipJob, has_untagged_video
 

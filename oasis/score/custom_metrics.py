@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis import files, runs
+from oasis.attention.capture.fused import stand_in_finder
 from oasis.errors import UserError
 from oasis.probe.file_access import WEIGHTS
 from oasis.results import dependencies
@@ -185,7 +186,7 @@ def _import(source: str) -> _Loaded:
     used = Observation()
     try:
         with seeded(), used.observing():  # all workers get the same random weights
-            module, scope = user_code.import_source(location)
+            module, scope = user_code.import_source(location, stand_ins=stand_in_finder)
         with scope.entered(), seeded(), used.observing():
             function = user_code.evaluate(module, attribute)
             function = function() if inspect.isclass(function) else function

@@ -112,10 +112,10 @@ def test_a_rerun_reads_neither_large_weights_nor_clips_until_they_change(monkeyp
 def test_an_edit_with_the_same_size_and_modification_time_changes_the_hash():
     (path := Path("file")).write_text("one")
     time.sleep(0.05)
-    status, before = path.stat(), file_hashes.hash_if_readable(path)
+    status, before = path.stat(), file_hashes.identify_file(path)
     path.write_text("two")
     os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
-    assert before != file_hashes.hash_if_readable(path) == files.sha256(path)
+    assert before != file_hashes.identify_file(path) == files.sha256(path)
 
 
 @pytest.mark.slow

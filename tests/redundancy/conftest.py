@@ -6,11 +6,11 @@ from caches import cached_copies
 from oasis.data import builtin
 from oasis.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import quality
 from oasis.redundancy.executing import execution
 from oasis.redundancy.inputs import generated_clips
 from oasis.redundancy.ranking import module_times
 from oasis.redundancy.reducing import reduction, verification
+from oasis.score.metrics import of_tensors
 
 DRAWINGS = {
     name: cached_copies(getattr(generated_clips, name)) for name in ("_cel", "_screen", "_shapes_clip", "_test_card")
@@ -57,7 +57,7 @@ def counted_time():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(execution, "seconds_of", seconds_of)
         patch.setattr(module_times, "time_shares", lambda *_: {})
-        patch.setattr(quality, "lpips_function", lambda device: None)
+        patch.setattr(of_tensors, "lpips_function", lambda device: None)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "BUILTIN_SIZE", (24, 32))
         patch.setattr(verification, "FRAMES", 5)

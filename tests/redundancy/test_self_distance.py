@@ -19,6 +19,7 @@ from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import fresh_process
+from oasis.score.metrics import of_tensors
 from oasis.video.reading import read_clip
 from oasis.video.target import write_clip
 from oasis.video.tensors import frames_to_tensor
@@ -117,7 +118,7 @@ def test_every_planted_fault_in_the_output_of_real_esrgan_is_rejected(photo, exp
 @pytest.mark.usefixtures("counted_time", "undrawn")
 @pytest.mark.parametrize("has_lpips", [True, False])
 def test_one_video_is_reduced_and_verified_on_its_own_scenes(has_lpips, tmp_path, monkeypatch, recwarn):
-    monkeypatch.setattr(quality, "lpips_function", lambda device: stand_in if has_lpips else None)
+    monkeypatch.setattr(of_tensors, "lpips_function", lambda device: stand_in if has_lpips else None)
     write_clip(tmp_path / "long.mkv", torch.cat(planted.clips(8, frames=10, side=32)).mul(255).byte(), 25)
     options = {"layout": "btchw", "value_range": "0..1", "stateful": False, "runtime": "torch", "device": "cpu"}
     model = planted.Net(dead_block=True)
@@ -168,7 +169,7 @@ def test_an_off_centre_network_gets_no_larger_unit(offset, photo, experiment):
 
 
 def test_with_key_frames_lpips_sees_half_of_the_frames(monkeypatch):
-    monkeypatch.setattr(quality, "lpips_function", lambda device: stand_in)
+    monkeypatch.setattr(of_tensors, "lpips_function", lambda device: stand_in)
     original = noisy(torch.full((20, 3, 64, 64), 128), 20, 0)
     clip, variant = Sample("clip", original, None), original.clone()
     baseline = quality.self_distances(original, clip, lambda lq: lq, "cpu", is_frame_wise=True)

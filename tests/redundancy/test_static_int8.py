@@ -18,6 +18,7 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import Options
 from oasis.redundancy.ranking import static_int8
+from oasis.score.metrics import of_tensors
 from oasis.video.reading import read_clip
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -122,5 +123,5 @@ def test_rlfn_calibrated_at_night_keeps_a_real_cartoon_and_a_screen_recording(sh
             before, after = (
                 quality.to_frames(forward_clip(item, crop.input("cpu"))) for item in (network.model, model)
             )
-            losses.append(quality.psnr_y(before, crop.gt) - quality.psnr_y(after, crop.gt))
+            losses.append(of_tensors.psnr_y(before, crop.gt) - of_tensors.psnr_y(after, crop.gt))
         assert np.mean(losses) < 0.5 and max(losses) < 1, name

@@ -5,7 +5,7 @@ import pytest
 from torch import nn
 
 import oasis
-from oasis.redundancy import quality
+from oasis.score.metrics import of_tensors
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 
@@ -30,8 +30,8 @@ class Smoother(nn.Module):
 @pytest.mark.filterwarnings("ignore:.*noisy")
 def test_an_analysis_with_the_real_clock_and_real_lpips(published, monkeypatch, request):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
-    quality.lpips_function.cache_clear()
-    request.addfinalizer(quality.lpips_function.cache_clear)
+    of_tensors.lpips_function.cache_clear()
+    request.addfinalizer(of_tensors.lpips_function.cache_clear)
     gt = planted.clips(2, frames=2, side=96)
     options = {"axes": "blocks", "crop": (16, 16), "max_clips": 2, "budget": 5, "runtime": "torch", "device": "cpu"}
     report = oasis.analyze(Smoother(), gt=gt, layout="bchw", value_range="0..1", **options)

@@ -28,9 +28,9 @@ from oasis.data import builtin
 from oasis.data.clips import ClipSelection, load_selected_clips
 from oasis.files import tables
 from oasis.model.loading import load_model
-from oasis.redundancy.quality import psnr_y
 from oasis.report.sections import SECTION_FILE, read_section
 from oasis.routing import FRAME, RoutingTable
+from oasis.score.metrics.of_tensors import psnr_y
 from oasis.studies import report as run
 from oasis.studies.frontier import measure as frontier
 from oasis.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM

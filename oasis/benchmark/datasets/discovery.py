@@ -18,7 +18,7 @@ from oasis.data.pairs import Version
 from oasis.errors import UserError
 from oasis.report.board.datasets import canonical_name, card_of
 from oasis.report.html import file_name
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.score.output_matching import is_lossy
 from oasis.video.entries import visible_entries
 from oasis.video.source import Info, clip_info

@@ -14,7 +14,7 @@ from oasis.data import prepare
 from oasis.data.degrade import recipes
 from oasis.report.html import file_names
 from oasis.results import code_version
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.results.output_files import OutputVersions
 from oasis.results.store import ResultStore
 from oasis.runs.store import Store

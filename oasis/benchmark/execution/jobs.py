@@ -30,7 +30,7 @@ from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.errors import UserError, one_line
 from oasis.report.board.datasets import title
 from oasis.results import output_files
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.runs import allocator, limits
 from oasis.runs.executor import Executor, LostJob, Task
 from oasis.runs.failures import is_out_of_memory

@@ -17,7 +17,7 @@ from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.results import code_version, output_files
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.runs.formatting import list_names

@@ -14,7 +14,7 @@ from oasis.benchmark.methods.inference import Written
 from oasis.data.pairs import words_of
 from oasis.errors import UserError
 from oasis.report.board.datasets import accepted_clip_names, card_of, dataset_name, input_name
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.results.identity import Identity
 from oasis.results.records import OutputRecord
 from oasis.score.align.matrix import is_untagged_video

@@ -17,7 +17,7 @@ from oasis.report.board.datasets import dataset_name
 from oasis.report.html import file_name
 from oasis.report.reported_rows import read_reported
 from oasis.report.stored_run import FIGURES, write_quality_plots
-from oasis.results.file_hashes import hash_if_readable
+from oasis.results.clip_hashes import hash_if_readable
 from oasis.runs.store import Store
 
 _STYLE = 3

@@ -13,6 +13,7 @@ from typing import Any
 import torch
 from torch import nn
 
+from oasis.attention.capture.fused import stand_in_finder
 from oasis.errors import UserError
 from oasis.networks.loading import restrictions
 from oasis.probe import cuda_calls
@@ -68,7 +69,9 @@ class UserCode:
     def _load(self) -> Any:
         with seeded():
             with self._devices():
-                self.module, self.scope = user_code.import_source(self.location, self.root, self.deferred)
+                self.module, self.scope = user_code.import_source(
+                    self.location, self.root, self.deferred, stand_in_finder
+                )
             with warnings.catch_warnings(record=True) as caught:
                 target, queried_cuda = self._build()
         if queried_cuda and not self.pretends_cuda and (complete := self._build_as_with_cuda(target)) is not None:

@@ -22,6 +22,7 @@ from typing import Any
 from torch import nn
 
 from oasis import files
+from oasis.attention.capture.fused import stand_in_finder
 from oasis.errors import UserError
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.building import UserCode
@@ -48,7 +49,11 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
 
 def _copy_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
     module, expression = user_code.split_reference(spec.source) or ("", "")
-    scope = original.scope if original.scope and original.scope.entry else user_code.import_source(module)[1]
+    scope = (
+        original.scope
+        if original.scope and original.scope.entry
+        else user_code.import_source(module, stand_ins=stand_in_finder)[1]
+    )
     root = folder / CODE
     entry: dict[str, Any] = {"deferred": sorted(scope.deferred.names)}
     entry["installed"] = {

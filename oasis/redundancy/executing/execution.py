@@ -12,7 +12,7 @@ from oasis.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
+from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.refit import InputStatistics
 from oasis.redundancy.inputs.samples import Frames, Sample
 from oasis.redundancy.ranking import static_int8
@@ -26,7 +26,7 @@ from oasis.runs.timing.rounds import TOTAL, wall_clock
 Result = dict[str, Any]
 """`flops_ratio`, and `clips`: the scores on each clip. A variant that failed has an `error` instead."""
 NO_MEMORY = "it does not fit into memory"
-_FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)  # such as an operator without a 16-bit kernel
+_FAILURES = (RuntimeError, TypeError, MemoryError)  # such as an operator without a 16-bit kernel
 
 
 @dataclass(frozen=True)

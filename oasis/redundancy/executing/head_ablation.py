@@ -22,7 +22,6 @@ from oasis.heads.adapters.description import Changes
 from oasis.heads.importance import with_importance
 from oasis.heads.probe import measure_heads
 from oasis.redundancy.executing.head_effect import EffectMeter
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY
 from oasis.routing import Pattern
 from oasis.runs import dist
 from oasis.runs.gradients import NoGradient
@@ -99,7 +98,7 @@ class HeadAblation:
             return heads
         try:
             return with_importance(heads, self.subject, named_clips, patterns)
-        except (NoGradient, RuntimeError, *OUT_OF_MEMORY) as error:  # such as an operator without a derivative
+        except (NoGradient, RuntimeError, MemoryError) as error:  # such as an operator without a derivative
             reason = one_line(error, 200)
             warnings.warn(f"head importance from a backward pass was skipped: {reason}", stacklevel=2)
             return heads

@@ -7,7 +7,7 @@ from torch import Tensor
 
 from oasis.heads.adapters import DenseForward
 from oasis.heads.adapters.description import Changes
-from oasis.redundancy.quality import lpips, psnr_y
+from oasis.score.metrics.of_tensors import lpips, psnr_y
 from oasis.score.metrics.psnr import psnr_from_mse
 
 

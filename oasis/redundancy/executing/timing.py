@@ -25,7 +25,7 @@ from oasis.keyframes.settings import KeyFrameSettings
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.executing.exporting import ExportPlan
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel, has_convolutions, is_lossless
+from oasis.redundancy.inputs.original_model import OriginalModel, has_convolutions, is_lossless
 from oasis.redundancy.inputs.samples import Frames
 from oasis.redundancy.options import Workload
 from oasis.redundancy.ranking.axis import Variant
@@ -52,7 +52,7 @@ OVERHEAD_ROUNDS = 3
 """The fastest of so many rounds gives the overhead of key frames; the first one may compile the model."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
-_FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
+_FAILURES = (RuntimeError, UserError, MemoryError)
 _Others = Mapping[str, tuple[str, Sequence[Callable[[], Any]]]]
 """Calls to time instead of a synthetic clip, by name, with the name of the model that must be installed for them."""
 Timing = dict[str, Any]

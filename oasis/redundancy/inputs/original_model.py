@@ -24,7 +24,6 @@ from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options
 from oasis.upscale.network import default_dtype
 
-OUT_OF_MEMORY = (MemoryError, torch.OutOfMemoryError)
 ALREADY_ONNX = "it is an ONNX file already; name its PyTorch source to prune or quantise it"
 _TRACE_SIDE = 32
 _LARGE_PROBE = (67, 99)
@@ -144,7 +143,7 @@ class OriginalModel:
         large = F.interpolate(self.example, size=size, mode="trilinear")
         try:
             forward_clip(self.model, large)
-        except (RuntimeError, ValueError, AssertionError, UserError, *OUT_OF_MEMORY):  # the model takes only one size
+        except (RuntimeError, ValueError, AssertionError, UserError, MemoryError):  # the model takes only one size
             return [self.small_example]
         return [self.small_example, large]
 

@@ -14,7 +14,7 @@ from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.profiling.recording.recorder import is_external
-from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OUT_OF_MEMORY, OriginalModel
+from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OriginalModel
 from oasis.redundancy.ranking.axes import AXES, apply_steps
 from oasis.redundancy.ranking.axis import Axis, NotApplicable, Plan
 from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
@@ -25,7 +25,7 @@ from oasis.runs.seeding import seeded
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""
-_FAILURES = (NotApplicable, NoGradient, RuntimeError, ValueError, IndexError, *OUT_OF_MEMORY)
+_FAILURES = (NotApplicable, NoGradient, RuntimeError, ValueError, IndexError, MemoryError)
 """Such a failure in the user's model costs one axis, not the analysis."""
 
 

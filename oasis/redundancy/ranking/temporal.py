@@ -20,7 +20,7 @@ from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.redundancy import quality
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, untimed_deployment
+from oasis.redundancy.inputs.original_model import untimed_deployment
 from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, read_samples
 from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
 from oasis.runs.gradients import backpropagate_noise, memory_limit
@@ -45,7 +45,7 @@ _MAX_MISSING = 6
 _NEGLIGIBLE_SHARE = 0.01
 _NOISE, _NO_CHANGE = 0.02, 1e-11
 """The standard deviation of a perturbation, and the mean squared response up to which it is rounding error."""
-_FAILURES = (UserError, RuntimeError, ValueError, IndexError, TypeError, AssertionError, *OUT_OF_MEMORY)
+_FAILURES = (UserError, RuntimeError, ValueError, IndexError, TypeError, AssertionError, MemoryError)
 
 
 @exact_float32()

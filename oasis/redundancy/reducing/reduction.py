@@ -29,7 +29,7 @@ from oasis.redundancy.executing import exporting
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.execution import Evaluator, Result
 from oasis.redundancy.executing.timing import BASELINE, Runnable, Timer, Timing, clip_of_size, shrunk
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
+from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within
 from oasis.redundancy.ranking import module_times, static_int8
@@ -57,7 +57,7 @@ MAX_ATTEMPTS = 4
 MAX_PROFILED_PIXELS = 180 * 320
 _LOSSLESS = Tolerance(max_drop=0.01, max_lpips=0.002, min_psnr=55, max_flicker=0.02)
 """What the unchanged model must keep to in another runtime, whatever the user tolerates."""
-_FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)
+_FAILURES = (RuntimeError, TypeError, MemoryError)
 
 
 @dataclass(frozen=True)

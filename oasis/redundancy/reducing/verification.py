@@ -20,7 +20,7 @@ from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.timing import Timer, shrunk
 from oasis.redundancy.inputs import generated_clips, samples
-from oasis.redundancy.inputs.original_model import OUT_OF_MEMORY, OriginalModel
+from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.inputs.scenes import REGION, Scenes
 from oasis.redundancy.options import MAX_SIDE, Tolerance
@@ -148,7 +148,7 @@ class Verifier:
             outputs = tqdm(upscale([clip.lq for _, clip in clips]), "verifying", len(clips), unit="clip", leave=False)
             pairs = zip(clips, outputs, strict=True)
             rows = [{"group": group, **self.compare(clip, output)} for (group, clip), output in pairs]
-        except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
+        except (RuntimeError, UserError, MemoryError) as error:
             return {"error": one_line(error, 300) or type(error).__name__}
         return {"clips": rows, "skipped": skipped}
 

@@ -17,9 +17,9 @@ from oasis.errors import UserError
 from oasis.files import records
 from oasis.heads.adapters import load
 from oasis.heads.adapters.dit import OasisAdapter
-from oasis.redundancy.quality import psnr_y
 from oasis.report.sections import Section
 from oasis.routing import FRAME
+from oasis.score.metrics.of_tensors import psnr_y
 from oasis.studies.degraded import degrade
 from oasis.studies.reach import page
 from oasis.studies.report import Report
