@@ -12,12 +12,13 @@ from typing import Any
 
 import pandas as pd
 
-from oasis import cli, files
+from oasis import cli
 from oasis.cli.failures import exit_status
 from oasis.cli.options import check_result_file
 from oasis.cli.parser import Parser
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
+from oasis.core import files
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
 
 
 def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str] = (), **values: object) -> int:

@@ -8,7 +8,7 @@ from torch import nn
 
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.positions.records import keeping_positions
-from oasis.heads.routing.routed import route, routing_of, unroute
+from oasis.heads.routed.routed import route, routing_of, unroute
 from oasis.heads.savings import Savings, compare_forwards
 from oasis.routing import RoutingTable
 

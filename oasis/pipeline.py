@@ -13,14 +13,14 @@ from jaxtyping import UInt8
 from PIL import Image
 from torch import Tensor
 
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
 from oasis.model.checkpoint import save
 from oasis.model.loading import load_model, select_routing
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
+from oasis.networks.upscaling import upscale
 from oasis.routing import RoutingTable
-from oasis.upscale.frames import upscale
-from oasis.video.tensors import frames_to_tensor
 
 Video = Sequence[Image.Image] | np.ndarray | Tensor
 

@@ -7,10 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
-from oasis.runs.arguments import check_arguments
-from oasis.runs.default_folders import default_folder
 from oasis.score import arrays, custom_metrics, registry
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device

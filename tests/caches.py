@@ -135,11 +135,11 @@ def search_fewer_modules(patch: pytest.MonkeyPatch) -> list[SysWithFewerModules]
 CACHES = {
     "oasis.cli": build_one_parser,
     "oasis.data.photos": keep_photographs,
-    "oasis.deploy.runtime": compile_equal_graphs_once,
+    "oasis.networks.deploy.runtime": compile_equal_graphs_once,
     "oasis.redundancy.analysis": hash_the_package_once,
-    "oasis.report.board.rows": read_equal_scores_once,
-    "oasis.runs.store": hash_the_package_once,
-    "oasis.video.target": try_each_encoder_once,
+    "oasis.benchmark.leaderboard.rows": read_equal_scores_once,
+    "oasis.core.runs.store": hash_the_package_once,
+    "oasis.data.video.target": try_each_encoder_once,
 }
 
 

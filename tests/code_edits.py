@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from unittest import mock
 
-from oasis.results import code_version
+from oasis.core.provenance import code_version
 
 
 def with_statement(source: str) -> str:
@@ -14,7 +14,7 @@ def with_statement(source: str) -> str:
 
 @contextlib.contextmanager
 def edited_code(edits: Mapping[str, Callable[[str], str]]) -> Iterator[None]:
-    """Apply a function to the text of each of some files, which are named as in "stack/tiles.py"."""
+    """Apply a function to the text of each of some files, which are named as in "networks/stack/tiles.py"."""
     contents = code_version._contents()
     edited = {path: edit(contents[path].decode()).encode() for path, edit in edits.items()}
     assert all(edited[path] != contents[path] for path in edited)

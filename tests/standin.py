@@ -13,7 +13,7 @@ from torch import Tensor
 from torch.utils import _pytree as pytree
 
 from oasis.attention.kernels.triton import launch
-from oasis.runs.timing import machine
+from oasis.core.runs.timing import machine
 
 _launch = launch.launch
 _plain = standin_gpu.sdpa

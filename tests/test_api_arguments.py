@@ -7,8 +7,8 @@ import pytest
 import torch
 
 import oasis
+from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
-from oasis.runs.arguments import check_arguments
 
 CLIP = np.zeros((2, 16, 16, 3), np.uint8)
 CALLS = {

@@ -14,12 +14,13 @@ import pytest
 import torch
 from messages import raises_about
 
-from oasis import files
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import window
+from oasis.core import files
 from oasis.data import builtin
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.heads import probe
-from oasis.heads.adapters.dit import OasisAdapter, network_input, token_grid
+from oasis.heads.models.dit import OasisAdapter, network_input, token_grid
 from oasis.model import loading
 from oasis.model.checkpoint import LoadedWeights, save
 from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
@@ -31,7 +32,6 @@ from oasis.routing.rules import parse_rule
 from oasis.score.metrics import pixel
 from oasis.train import publish
 from oasis.train.stages import PRESETS
-from oasis.video.tensors import frames_to_tensor
 
 ASSETS = Path(str(importlib.resources.files("oasis"))) / "assets"
 BOTH = pytest.mark.parametrize("name", TRAINED)

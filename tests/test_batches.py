@@ -10,10 +10,10 @@ from mini_models import moving
 from PIL import Image
 
 from oasis.cli import main
-from oasis.files import tables
-from oasis.video import ffmpeg
-from oasis.video.source import count_frames, describe_source
-from oasis.video.target import write_clip
+from oasis.core.files import tables
+from oasis.data.video import ffmpeg
+from oasis.data.video.source import count_frames, describe_source
+from oasis.data.video.target import write_clip
 
 
 @pytest.fixture

@@ -16,21 +16,22 @@ import torch
 from messages import assert_mentions, raises_about
 from mini_models import WAN, checkpoint, moving
 
-from oasis import cli, files
+from oasis import cli
 from oasis.attention.kernels import BACKENDS
 from oasis.attention.patterns import GLOBAL, window
 from oasis.cli import main
 from oasis.cli.failures import exit_status
 from oasis.cli.parser import Parser
 from oasis.cli.verify import DEFAULT_MARGINS
-from oasis.files.redaction import clean_command
+from oasis.core import files
+from oasis.core.files.redaction import clean_command
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.heads.profile import measure as profiling
 from oasis.routing import FRAME, RoutingTable, decide
 from oasis.routing.heads import COLUMNS, read_heads
 from oasis.score import registry
 from oasis.score.equivalence import parse_margins
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 BARS = ("probing heads:", "upscaling:")
 
@@ -260,7 +261,7 @@ def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp
 
 @pytest.mark.slow
 def test_profile_ends_with_the_findings_of_its_page_and_its_path(world, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("oasis.report.plotting.write_figures", lambda *_: [])
+    monkeypatch.setattr("oasis.core.pages.plotting.write_figures", lambda *_: [])
     assert main([*world(PROFILE), "--out", str(tmp_path / "run"), "--time"]) == 0
     output = capsys.readouterr().out
     answers = json.loads((tmp_path / "run" / "chapter.json").read_text())["answer"]
@@ -529,7 +530,7 @@ def test_what_does_not_fit_is_refused_before_torch_is_imported(tmp_path, capsys)
         ),
         *("datasets check vid44", "datasets prepare vid4 out --gt nofile"),
     ]
-    program = f"""import sys; from oasis.files.redaction import clean_command
+    program = f"""import sys; from oasis.core.files.redaction import clean_command
 from oasis.cli import main
 for words in {wrong}: print(main(words.split()), 'torch' in sys.modules, words)"""
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=tmp_path)

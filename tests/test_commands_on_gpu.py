@@ -19,9 +19,9 @@ from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.inference import upscale
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
-from oasis.files import tables
+from oasis.core.files import tables
+from oasis.data.video.target import write_clip
 from oasis.networks import loader
-from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")]
 NET = """
@@ -63,7 +63,7 @@ def test_flops_times_a_model(dtype: str, capsys: pytest.CaptureFixture[str]) -> 
 
 def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     give_children_the_device(monkeypatch)
     methods = {"bicubic": "bicubic", "mine": loader.load("net.py:Net").model.network}
     on_cpu, on_cuda = (
@@ -92,7 +92,7 @@ def test_redundancy_ranks_and_hands_over_verified_files(monkeypatch: pytest.Monk
     give_children_the_device(monkeypatch)
     monkeypatch.setattr("oasis.redundancy.reducing.verification.GENERATED_SIZE", (20, 28))
     monkeypatch.setattr("oasis.redundancy.reducing.verification.FRAMES", 2)
-    monkeypatch.setattr("oasis.runs.timing.comparison.LOOKS", (2,))
+    monkeypatch.setattr("oasis.core.runs.timing.comparison.LOOKS", (2,))
     write_clip(Path("calibration.mkv"), moving(2, 64, 64, seed=1), 25)
     inputs = "--gt clips --calibration calibration.mkv --clips 1 --frames 2 --crop 16x16 --size 16x16"
     options = f"{inputs} --seeds 1 --workers 1 --budget 1 --device cuda --out out"

@@ -7,7 +7,7 @@ from messages import assert_mentions
 from mini_models import moving
 
 from oasis.cli import main
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 
 def write_clips(folder: str, names: list[str], seed: int = 0) -> None:

@@ -8,9 +8,9 @@ from mini_models import checkpoint, moving
 from PIL import Image
 
 from oasis.cli import main
-from oasis.report.sections import read_section
+from oasis.core.pages.sections import read_section
+from oasis.data.video.target import write_clip
 from oasis.routing import RoutingTable
-from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick", "undrawn")]
 HEADS = "--model little --data clips --frames 5 --crop 16x16 --device cpu"

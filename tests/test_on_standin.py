@@ -17,12 +17,12 @@ import pytest
 from mini_models import WAN, checkpoint, moving, trainable_checkpoint
 
 from oasis.attention.patterns import GLOBAL, parse_pattern, window
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.routing import FRAME, RoutingTable
 from oasis.train import shards, stages
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.stages import Stage
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("gcc") is None, reason="the stand-in device needs gcc")]
 ROOT = Path(__file__).parents[1]
@@ -33,8 +33,8 @@ gc.set_threshold(20_000)  # see warm_python.py
 from pathlib import Path
 from oasis.cli import main
 from oasis.data import builtin
-from oasis.report import plotting
-from oasis.studies.harm import measure as harm
+from oasis.core.pages import plotting
+from oasis.heads.studies.harm import measure as harm
 
 plotting.fix_layout = lambda figure: None  # as in the fixture `undrawn`
 plotting.render_figure = lambda figure, kind, dpi=None: kind.encode()
@@ -65,7 +65,7 @@ def stopped(*arguments):
     return main(["train", *arguments])
 
 def pipeline(model, clip):
-    from oasis import video
+    from oasis.data import video
     from oasis.pipeline import OasisPipeline
     upscaler = OasisPipeline.from_pretrained(model).to("cuda")
     assert upscaler(video.read_clip(Path(clip)).frames.numpy().transpose(0, 2, 3, 1)).frames is not None

@@ -15,12 +15,12 @@ from PIL import Image
 
 from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
 from oasis.model.checkpoint import load
 from oasis.model.tiling import Tiling
 from oasis.pipeline import OasisPipeline
 from oasis.routing import FRAME, RoutingTable
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
 
 CLIP = moving(6, 12, 20)
 ARRAY = rearrange(CLIP, "t c h w -> t h w c").numpy()

@@ -13,9 +13,9 @@ from oasis import networks
 from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import weights
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.routing import RoutingTable
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn", "quick")]
 RECURRENT, TRANSFORMER, CNN = NETWORKS = ("basicvsr-reds4", "dat-light", "rlfn")

@@ -16,14 +16,14 @@ import yaml
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis import files
 from oasis.cli import main
+from oasis.core import files
+from oasis.data.video.target import write_clip
 from oasis.extras.repair import detection
+from oasis.heads.studies.stability import conditions
 from oasis.model.checkpoint import save
-from oasis.studies.stability import conditions
 from oasis.train import publish, shards
 from oasis.train.dataset import ClipCrops, CropSize
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 HEADS = "--model little --frames 5 --crop 16x16 --device cpu --workers 1"

@@ -8,7 +8,7 @@ import pandas as pd
 import pytest
 
 from oasis.benchmark.datasets.blank_frames import draw_frames
-from oasis.results.aggregate import KnownScores
+from oasis.benchmark.store.aggregate import KnownScores
 from oasis.score.sampling_error import ClipSample, sampling_error
 
 pytestmark = pytest.mark.slow

@@ -10,17 +10,17 @@ import torch
 import yaml
 
 from oasis.cli import main
+from oasis.core.files import tables
+from oasis.core.pages.sections import read_section
+from oasis.core.runs.store import Store
 from oasis.data.cards import methods
 from oasis.data.degrade import recipes
-from oasis.files import tables
+from oasis.data.video.target import write_clip
 from oasis.model.checkpoint import read_config
-from oasis.report.sections import read_section
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
-from oasis.runs.store import Store
 from oasis.train import stages
 from oasis.train.shards import Shards
-from oasis.video.target import write_clip
 
 SHA = 64 * "0"
 TABLES = {

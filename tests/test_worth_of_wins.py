@@ -14,7 +14,7 @@ import pytest
 import worth_of_wins
 from wins import by_clip, claims, errors, picture, printed, spreads
 
-from oasis import files
+from oasis.core import files
 from oasis.score.significance import SPREADS_FILE
 
 REPORTS = Path(__file__).parents[1] / "reports"

@@ -36,8 +36,13 @@ LIBRARIES = (
 )
 OASIS = (
     *("oasis.cli", "oasis.benchmark.api", "oasis.benchmark.methods.python", "oasis.heads.profile.pipeline"),
-    *("oasis.networks.loading.onnx_model", "oasis.redundancy.api", "oasis.scripts.cost_table", "oasis.score.scoring"),
-    *("oasis.train.run", "oasis.upscale.run", "einops._torch_specific"),
+    *(
+        "oasis.networks.loading.onnx_model",
+        "oasis.redundancy.api",
+        "oasis.profiling.scripts.cost_table",
+        "oasis.score.scoring",
+    ),
+    *("oasis.train.run", "oasis.benchmark.upscale.run", "einops._torch_specific"),
 )
 """The modules of the main commands, and what they import late."""
 MAX_FILES = 64

@@ -21,8 +21,8 @@ from scripts import run_script
 
 from oasis.data.clips import find_clips
 from oasis.data.degrade.recipes import NAMES, apply_recipe, draw_recipe, generator_and_noise_seed
-from oasis.video import cuts
-from oasis.video.source import clip_info, frame_arrays
+from oasis.data.video import cuts
+from oasis.data.video.source import clip_info, frame_arrays
 
 FRAMES = 9
 """Frames of every video."""

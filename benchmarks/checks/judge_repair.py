@@ -26,8 +26,10 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from scripts import run_script
 
-from oasis import files
+from oasis.core import files
 from oasis.data.clips import find_clips
+from oasis.data.video import pixels
+from oasis.data.video.source import frame_arrays
 from oasis.extras.repair.detection import REPEATED, RUINED, SOFT
 from oasis.extras.repair.restore import restore_frames
 from oasis.extras.repair.run import plan_stretches
@@ -36,8 +38,6 @@ from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.metrics.warping import warp
-from oasis.video import pixels
-from oasis.video.source import frame_arrays
 
 Clip = UInt8[ndarray, "t h w 3"]
 Damaged = tuple[Clip, dict[int, str]]

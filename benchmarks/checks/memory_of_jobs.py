@@ -19,10 +19,10 @@ import psutil
 import torch
 from scripts import run_script
 
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.train.stages import PRESETS, write_stages
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 MAX_GROWTH = 1.2
 COMMANDS = {

@@ -28,15 +28,15 @@ from numpy import ndarray
 from PIL import Image, ImageFilter
 from scripts import check_report_files, run_script
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.markdown import markdown_table
+from oasis.core.pages import plotting
+from oasis.data.video.source import frame_arrays
 from oasis.extras.references import noise
 from oasis.extras.references.distances import DISTANCE_KINDS, log_distances
 from oasis.extras.references.sketch import Sketch, sketch_frames
-from oasis.files.markdown import markdown_table
-from oasis.report import plotting
 from oasis.score import intervals
 from oasis.score.metrics.psnr import psnr_from_mse
-from oasis.video.source import frame_arrays
 
 CASES = {
     "Wan2.1-T2V-1.3B/hiker": {"2025-04-11": "first", "2025-04-17": "other VAE algorithm"},

@@ -15,7 +15,7 @@ import pandas as pd
 import torch
 from scipy.stats import spearmanr
 
-from oasis import files
+from oasis.core import files
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip

@@ -27,20 +27,20 @@ from sklearn.linear_model import LogisticRegression
 from torch import Tensor
 
 import oasis
-from oasis import files
-from oasis.keyframes.amplification import EXPONENTS, Amplification
-from oasis.keyframes.cells import cell_means
-from oasis.keyframes.flow import blur
-from oasis.keyframes.matching import Matcher
-from oasis.keyframes.selection import MAX_INTERVAL, Transferred
-from oasis.keyframes.settings import SELF_FITTING
-from oasis.keyframes.stream import KeyFrameStream
+from oasis.core import files
+from oasis.data.video.regions import CELL
+from oasis.data.video.tensors import from_network, to_network
+from oasis.networks.keyframes.amplification import EXPONENTS, Amplification
+from oasis.networks.keyframes.cells import cell_means
+from oasis.networks.keyframes.flow import blur
+from oasis.networks.keyframes.matching import Matcher
+from oasis.networks.keyframes.selection import MAX_INTERVAL, Transferred
+from oasis.networks.keyframes.settings import SELF_FITTING
+from oasis.networks.keyframes.stream import KeyFrameStream
+from oasis.networks.upscaler import Network
 from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing import fresh_process
-from oasis.upscale.network import Network
-from oasis.video.regions import CELL
-from oasis.video.tensors import from_network, to_network
 
 TILE, MIN_ERROR = 32, 3.0
 MAX_EXCESS, FITTED_EXCESS = 10.0, 7.5

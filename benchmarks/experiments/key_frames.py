@@ -8,8 +8,6 @@ Run it on idle cores, or with --cpu-time.
 
 Each folder must be in the result folder of a published single-image network's analysis. Ground
 truth is degraded first; footage without it (--lq) is scored by NIQE, and by LPIPS to the original. Clips are upscaled
-from oasis.score.metrics import of_tensors
-from oasis.score.metrics import of_tensors
 from 8-bit frames in memory to 8-bit frames in memory. In each round, key frames upscale the whole clip. The other
 models upscale the next part of it, so that they see each frame once. The models take turns after every frame.
 
@@ -30,20 +28,21 @@ import torch
 from PIL import Image
 
 import oasis
-from oasis import files
-from oasis.deploy.deployment import OPENVINO, Deployment
+from oasis.core import files
+from oasis.core.runs.timing.comparison import Seconds
+from oasis.core.runs.timing.machine import processor_name
+from oasis.data.video.tensors import from_network
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.reduced.graphs import frame_graph
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.upscaler import Network
 from oasis.redundancy import quality
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import DEGRADATIONS, MAX_SIDE
 from oasis.redundancy.reducing import tiles
-from oasis.runs.timing.comparison import Seconds
-from oasis.runs.timing.machine import processor_name
-from oasis.stack.build import upscale_frames
-from oasis.stack.capabilities import capabilities_of
-from oasis.upscale.network import Network
-from oasis.video.tensors import from_network
+from oasis.score.metrics import of_tensors
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "key_frames.csv"
 MAX_CLIPS, FEW_FRAMES = 30, 3

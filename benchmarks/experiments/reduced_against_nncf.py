@@ -21,9 +21,11 @@ import pandas as pd
 import torch
 from torch import Tensor
 
-from oasis import files
-from oasis.deploy.runtime import Session, import_openvino
+from oasis.core import files
+from oasis.core.runs.store import Store
+from oasis.core.runs.timing.rounds import measure
 from oasis.networks import loader
+from oasis.networks.deploy.runtime import Session, import_openvino
 from oasis.networks.reduced.graphs import MODEL_FILE
 from oasis.redundancy import quality
 from oasis.redundancy.executing.aggregation import mean_scores
@@ -33,8 +35,6 @@ from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples, read
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reducing.reduction import TARGET
 from oasis.redundancy.reducing.verification import GENERATED_SIZE
-from oasis.runs.store import Store
-from oasis.runs.timing.rounds import measure
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "nncf.csv"
 ROUNDS = 9

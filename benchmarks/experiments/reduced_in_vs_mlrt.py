@@ -26,16 +26,16 @@ import onnx
 import pandas as pd
 import torch
 
-from oasis import files
+from oasis.core import files
 from oasis.data import builtin
-from oasis.deploy.runtime import Session
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.spec import Convention
 from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing.tensorrt import FILE as TENSORRT_FILE
 from oasis.score.metrics.of_tensors import psnr_y
-from oasis.video.tensors import frames_to_tensor
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy"
 HEIGHT, WIDTH = 144, 180

@@ -19,14 +19,15 @@ from jinja2 import Environment, StrictUndefined
 from matplotlib.figure import Figure
 
 import oasis
-from oasis import cli, files
+from oasis import cli
+from oasis.benchmark.leaderboard.readme import key_frame_rows
+from oasis.core import files
+from oasis.core.pages import plotting
 from oasis.redundancy.executing import aggregation
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.ranking import temporal
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.reporting import figure, panels
-from oasis.report import plotting
-from oasis.report.readme import key_frame_rows
 
 REPORTS = Path(__file__).parents[2] / "reports"
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import pandas as pd
 import psutil
 
-from oasis import files
+from oasis.core import files
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "cost.csv"
 CORES, SAMPLING_SECONDS = 2, 1.0

@@ -16,13 +16,13 @@ from typing import Any
 import pandas as pd
 from torch import nn
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.store import Store
 from oasis.networks import loader
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.options import MAX_SIDE
 from oasis.redundancy.reducing.fresh_process import upscale
-from oasis.runs.store import Store
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "whole_frames.csv"
 MAX_CLIPS = 30

@@ -23,13 +23,14 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 import oasis
-from oasis import adapters, files, heads
-from oasis.heads.adapters import load
+from oasis import adapters, heads
+from oasis.core import files
+from oasis.core.runs.timing.rounds import TOTAL, Clock, measure
+from oasis.data.video.reading import read_clip
+from oasis.heads.models import load
 from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import parse_rule
-from oasis.runs.timing.rounds import TOTAL, Clock, measure
-from oasis.video.reading import read_clip
 
 IMAGENET_MEAN, IMAGENET_STD = torch.tensor([[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]])[..., None, None]
 

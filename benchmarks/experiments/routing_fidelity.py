@@ -24,24 +24,25 @@ from torch import Tensor
 from torchvision.transforms.functional import center_crop, gaussian_blur
 
 import oasis
-from oasis import adapters, files, heads
+from oasis import adapters, heads
+from oasis.core import files
+from oasis.core.pages import plotting
+from oasis.core.runs.allocator import keep_freed_memory
+from oasis.core.runs.timing.rounds import TOTAL, measure, thread_clock
 from oasis.data.degrade.stages import downscale_bicubic
-from oasis.heads.adapters import default_patterns, load
+from oasis.data.video.reading import read_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.heads.models import default_patterns, load
 from oasis.heads.probe import measure_heads
 from oasis.heads.profile.summaries import profile_adapter, profile_summaries
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Sample
-from oasis.report import plotting
 from oasis.routing import RoutingTable, decide
 from oasis.routing.candidates import Candidates
 from oasis.routing.heads import parse_local_patterns, read_heads
 from oasis.routing.rules import Choices, default_rule, parse_rule
-from oasis.runs.allocator import keep_freed_memory
-from oasis.runs.timing.rounds import TOTAL, measure, thread_clock
 from oasis.score.metrics import of_tensors
 from oasis.score.metrics.pixel import luma
-from oasis.video.reading import read_clip
-from oasis.video.tensors import frames_to_tensor
 
 CALIBRATION = ("vid4/foliage.mkv", "vid4/walk.mkv", "videolq/000.mkv", "videolq/012.mp4")
 HELD_OUT = ("vid4/calendar.mkv", "reds4/011_truth.mp4", "videolq/035.mp4", "videolq/044.mkv")

@@ -30,11 +30,11 @@ from torch import Tensor
 from torchvision.transforms.functional import gaussian_blur
 
 import oasis
-from oasis import files
+from oasis.core import files
 from oasis.data import clips as clip_files
-from oasis.keyframes.flow import warp
-from oasis.keyframes.settings import SELF_FITTING
 from oasis.networks.inference import is_frame_wise
+from oasis.networks.keyframes.flow import warp
+from oasis.networks.keyframes.settings import SELF_FITTING
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy import quality, self_distance
 from oasis.redundancy.executing.aggregation import mean_scores

@@ -19,16 +19,16 @@ import pandas as pd
 import torch
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.kernels import attend
 from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli.failures import exit_status
 from oasis.cli.options import check_result_file
+from oasis.core import files
 from oasis.data import clips
 from oasis.errors import UserError
-from oasis.heads.adapters import load
-from oasis.heads.adapters.description import local_head_patterns
+from oasis.heads.models import load
+from oasis.heads.models.description import local_head_patterns
 from oasis.heads.probe import measure_heads
 from oasis.model.configs import CELL_WINDOW, PAPER_WINDOW, SMALL_WAN
 from oasis.routing import RoutingTable, decide

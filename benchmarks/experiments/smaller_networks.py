@@ -18,14 +18,14 @@ import pandas as pd
 import torch
 
 import oasis
-from oasis import files
-from oasis.deploy.deployment import OPENVINO, Deployment
+from oasis.core import files
+from oasis.core.runs.timing.machine import processor_name
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.reduced.graphs import FLOAT_FILE, frame_graph
 from oasis.redundancy import quality
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.inputs.samples import Cropping, Sample, read_samples
 from oasis.redundancy.reducing.fresh_process import upscale
-from oasis.runs.timing.machine import processor_name
 from oasis.score.metrics import of_tensors
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "smaller_networks.csv"

@@ -16,12 +16,12 @@ from scripts import run_script
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
 
-from oasis import files
 from oasis.attention.kernels import attend
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
 from oasis.benchmark.costs.fvcore_count import flop_count_analysis
+from oasis.core import files
 from oasis.model import cost
 from oasis.model.configs import TINY, WAN_1_3B, OasisConfig
 from oasis.model.cost.operations import OperationCount, SumLevel, sums_by_level

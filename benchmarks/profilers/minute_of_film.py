@@ -20,15 +20,15 @@ import torch
 from PIL import Image
 from scripts import append_rows, run_script, software_and_cores
 
+from oasis.benchmark.upscale import defaults
+from oasis.benchmark.upscale.estimate import estimate
+from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job
+from oasis.core.runs.timing import machine
 from oasis.data import builtin
-from oasis.runs.timing import machine
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.networks.upscaler import load_network
 from oasis.score.devices import choose_device
-from oasis.upscale import defaults
-from oasis.upscale.estimate import estimate
-from oasis.upscale.network import load_network
-from oasis.upscale.planning import UpscaleOptions, plan_job
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 SIZES = ((360, 640), (1080, 1920))
 FRAMES = 60 * 25

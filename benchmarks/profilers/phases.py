@@ -1,4 +1,4 @@
-"""Time one call in total and per section (`oasis.runs.sections`)."""
+"""Time one call in total and per section (`oasis.core.runs.sections`)."""
 
 import time
 from collections import defaultdict
@@ -9,8 +9,8 @@ from typing import Any
 
 import torch
 
-from oasis.runs.sections import report_sections_to, section
-from oasis.runs.timing.rounds import TOTAL, Clock, clock_overhead
+from oasis.core.runs.sections import report_sections_to, section
+from oasis.core.runs.timing.rounds import TOTAL, Clock, clock_overhead
 
 
 def section_clock(

@@ -33,9 +33,9 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
+from oasis.core.runs.timing.results import TimingSetting
 from oasis.routing import FRAME, Pattern
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing.results import TimingSetting
 
 PROBED = (FRAME, window(8, 8))
 

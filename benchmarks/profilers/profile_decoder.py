@@ -23,12 +23,12 @@ from profiler import Profile, run_profiler
 from torch import Tensor
 
 from oasis.cli.values import parse_sizes
+from oasis.core.runs.timing.results import TimingSetting
 from oasis.model import cuda_graphs, tensors
 from oasis.model.checkpoint import load_decoder
 from oasis.model.configs import SPATIAL_STRIDE, WAN_1_3B, VAEConfig
 from oasis.model.feather import tile_spans
 from oasis.model.wan_decoder import WanDecoder
-from oasis.runs.timing.results import TimingSetting
 
 Size = tuple[int, int, int]
 """Frames, rows and columns of latents."""

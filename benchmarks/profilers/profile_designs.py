@@ -20,14 +20,14 @@ from profile_model import case_name, upscaling_call
 from profiler import Profile, run_profiler
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.kernels import sdpa
+from oasis.core import files
+from oasis.core.pages import charts, plotting
+from oasis.core.runs.store import Store
 from oasis.data import builtin
 from oasis.model.dit import Tokens
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
-from oasis.report import charts, plotting
-from oasis.runs.store import Store
 from oasis.score import intervals
 from oasis.score.metrics.pixel import psnr_y
 from oasis.train import publish

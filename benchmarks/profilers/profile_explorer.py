@@ -22,10 +22,10 @@ from oasis import heads
 from oasis.attention.map_format import Placement
 from oasis.attention.positions.tokens import Tokens
 from oasis.data import builtin
-from oasis.explorer import page, storage
-from oasis.heads.sampled_maps import record_layer
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.heads.explorer import page, storage
+from oasis.heads.explorer.sampled_maps import record_layer
 from oasis.routing.heads import COLUMNS, KEY_COLUMNS, parse_local_patterns
-from oasis.video.tensors import frames_to_tensor
 
 LAYERS, HEADS, WIDTH, GRID = 30, 12, 128, (9, 45, 80)
 PATTERNS = ("frame", "sliding-r1x2x2")

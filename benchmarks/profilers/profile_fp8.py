@@ -21,14 +21,14 @@ from torch import Tensor
 
 from oasis import __version__
 from oasis.cli.options import DEVICE_OPTION
+from oasis.core.files import tables
 from oasis.data import builtin
-from oasis.files import tables
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.model import fp8
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.score.devices import choose_device
 from oasis.score.metrics.pixel import psnr_y
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 NUMBER_FORMATS = ("float32", "fp8", "bfloat16", "bfloat16 with fp8")
 """float32 first: it is what the others are compared with."""

@@ -17,11 +17,11 @@ from profiler import Profile, run_profiler
 import oasis
 from oasis.cli.values import parse_sizes
 from oasis.data import builtin
-from oasis.keyframes.stream import KeyFrameStream
+from oasis.data.video.regions import Box
+from oasis.data.video.tensors import frames_to_tensor, to_network
 from oasis.networks.key_frames import key_frames_of
-from oasis.stack.build import upscale_frames
-from oasis.video.regions import Box
-from oasis.video.tensors import frames_to_tensor, to_network
+from oasis.networks.keyframes.stream import KeyFrameStream
+from oasis.networks.stack.build import upscale_frames
 
 
 @torch.no_grad()

@@ -15,7 +15,7 @@ from pathlib import Path
 import pandas as pd
 from scripts import append_rows, run_script, software_and_cores
 
-from oasis.runs.timing.machine import processor_name
+from oasis.core.runs.timing.machine import processor_name
 
 JOB = Path(__file__).parents[2] / "analysis" / "profile_heads.py"
 NEIGHBOURS = {"nothing": None, "a busy loop": "while True: pass"}

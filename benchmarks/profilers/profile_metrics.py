@@ -28,13 +28,13 @@ import torch
 from PIL import Image
 from scripts import append_rows, run_script, software_and_cores
 
+from oasis.core.runs import limits
+from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
 from oasis.errors import UserError
-from oasis.runs import limits
 from oasis.score import registry
 from oasis.score.metrics import groups, loading, perceptual
 from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
-from oasis.video.source import frame_arrays
 
 IN_PYIQA = ("niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
 DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", *IN_PYIQA)
@@ -64,7 +64,7 @@ def make_meter(name: str, side: str, setting: Setting) -> Meter:
     if side == "pyiqa":
         return Framewise({name: reference_score(name)}, setting)
     if side == "ours":
-        from oasis.runs import allocator  # the baseline may lack it
+        from oasis.core.runs import allocator  # the baseline may lack it
 
         allocator.keep_freed_memory()
     meters, errors = groups.make_meters([name], setting)

@@ -28,14 +28,14 @@ from torch import Tensor, nn
 from oasis.attention.kernels import sdpa
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
+from oasis.core.runs.timing.results import TimingSetting
+from oasis.core.runs.timing.rounds import TOTAL, Clock, measure
 from oasis.model import cuda_graphs, fp8
 from oasis.model.loading import find_config, load_model, route
 from oasis.model.oasis import Oasis
 from oasis.model.sequence_parallel import set_attention_backend
 from oasis.model.tiling import latent_grid
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing.results import TimingSetting
-from oasis.runs.timing.rounds import TOTAL, Clock, measure
 
 Clip = tuple[int, int, int]
 """Frames, rows and columns of an LQ clip."""

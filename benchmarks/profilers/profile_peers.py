@@ -29,6 +29,9 @@ from profiler import Profile, run_profiler
 from torch import Tensor, nn
 
 from oasis.cli.values import parse_sizes
+from oasis.core.runs.sections import section
+from oasis.core.runs.timing.results import TimingSetting
+from oasis.core.runs.timing.rounds import Clock
 from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
@@ -36,9 +39,6 @@ from oasis.networks.published.dove import Dove
 from oasis.profiling.flops import count_recorded, recording
 from oasis.profiling.recording.recorder import Recorder
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.sections import section
-from oasis.runs.timing.results import TimingSetting
-from oasis.runs.timing.rounds import Clock
 from oasis.train.encoder import WanEncoder
 
 STEPS = {"unshuffle": "encode", "encoder": "encode", "dit": "transformer", "decoder": "decode"}

@@ -32,17 +32,17 @@ from profiler import Profile, run_profiler
 from oasis.attention.kernels import sdpa
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
+from oasis.core.runs.sections import section
+from oasis.core.runs.timing.rounds import TOTAL, Clock
 from oasis.data import builtin
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import clip_info, count_frames
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
+from oasis.networks.upscaling import upscale
 from oasis.routing.shares import THIRDS
-from oasis.runs.sections import section
-from oasis.runs.timing.rounds import TOTAL, Clock
-from oasis.upscale.frames import upscale
-from oasis.video.reading import frame_tensors
-from oasis.video.source import clip_info, count_frames
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 SECTIONS = ("decode", "network", "encode")
 _Item = TypeVar("_Item")

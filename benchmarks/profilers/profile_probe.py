@@ -26,15 +26,15 @@ import torch
 from scripts import run_script
 
 from oasis.attention.patterns import GLOBAL
+from oasis.core.runs.limits import frozen_objects
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.kinds import measure_kinds
+from oasis.profiling.scripts.programs import CommandLine
+from oasis.profiling.scripts.rounds import PLAIN, time_rounds, with_interval
 from oasis.routing import RoutingTable
-from oasis.runs.limits import frozen_objects
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.kinds import measure_kinds
-from oasis.scripts.programs import CommandLine
-from oasis.scripts.rounds import PLAIN, time_rounds, with_interval
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs" / "infer.py"
 STOPWATCH = """

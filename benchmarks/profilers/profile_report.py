@@ -19,11 +19,11 @@ import numpy as np
 import yaml
 from scripts import run_script
 
-from oasis.files import tables
-from oasis.files.tables import Score
-from oasis.report.board import rows
-from oasis.report.board.site import write_site
-from oasis.report.leaderboard import write_tables
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.site import write_site
+from oasis.benchmark.leaderboard.writing import write_tables
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.score import registry
 
 METRICS = [

@@ -26,17 +26,17 @@ import torch
 from einops import rearrange
 from scripts import run_jobs, run_script, software_and_cores
 
-from oasis import files
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.runs.executor import process_pool
+from oasis.core.runs.timing.machine import processor_name
 from oasis.data import builtin
-from oasis.runs.executor import process_pool
-from oasis.runs.timing.machine import processor_name
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import clip_info, count_frames
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
-from oasis.video.reading import frame_tensors
-from oasis.video.source import clip_info, count_frames
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 NAMES = ("psnr@rgb", "psnr@y", "ssim@rgb", "ssim@y")
 PYIQA_METRICS = {"psnr": {}, "psnry": {"color_space": "ycbcr"}, "ssimc": {}, "ssim": {"color_space": "ycbcr"}}

@@ -23,8 +23,8 @@ import torch
 from scripts import append_rows, run_script
 
 from oasis.cli.options import DEVICE_OPTION
-from oasis.runs.timing.machine import processor_name
-from oasis.runs.timing.rounds import TOTAL, measure
+from oasis.core.runs.timing.machine import processor_name
+from oasis.core.runs.timing.rounds import TOTAL, measure
 from oasis.score.devices import choose_device
 from oasis.train import shards
 from oasis.train.dataset import ClipCrops, Corpus, builtin_training_clips

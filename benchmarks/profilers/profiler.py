@@ -17,10 +17,10 @@ from scripts import run_script
 
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.values import DTYPES
-from oasis.files.tables import Timing
-from oasis.runs.timing import machine
-from oasis.runs.timing.results import Timings, TimingSetting
-from oasis.runs.timing.rounds import TOTAL, Clock, Stopped, StoppingRule, device_clock, measure
+from oasis.core.files.tables import Timing
+from oasis.core.runs.timing import machine
+from oasis.core.runs.timing.results import Timings, TimingSetting
+from oasis.core.runs.timing.rounds import TOTAL, Clock, Stopped, StoppingRule, device_clock, measure
 from oasis.score.devices import choose_device
 
 Build = tuple[Any, ...]

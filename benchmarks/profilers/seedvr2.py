@@ -15,10 +15,10 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.attention.patterns.grid import Grid
+from oasis.core.runs.sections import section
 from oasis.model.layers import rotary_table, rotate, timestep_embedding
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import upscale_bicubically
-from oasis.runs.sections import section
 
 SCALE = 4
 LATENTS = 16

@@ -9,8 +9,8 @@ import numpy as np
 from profiler import Profile
 from scipy.stats import linregress
 
-from oasis.files.tables import Timing
-from oasis.runs.timing.rounds import TOTAL
+from oasis.core.files.tables import Timing
+from oasis.core.runs.timing.rounds import TOTAL
 
 DENSE = "dense"
 PROBES = ("probe log-sum-exps", "probe all statistics")

@@ -7,8 +7,8 @@ from trends import DENSE, PROBES
 
 from oasis.attention.kernels.sdpa import PLAIN
 from oasis.attention.patterns.grid import Grid
+from oasis.core.runs.timing.results import TimingSetting
 from oasis.routing.shares import THIRDS, patterns_by_shares
-from oasis.runs.timing.results import TimingSetting
 
 CASE = AttentionCase(grid=Grid(5, 24, 40), heads=12, d=64, setting=TimingSetting(), dense=PLAIN)
 

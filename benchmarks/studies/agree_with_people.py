@@ -27,9 +27,9 @@ import pandas as pd
 import yaml
 from scripts import run_script
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import tables
 from oasis.data import weights
-from oasis.files import tables
 from oasis.score import intervals
 
 LOWER_IS_BETTER = {"butteraugli", "pieapp", "lpips-alex", "lpips-vgg", "dists", "brisque", "niqe"}

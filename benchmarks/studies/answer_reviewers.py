@@ -22,23 +22,23 @@ import pandas as pd
 import torch
 from scripts import check_report_files, run_script
 
-from oasis import files
+from oasis.core import files
+from oasis.core.pages import charts, plotting
 from oasis.data import clips
 from oasis.data.clips import find_clips
-from oasis.heads import adapters
-from oasis.heads.adapters.description import local_head_patterns
+from oasis.data.video import pixels
+from oasis.data.video.reading import read_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.heads import models
+from oasis.heads.head_effect import EffectMeter
+from oasis.heads.models.description import local_head_patterns
 from oasis.heads.probe import measure_heads
-from oasis.redundancy.executing.head_effect import EffectMeter
-from oasis.report import charts, plotting
 from oasis.routing import decide
 from oasis.routing.heads import parse_local_patterns
 from oasis.routing.rules import Rule
 from oasis.score import intervals
 from oasis.score.metrics.flow import dis_flow
-from oasis.studies.ablation.quality import degrade_videos
-from oasis.video import pixels
-from oasis.video.reading import read_clip
-from oasis.video.tensors import frames_to_tensor
+from oasis.train.ablation.quality import degrade_videos
 
 WINDOWS = ("window-3x5x5", "window-1x5x5", "window-3x3x3", "window-5x5", "window-8x8", "sliding-r1x2x2")
 PAPER = WINDOWS[0]
@@ -61,7 +61,7 @@ def motion_of(frames: np.ndarray) -> float:
 
 def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[str, object]]:
     """Yield the rows of all questions."""
-    adapter = adapters.load(model)
+    adapter = models.load(model)
     patterns = parse_local_patterns(("frame", *WINDOWS))
     videos = clips.find_clips(training)
     frames = [(name, read_clip(path).frames[:FRAMES, :, :32, :48]) for name, path in videos.items()]

@@ -25,10 +25,10 @@ import numpy as np
 import pandas as pd
 from scripts import check_report_files, run_commands, run_script
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.markdown import markdown_table
 from oasis.data import weights
-from oasis.files import records
-from oasis.files.markdown import markdown_table
 from oasis.score import intervals, registry
 
 RECIPES = {

@@ -18,14 +18,14 @@ from pathlib import Path
 
 from scripts import run_commands, run_script
 
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.conditions import Conditions
+from oasis.benchmark.leaderboard.scored_dataset import REDUCED
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.tables.output_folder import ResultsFolder
+from oasis.core.files import tables
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
-from oasis.files import tables
-from oasis.report.board import rows
-from oasis.report.board.conditions import Conditions
-from oasis.report.board.scored_dataset import REDUCED
 
 TITLES = {
     "basicvsr-pp": "BasicVSR++",

@@ -25,16 +25,17 @@ import torch
 from matplotlib.figure import Figure
 from scripts import run_script
 
-from oasis import files, networks
+from oasis import networks
+from oasis.benchmark.upscale.defaults import RECOMMENDED
+from oasis.core import files
 from oasis.data.degrade import recipes
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices, Rule
 from oasis.score.metrics.psnr import psnr_from_mse
-from oasis.upscale.defaults import RECOMMENDED
-from oasis.video.source import frame_arrays
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 SIZE = (17, 192, 320)
 RATIO = 0.5

@@ -20,11 +20,11 @@ from torch import nn
 import oasis
 from oasis import networks
 from oasis.model.configs import WAN_1_3B, WAN_1_3B_FAST
+from oasis.profiling.efficiency.rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES, path_of_trace
 from oasis.profiling.presets import preset_without_values
 from oasis.profiling.trace.file import save_trace
 from oasis.profiling.trace.model import Trace
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.scripts.efficiency import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES, path_of_trace
 
 TRACES = Path(__file__).resolve().parents[2] / "reports" / "traces"
 PRESETS = {
@@ -41,7 +41,7 @@ SCRIPTS: dict[str, dict[str, Any]] = {
     "Upscale-A-Video": {"recipe": "upscale-a-video", "added": "--no_llava --inference_steps 1"},
     "STAR": {"recipe": "star", "added": "--steps 2 --solver_mode normal"},
 }
-"""A sampler runs few steps, which `oasis.scripts.efficiency.REPEATS` multiplies."""
+"""A sampler runs few steps, which `oasis.profiling.efficiency.rows.REPEATS` multiplies."""
 
 
 def trace_module(module: nn.Module, size: tuple[int, ...]) -> Trace:

@@ -27,13 +27,13 @@ from sklearn.linear_model import Ridge
 from torch import Tensor
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
 from oasis.data import clips
 from oasis.data.degrade import recipes
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 from oasis.score.intervals import mean_with_interval
 from oasis.score.metrics.psnr import psnr_from_mse
-from oasis.video.source import frame_arrays
 
 SCALE, STRIDE = 4, 8
 FRAME = 12

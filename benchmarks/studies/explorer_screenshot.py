@@ -13,8 +13,8 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 from scripts import chromium, run_script
 
-from oasis import files
-from oasis.report import plotting
+from oasis.core import files
+from oasis.core.pages import plotting
 
 VIEW = "layer=2&head=4&query=2,12,10&scale=log"
 

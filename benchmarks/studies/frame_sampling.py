@@ -22,8 +22,8 @@ from frame_sampling_draws import (
 from matplotlib.figure import Figure
 from scripts import check_report_files, run_script
 
-from oasis import files
-from oasis.report import charts, plotting
+from oasis.core import files
+from oasis.core.pages import charts, plotting
 
 RANDOM = "stratified random: 1, 2, 4, 8, 16 and 32 frames"
 HABITS: dict[str, Callable[[int], np.ndarray]] = {

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 
-from oasis import files
+from oasis.core import files
 from oasis.score.sampling import clip_order, frame_order, sample_pairs
 from oasis.score.sampling_error import ClipSample, sampling_error
 

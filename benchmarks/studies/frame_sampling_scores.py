@@ -25,11 +25,11 @@ from PIL import Image
 from scripts import append_rows, run_script
 
 import oasis
-from oasis import files
+from oasis.core import files
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.score.metrics.groups import module_of
 from oasis.score.metrics.meter import measure_clip
-from oasis.video.source import frame_arrays
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 COLUMNS = ("set", "clip", "method", "metric", "scores")
 CROP = (288, 384)

@@ -27,8 +27,10 @@ from scipy.optimize import least_squares
 from scripts import run_script
 from tqdm import tqdm
 
-from oasis import files, runs
+from oasis.core import files, runs
 from oasis.errors import UserError
+from oasis.profiling.efficiency import accuracy
+from oasis.profiling.efficiency import rows as efficiency
 from oasis.profiling.gpu import autocast, device, estimate, kernels
 from oasis.profiling.gpu.accuracy import ACCURACY_FILE, COVERAGE, Accuracy
 from oasis.profiling.gpu.api import forecast
@@ -36,10 +38,8 @@ from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.rates import RATES, RATES_FILE, Rates, seconds_of
 from oasis.profiling.module_costs import scope_of
+from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
 from oasis.profiling.trace.model import Trace as ScriptTrace
-from oasis.report import gpu_accuracy
-from oasis.scripts import efficiency
-from oasis.scripts.cost_table import redundancy_of_trace, table_of_trace
 
 LIMITS = Rates(
     memory_share=1,
@@ -183,7 +183,7 @@ def gpu_forecast(fit: bool, clones: Path | None, only: list[str], out: Path) -> 
     files.write_text(ACCURACY_FILE, json.dumps(accuracies, indent=2) + "\n")
     rows = rows.drop(columns=["device", "builder", "options", "source", "parameters"])
     files.write_text(FORECASTS, rows.to_csv(index=False, float_format="%.5g"))
-    print(gpu_accuracy.median_errors(rows).to_string(float_format="%.1f"))
+    print(accuracy.median_errors(rows).to_string(float_format="%.1f"))
 
 
 if __name__ == "__main__":

@@ -7,18 +7,18 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from unittest import mock
 
-from oasis import runs
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_program import ScriptOnClip
 from oasis.benchmark.methods.script_spec import ScriptSpec
+from oasis.core import runs
 from oasis.data.clips import SCALE
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.scripts.cost_table import trace_script
+from oasis.profiling.scripts.jobs import Job
 from oasis.profiling.trace.file import load_trace, save_trace
 from oasis.profiling.trace.model import Trace
-from oasis.scripts.cost_table import trace_script
-from oasis.scripts.jobs import Job
 
 HOLLOW = Path(__file__).resolve().with_name("hollow")
 

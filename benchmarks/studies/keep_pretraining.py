@@ -29,8 +29,10 @@ import torch
 from scripts import check_report_files, run_script
 from torch import Tensor, nn
 
-from oasis import files
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.core import files
+from oasis.core.pages import charts, plotting
+from oasis.core.runs.store import Store
+from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.configs import CELL_WINDOW, SMALL_WAN
@@ -38,11 +40,9 @@ from oasis.model.dit import DiT
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import unshuffle
-from oasis.report import charts, plotting
 from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import parse_local_patterns
 from oasis.routing.rules import Choices, parse_rule
-from oasis.runs.store import Store
 from oasis.score import intervals
 from oasis.train.dataset import ClipCrops, Corpus
 from oasis.train.encoder import read_encoder

@@ -20,9 +20,9 @@ from scripts import run_script
 
 from oasis.cli.options import check_result_folder
 from oasis.data.clips import ClipSelection
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.heads.models.dit import OasisAdapter
+from oasis.heads.studies.reach import measure
 from oasis.model.loading import load_model
-from oasis.studies.reach import measure
 
 FRAMES, CROP = 17, (40, 64)
 """The number of frames, and the height and width of the centre crop, taken from every video."""

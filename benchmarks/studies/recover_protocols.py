@@ -21,9 +21,9 @@ from typing import NamedTuple
 from reproduce import REPORTED, ReportedRow
 from scripts import run_script
 
-from oasis import files
-from oasis.files import records
-from oasis.files.markdown import markdown_table
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.markdown import markdown_table
 from oasis.score.explain import matching, protocol_search, reported
 from oasis.score.explain.matching import Finding, Reading
 from oasis.score.request import Plan, ScoreRequest, plan

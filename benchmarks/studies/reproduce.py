@@ -27,17 +27,17 @@ from jaxtyping import UInt8
 from scripts import run_commands, run_script
 from torch import Tensor
 
-from oasis import files
 from oasis.cli.options import check_result_file
+from oasis.core import files
+from oasis.core.files import records, tables
+from oasis.core.files.markdown import markdown_table
+from oasis.core.runs.timing.results import time_functions
+from oasis.core.runs.timing.rounds import wall_clock
 from oasis.data import cards, weights
-from oasis.files import records, tables
-from oasis.files.markdown import markdown_table
-from oasis.runs.timing.results import time_functions
-from oasis.runs.timing.rounds import wall_clock
+from oasis.data.video.reading import read_clip
+from oasis.networks.upscaler import Network, load_network
+from oasis.networks.upscaling import upscale
 from oasis.score import summary
-from oasis.upscale.frames import upscale
-from oasis.upscale.network import Network, load_network
-from oasis.video.reading import read_clip
 
 MODELS = {"oasis-tiny-dense": "tiny"}
 """The `oasis upscale --model` names of methods that have another name in score files."""

@@ -17,9 +17,9 @@ from pathlib import Path
 import pandas as pd
 from scripts import run_script
 
-from oasis import files
 from oasis.cli.options import check_result_file
-from oasis.files import cells, tables
+from oasis.core import files
+from oasis.core.files import cells, tables
 from oasis.score.registry import find
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method

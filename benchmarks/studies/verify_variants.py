@@ -23,10 +23,11 @@ from typing import Any
 import pandas as pd
 from scripts import run_commands, run_script
 
-from oasis import __version__, files
+from oasis import __version__
 from oasis.cli.options import check_result_folder
-from oasis.files import tables
-from oasis.report.sections import SectionFinding, Verdict, write_section
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.pages.sections import SectionFinding, Verdict, write_section
 from oasis.score import verdict
 from oasis.score.verdict import Comparison
 

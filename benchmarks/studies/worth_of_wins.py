@@ -17,9 +17,9 @@ from pathlib import Path
 from scripts import check_report_files, run_script
 from wins import page, picture, printed, spreads
 
-from oasis import files
+from oasis.core import files
+from oasis.core.pages import plotting
 from oasis.data import weights
-from oasis.report import plotting
 from oasis.score.significance import SPREADS_FILE
 
 REPORTS = Path(__file__).parents[2] / "reports"

@@ -11,8 +11,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from ..core.versions.pytorch import scaled_dot_product_attention
 from ..errors import UserError
-from ..versions.pytorch import scaled_dot_product_attention
 from . import kernels, summary_limits
 from .kernels import triton
 from .kernels.biased import Bias

@@ -10,8 +10,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from ..versions import zip_strict
-from ..versions.pytorch import converts_to_numpy
+from ..core.versions import zip_strict
+from ..core.versions.pytorch import converts_to_numpy
 from .kernels.biased import Bias
 from .kernels.masked import MASKED, Heads
 from .patterns.grid import Grid

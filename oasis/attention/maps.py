@@ -16,7 +16,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from ..versions import zip_strict
+from ..core.versions import zip_strict
 from . import map_format
 from .calls import AttentionCall
 from .diagnostics import MIN_LOG_PROBABILITY

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor
 
+from ..core.versions import zip_strict
+from ..core.versions.pytorch import is_autocast_enabled
 from ..errors import UserError
-from ..versions import zip_strict
-from ..versions.pytorch import is_autocast_enabled
 from . import diagnostics
 from .calls import AttentionCall
 from .costs import with_costs

@@ -5,8 +5,8 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
+from ..core.versions.pytorch import is_fake
 from ..errors import UserError
-from ..versions.pytorch import is_fake
 
 CAUSAL = "is causal, and a summary would leak the future"
 CACHED = "attends to cached keys, or to other tokens than its queries"

@@ -15,8 +15,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ..versions import zip_strict
-from ..versions.pytorch import nbytes
+from ..core.versions import zip_strict
+from ..core.versions.pytorch import nbytes
 
 __all__ = [
     "Bool",

@@ -8,14 +8,14 @@ from typing import TypeAlias
 
 from tqdm import tqdm
 
-from oasis import files
 from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
+from oasis.core import files
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.dist import Engine
 from oasis.errors import UserError
 from oasis.networks.loader import Routing
-from oasis.runs.arguments import check_arguments
-from oasis.runs.dist import Engine
 from oasis.score.api_arguments import Metrics, parse_metrics
 from oasis.score.devices import choose_device
 

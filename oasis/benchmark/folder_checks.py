@@ -5,10 +5,10 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from oasis import files
 from oasis.benchmark.datasets.inputs import SCRATCH
-from oasis.files.ownership import first_lines, visible_names
-from oasis.runs.store import CHECKSUM
+from oasis.core import files
+from oasis.core.files.ownership import first_lines, visible_names
+from oasis.core.runs.store import CHECKSUM
 
 WORK_ENTRIES = (
     *("costs", "fidelity", "first-[0-9]*", "functions", "heads", "outputs"),

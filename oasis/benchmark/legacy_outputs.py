@@ -12,15 +12,16 @@ from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import DEFAULTS, InferenceProtocol
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.scores import CheckedScores, uncorrected
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.benchmark.store.output_files import VERSIONS, keep_output
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.upscale.job import RECORD
+from oasis.core.provenance import code_version
 from oasis.data.outputs import record_path
+from oasis.data.video.source import has_high_bit_depth
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
-from oasis.results import code_version, legacy
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.results.output_files import VERSIONS, keep_output
-from oasis.results.records import OutputRecord
-from oasis.upscale.job import RECORD
-from oasis.video.source import has_high_bit_depth
 
 
 def adopt_legacy_results(row: BenchRow) -> None:

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from oasis import networks
+from oasis.benchmark.leaderboard.site import GT_NAME
 from oasis.benchmark.methods import exclusive_gpus, network_choices
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.command import INPUT, OUTPUT, CommandMethod
@@ -20,15 +21,14 @@ from oasis.benchmark.methods.python import FunctionMethod, IsolatedMethod
 from oasis.benchmark.methods.routing_notes import routed_title
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec, is_script
 from oasis.benchmark.request import BenchRequest, MethodSource
+from oasis.benchmark.store.store import ResultStore
+from oasis.core.pages.html import file_name
+from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError
 from oasis.model.loading import NO_ROUTING
 from oasis.networks.loader import LoadedModel, Routing
 from oasis.networks.reduced.stored_code import require_consent
 from oasis.networks.spec import ModelSpec
-from oasis.report.board.site import GT_NAME
-from oasis.report.html import file_name
-from oasis.results.store import ResultStore
-from oasis.runs.user_code import split_reference
 
 
 def has_python_objects(request: BenchRequest) -> bool:

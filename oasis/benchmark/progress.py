@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from oasis.runs.formatting import format_duration
+from oasis.core.runs.formatting import format_duration
 
 PLANNING_SECONDS = 5.0
 """The longest silence before the plan is printed."""

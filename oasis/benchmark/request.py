@@ -10,11 +10,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from oasis.benchmark.methods.protocol import Overrides
 from oasis.benchmark.methods.script_spec import ScriptSpec
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.dist import Engine
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, Routing
 from oasis.networks.spec import ModelSpec
-from oasis.runs.arguments import check_arguments
-from oasis.runs.dist import Engine
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
 from oasis.score.custom_metrics import CustomMetric

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pandas as pd
 
-from oasis import files
+from oasis.benchmark.leaderboard import paper_table, table_csv
+from oasis.benchmark.leaderboard.cells import BoardTable
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow
+from oasis.benchmark.leaderboard.rows import Rows
+from oasis.core import files
 from oasis.errors import UserError
-from oasis.report import paper_table, table_csv
-from oasis.report.board.cells import BoardTable
-from oasis.report.board.rows import Rows
-from oasis.report.reported_rows import ReportedRow
 
 
 @dataclass(frozen=True, repr=False)

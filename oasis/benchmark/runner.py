@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from oasis import files
 from oasis.benchmark.costs import method_profiling
 from oasis.benchmark.datasets import pair_checks
 from oasis.benchmark.datasets.discovery import Dataset, find_datasets, unused_folders
@@ -42,21 +41,22 @@ from oasis.benchmark.planning.scores import metrics_for
 from oasis.benchmark.progress import Progress
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
+from oasis.benchmark.store.output_files import replace_symbolic_links
+from oasis.benchmark.store.store import ResultStore
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.benchmark.tables.paper_outputs import Paper
 from oasis.benchmark.tables.tabulation import Tabulation
+from oasis.core import files
+from oasis.core.files.manifest import keeping_edits
+from oasis.core.files.tables import Timing
+from oasis.core.provenance import code_version
+from oasis.core.runs import allocator, dist, limits
+from oasis.core.runs.executor import Executor, local_resources
+from oasis.core.runs.formatting import format_duration
+from oasis.core.runs.placement import Resources
+from oasis.core.runs.store import log_cached
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
-from oasis.files.manifest import keeping_edits
-from oasis.files.tables import Timing
-from oasis.results import code_version
-from oasis.results.output_files import replace_symbolic_links
-from oasis.results.store import ResultStore
-from oasis.runs import allocator, dist, limits
-from oasis.runs.executor import Executor, local_resources
-from oasis.runs.formatting import format_duration
-from oasis.runs.placement import Resources
-from oasis.runs.store import log_cached
 from oasis.score.align.policy import Matrix
 
 FIRST_LOOK = 0.05

@@ -13,9 +13,9 @@ from oasis.cli.models import add_model_options, model_options
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_routing
+from oasis.core.runs import allocator
+from oasis.core.runs.limits import available_cpus
 from oasis.errors import UserError
-from oasis.runs import allocator
-from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
     from oasis.benchmark.progress import Progress
@@ -143,8 +143,8 @@ def _bench(args: argparse.Namespace) -> int:
     progress = _announce(args)
     from oasis.benchmark.request import BenchRequest, parse_budget
     from oasis.benchmark.runner import Bench
+    from oasis.core.runs import limits
     from oasis.networks.loading.sources import kind_of
-    from oasis.runs import limits
 
     is_oasis = kind_of(args.model) == "oasis"
     request = dataclass_from_arguments(

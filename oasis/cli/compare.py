@@ -8,24 +8,24 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from oasis import files
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import PUBLISHED_NETWORKS, parse_time
+from oasis.core import files
+from oasis.core.files import existing_path
+from oasis.core.files.manifest import keeping_edits
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.formatting import format_duration
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.files import existing_path
-from oasis.files.manifest import keeping_edits
-from oasis.runs.default_folders import default_folder
-from oasis.runs.formatting import format_duration
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
+    from oasis.data.video.source import Source
+    from oasis.data.video.upright import Pixels
     from oasis.extras.compare.excerpt import Excerpt
     from oasis.extras.compare.upscalers import UpscaledExcerpt
-    from oasis.upscale.network import LoadedNetwork
-    from oasis.video.source import Source
-    from oasis.video.upright import Pixels
+    from oasis.networks.upscaler import LoadedNetwork
 
 T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")
@@ -57,9 +57,9 @@ def _compare(args: argparse.Namespace) -> None:
     paths = _parse_pairs("--with", getattr(args, "with"), existing_path)
     durations = _parse_pairs("--took", args.took, parse_time)
 
+    from oasis.data.video.random_access import describe_video, frame_at
     from oasis.extras.compare import excerpt, external_outputs, page, upscalers
-    from oasis.upscale.network import load_network
-    from oasis.video.random_access import describe_video, frame_at
+    from oasis.networks.upscaler import load_network
 
     _check_names(paths, durations, taken=(*names, page.GT_LABEL))
     source = describe_video(args.film)
@@ -135,8 +135,8 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_s
 
 def _next_command(path: Path, upscaled: "Sequence[UpscaledExcerpt]") -> str:
     """Return the command that upscales the whole video with the best compared model, or the recommended one."""
+    from oasis.benchmark.upscale.defaults import RECOMMENDED
     from oasis.extras.compare import page, upscalers
-    from oasis.upscale.defaults import RECOMMENDED
 
     _, best = upscalers.recommend(upscaled)
     command = page.upscale_command(path, best or RECOMMENDED)
@@ -162,7 +162,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
 
     Bicubic is never skipped, nor is the recommended network (or, if that is not downloaded, the built-in one).
     """
-    from oasis.upscale.defaults import BUILT_IN, RECOMMENDED
+    from oasis.benchmark.upscale.defaults import BUILT_IN, RECOMMENDED
 
     required = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
     optional = sorted((seconds, name) for name, seconds in times.items() if name not in required)
@@ -188,8 +188,8 @@ def _available_models() -> tuple[str, ...]:
 
 def _bad_frames_note(source: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
     """Return a sentence about degraded frames in the sampled parts of a video, or "" if there are none."""
+    from oasis.benchmark.upscale.job import format_time
     from oasis.extras.repair.detection import survey_frames
-    from oasis.upscale.job import format_time
 
     for first, frames in previews.items():
         if bad := survey_frames(frames).bad:
@@ -209,8 +209,8 @@ def _upscale_excerpts(
     """Upscale the excerpt with every model and score the results. Progress is measured in estimated seconds."""
     from tqdm import tqdm
 
+    from oasis.data.video.random_access import FRAMES
     from oasis.extras.compare import upscalers
-    from oasis.video.random_access import FRAMES
 
     outputs = []
     bar_format = "{desc}{percentage:3.0f}%|{bar}| {elapsed}, {remaining} left"

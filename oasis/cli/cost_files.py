@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError, errors_as_warnings
 
 if TYPE_CHECKING:
@@ -34,8 +34,8 @@ class CostFiles:
         self.plot: Path | None = None
         if not (args.time or args.gpu or has_times):
             return
+        from oasis.core.pages.plotting import is_oasis_figure
         from oasis.profiling.table import is_trace_file
-        from oasis.report.plotting import is_oasis_figure
 
         self.plot = args.plot or Path("runs", f"flops-{short_name(title)}.png")
         if self.plot.suffix.lower() != ".png":

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from oasis import files
 from oasis.cli.failures import ClipBatch
 from oasis.cli.parser import Commands, add_command
+from oasis.core import files
+from oasis.core.files import tables, weights_folder
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.runs import dist
+from oasis.core.runs.formatting import counted
+from oasis.core.runs.limits import available_cpus
 from oasis.data import cards
 from oasis.data.cards.dataset import DatasetCard
 from oasis.errors import UserError
-from oasis.files import tables, weights_folder
-from oasis.files.backups import keeping_replaced
-from oasis.runs import dist
-from oasis.runs.formatting import counted
-from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
     from oasis.data.prepare import PreparedClip, PrepareJob
@@ -175,8 +175,8 @@ def _degrade(args: argparse.Namespace) -> int:
 
     from oasis.data import clips, outputs
     from oasis.data.prepare import DEGRADED_OUTPUTS, PrepareJob
-    from oasis.video import folders
-    from oasis.video.entries import visible_entries
+    from oasis.data.video import folders
+    from oasis.data.video.entries import visible_entries
 
     sources = [args.input]
     if clips.holds_unrelated_images(args.input):
@@ -190,7 +190,7 @@ def _degrade(args: argparse.Namespace) -> int:
     if args.sheet and (args.sheet.suffix != ".png" or not args.sheet.parent.is_dir()):
         raise UserError(f"--sheet is {args.sheet}; it must be a .png file in an existing folder")
     if args.sheet:
-        from oasis.report import plotting
+        from oasis.core.pages import plotting
 
         files.check_overwrite([args.sheet], list(outputs_by_source), may_replace=plotting.is_oasis_figure)
     is_folder = jobs[0].out != args.output
@@ -234,7 +234,7 @@ def _describe_copy(path: Path) -> str:
 
 def _check_one_recipe(folder: Path, requested: str) -> None:
     """Raise UserError if a folder has clips of another recipe or seed, because commands use all clips in a folder."""
-    from oasis.video.entries import visible_entries
+    from oasis.data.video.entries import visible_entries
 
     for path in visible_entries(folder):
         if (copy := _describe_copy(path)) not in ("", requested):
@@ -287,10 +287,10 @@ def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
 def _draw_contact_sheet(path: Path, result: "PreparedClip") -> None:
     import numpy as np
 
+    from oasis.core.pages.plotting import render_figure
+    from oasis.data.contact_sheet import contact_sheet
     from oasis.data.prepare import first_frame_after_each_stage
-    from oasis.report.contact_sheet import contact_sheet
-    from oasis.report.plotting import render_figure
-    from oasis.video.source import frame_arrays
+    from oasis.data.video.source import frame_arrays
 
     recipe = result.record["recipe"]
     rows = np.stack([frame[frame.shape[0] // 2] for frame in frame_arrays(result.job.out)])

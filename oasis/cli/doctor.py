@@ -17,10 +17,10 @@ from oasis.attention.kernels import BACKENDS, attend, sdpa
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.data import opencv
+from oasis.data.video import ffmpeg
 from oasis.model.loading import load_model
 from oasis.routing import FRAME
 from oasis.score.devices import describe_device, unusable_gpu
-from oasis.video import ffmpeg
 
 PACKAGES = (
     *("torch", "torchvision", "numpy", "pandas", "matplotlib", "seaborn", "pyiqa", "lpips", "scikit-learn"),

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from oasis import __version__, files
+from oasis import __version__
 from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import scripts, traces
@@ -15,8 +15,9 @@ from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model
 from oasis.cli.options import BACKEND_HELP, DEVICE_OPTION, check_result_file
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_model_or_script, parse_sizes
+from oasis.core import files
+from oasis.core.files import tables
 from oasis.errors import UserError
-from oasis.files import tables
 from oasis.model.configs import BACKENDS, MODELS, PRESETS, OasisConfig
 from oasis.model.tiling import Tiling
 from oasis.profiling.gpu.devices import CARDS, load_gpus
@@ -149,7 +150,7 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
 
 
 def _clip_of_data(args: argparse.Namespace) -> "Tensor":
-    from oasis.video.tensors import to_network
+    from oasis.data.video.tensors import to_network
 
     if args.gpu:
         raise UserError("--gpu follows only shapes, so --data has no effect on a model; pass the clip's --size")

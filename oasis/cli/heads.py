@@ -10,7 +10,6 @@ from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
-from oasis import files
 from oasis.cli import route, scripts
 from oasis.cli.models import add_model_options, model_options, model_text
 from oasis.cli.options import (
@@ -28,18 +27,19 @@ from oasis.cli.options import (
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.runs import allocator
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.limits import available_cpus
+from oasis.core.runs.result_folders import check_folder_command, command_of
 from oasis.errors import UserError
-from oasis.files import tables
-from oasis.files.manifest import ALL, keeping_edits
 from oasis.heads.profile import startup
+from oasis.heads.studies import import_study
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
 from oasis.routing import RoutingTable
-from oasis.runs import allocator
-from oasis.runs.default_folders import default_folder
-from oasis.runs.limits import available_cpus
-from oasis.runs.result_folders import check_folder_command, command_of
 from oasis.score.devices import choose_device
-from oasis.studies import import_study
 
 TEXT_WIDTH = 100
 ROUNDS = 2
@@ -130,7 +130,7 @@ def _profile_model(args: argparse.Namespace) -> Profiled:
 
 def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> Profiled:
     with startup.importing():
-        from oasis.heads.adapters import PREFIX, default_patterns
+        from oasis.heads.models import PREFIX, default_patterns
         from oasis.heads.profile import measure as profiling
         from oasis.heads.profile.plan import ProfileRequest
         from oasis.networks.loading.sources import kind_of
@@ -181,7 +181,7 @@ def _print_answer(out: Path, next_command: str) -> None:
 
 def _print_findings(out: Path) -> None:
     """Print the findings at the top of a run's page and where to open it; without a page, where the tables are."""
-    from oasis.report.sections import SECTION_FILE, read_section
+    from oasis.core.pages.sections import SECTION_FILE, read_section
 
     if not ((out / SECTION_FILE).exists() and (out / "index.html").exists()):
         print(f"\nResults: {out}")
@@ -202,7 +202,7 @@ def _plot(args: argparse.Namespace) -> None:
     command = command_of(args.folder) or "profile"
     check_folder_command(args.folder, command)
     if command == "study":
-        from oasis.studies.report import rewrite_pages
+        from oasis.heads.studies.report import rewrite_pages
 
         with keeping_edits(args.folder, ALL):
             rewrite_pages(args.folder)
@@ -223,7 +223,8 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
     by_shape = read_heads_by_shape(heads_csv)
     if find_spec("matplotlib") is None:
         raise UserError("plotting needs matplotlib: pip install matplotlib")
-    from oasis.report import head_map, plotting
+    from oasis.core.pages import plotting
+    from oasis.heads import head_map
 
     for index, (shape, heads) in enumerate(by_shape.items()):
         needs, path = Needs.of(heads), path_for_shape(out, shape) if index else out

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model
@@ -14,11 +13,12 @@ from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model
 from oasis.cli.options import check_result_folder
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.result_folders import check_folder_command, replacing_results
 from oasis.errors import UserError, one_line
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import CARDS, load_gpus
-from oasis.runs.default_folders import default_folder
-from oasis.runs.result_folders import check_folder_command, replacing_results
 
 if TYPE_CHECKING:
     from oasis.networks.loader import LoadedModel
@@ -75,8 +75,8 @@ def _memory(args: argparse.Namespace) -> int:
 def _analyze(args: argparse.Namespace) -> None:
     """Record the model unless it is a trace, print the answer, and write the page."""
     from oasis.profiling.idle.page import write_page
+    from oasis.profiling.scripts.cost_table import redundancy_of_trace
     from oasis.profiling.trace import file
-    from oasis.scripts.cost_table import redundancy_of_trace
 
     gpus = load_gpus(args.gpu) if args.gpu else []
     if args.save_trace:
@@ -121,7 +121,7 @@ def _check_options(args: argparse.Namespace) -> None:
 
 
 def _record(args: argparse.Namespace, gpus: list[Gpu]) -> "Trace":
-    from oasis.scripts.cost_table import trace_script
+    from oasis.profiling.scripts.cost_table import trace_script
 
     if not scripts.is_requested(args):
         return _record_module(args, gpus)
@@ -171,7 +171,7 @@ def _trace_module(loaded: "LoadedModel", size: "Size", gpus: list[Gpu], autocast
 def write_section(loaded: "LoadedModel", size: Sequence[int], folder: Path) -> str:
     """Write this analysis beside the lossy one of a module. Return its result in a line, or why there is none."""
     from oasis.profiling.idle.page import write_page
-    from oasis.scripts.cost_table import redundancy_of_trace
+    from oasis.profiling.scripts.cost_table import redundancy_of_trace
 
     frames, height, width = size
     try:

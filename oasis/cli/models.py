@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from oasis.files import existing_path
+from oasis.core.files import existing_path
 
 if TYPE_CHECKING:
     from oasis.networks.spec import ModelSpec

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from oasis.cli.values import parse_sizes
+from oasis.core.files import check_overwrite
+from oasis.core.files.ownership import holds_results
+from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError
-from oasis.files import check_overwrite
-from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
-from oasis.runs.user_code import split_reference
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def given_diffusers_options(args: argparse.Namespace) -> dict[str, Any]:
 
 def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":
     """Return the options of `DIFFUSERS_OPTIONS`, or None if none was given. DOVE has its own defaults, and says so."""
-    from oasis.heads.adapters import PREFIX
+    from oasis.heads.models import PREFIX
     from oasis.networks.pipelines.loading import DiffusersOptions
     from oasis.networks.published import dove
 

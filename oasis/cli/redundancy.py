@@ -21,16 +21,16 @@ from oasis.cli.options import (
 )
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
+from oasis.core.files import locked_folder
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.limits import available_cpus
+from oasis.core.runs.result_folders import check_folder_command, replacing_results
 from oasis.errors import UserError
-from oasis.files import locked_folder
-from oasis.runs.default_folders import default_folder
-from oasis.runs.limits import available_cpus
-from oasis.runs.result_folders import check_folder_command, replacing_results
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
+    from oasis.heads.studies.report import StudyRequest
     from oasis.networks.loader import LoadedModel
-    from oasis.studies.report import StudyRequest
 
 MAX_DEFAULT_WORKERS = 4
 """Each worker loads its own copy of the model, so more of them gain little."""
@@ -115,7 +115,7 @@ def _redundancy(args: argparse.Namespace) -> None:
             if kind != "oasis" or args.axes:
                 raise
             warnings.warn(f"the six axes were skipped: {error}", stacklevel=1)
-    from oasis.studies.similarity import measure as sections
+    from oasis.heads.studies.similarity import measure as sections
 
     print(sections.run(_study_request(args), _result_folder(args)))
     return None
@@ -159,7 +159,7 @@ def _analyze(args: argparse.Namespace) -> None:
 
 def _sections(args: argparse.Namespace, folder: Path) -> dict[str, str]:
     """Write the further pages of an OASIS model; if they do not apply, the analysis is still reported."""
-    from oasis.studies.similarity.measure import write_sections
+    from oasis.heads.studies.similarity.measure import write_sections
 
     try:
         return write_sections(_study_request(args), folder)
@@ -185,7 +185,7 @@ def _is_dense_oasis(loaded: "LoadedModel") -> bool:
 
 
 def _study_request(args: argparse.Namespace) -> "StudyRequest":
-    from oasis.studies.report import StudyRequest
+    from oasis.heads.studies.report import StudyRequest
 
     data, diffusers = args.data or StudyRequest.data, diffusers_options(args)
     return dataclass_from_arguments(StudyRequest, args, data=data, cut=clip_selection(args), diffusers=diffusers)

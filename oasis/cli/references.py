@@ -8,14 +8,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from oasis.core.files.markdown import escape_with_backslashes, markdown_table
+from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
 from oasis.extras.references import arrays, faults, figure, regression, runs
 from oasis.extras.references.distances import DISTANCE_KINDS, DistanceKind
 from oasis.extras.references.regression import Report, SketchedPrompt
 from oasis.extras.references.runs import Prompt
 from oasis.extras.references.sketch import Sketch
-from oasis.files.markdown import escape_with_backslashes, markdown_table
-from oasis.runs.default_folders import default_folder
 from oasis.score.devices import choose_device
 
 FIGURE = "changed.png"

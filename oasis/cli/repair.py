@@ -11,19 +11,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli.failures import ClipBatch
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
+from oasis.core import files
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.runs.formatting import runs_of
 from oasis.errors import UserError
-from oasis.files.backups import keeping_replaced
-from oasis.runs.formatting import runs_of
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
+    from oasis.data.video.source import Source
     from oasis.extras.repair.run import RepairJob
     from oasis.model.checkpoint import LoadedWeights
-    from oasis.video.source import Source
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,10 +112,10 @@ def _repair_video(
     overwrite: bool,
 ) -> None:
     """Repair one video, and say what was found and done."""
+    from oasis.data.video import stills
+    from oasis.data.video.target import choose_target
     from oasis.extras.repair.detection import LONGEST_DEFECT, survey_clip
     from oasis.extras.repair.run import RepairJob
-    from oasis.video import stills
-    from oasis.video.target import choose_target
 
     if path.is_file() and stills.is_still_image(path):
         raise UserError(f"{path} is a single image; pass a video or a folder of frames")
@@ -206,7 +206,7 @@ def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
 
 def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
     """Return one line for each run of degraded frames: frame numbers, time and defect."""
-    from oasis.upscale.job import format_time
+    from oasis.benchmark.upscale.job import format_time
 
     lines = []
     for defect, frames in itertools.groupby(sorted(bad), key=bad.get):

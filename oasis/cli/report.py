@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli.parser import Commands, add_command
-from oasis.files import records
-from oasis.files.manifest import ALL, keeping_edits
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.manifest import ALL, keeping_edits
 
 if TYPE_CHECKING:
-    from oasis.report.board.rows import Rows
+    from oasis.benchmark.leaderboard.rows import Rows
 
 
 def add(commands: Commands) -> None:
@@ -43,11 +43,11 @@ def _report(args: argparse.Namespace) -> int:
     In a folder of `oasis bench`, it also writes the tables and plots of the last run again. It can also validate a
     submission and compare two methods.
     """
-    from oasis.report.board import rows, terminal
-    from oasis.report.leaderboard import write_leaderboard
-    from oasis.report.readme import outdated_readme
-    from oasis.report.reported_rows import read_reported
-    from oasis.report.stored_run import rewrite_last_run
+    from oasis.benchmark.leaderboard import rows, terminal
+    from oasis.benchmark.leaderboard.readme import outdated_readme
+    from oasis.benchmark.leaderboard.reported_rows import read_reported
+    from oasis.benchmark.leaderboard.stored_run import rewrite_last_run
+    from oasis.benchmark.leaderboard.writing import write_leaderboard
 
     folder = args.folder or Path("reports")
     folders = (args.results or folder / "results", args.methods or folder / "methods")
@@ -79,7 +79,7 @@ def _report(args: argparse.Namespace) -> int:
 
 def _check(submission: list[Path], results: Path, methods: Path) -> int:
     """Validate a method's card with its score files, or the whole folder if there are none."""
-    from oasis.report.board import terminal
+    from oasis.benchmark.leaderboard import terminal
 
     if submission:
         lines = terminal.check_contribution(submission[0], submission[1:], results, methods)
@@ -100,8 +100,8 @@ def _write_efficiency(estimates: Path, out: Path) -> list[Path]:
     traces = estimates.absolute().parents[1] / "traces"
     if not (estimates.is_dir() and traces.is_dir()):
         return []
-    from oasis.report.efficiency import write_efficiency
-    from oasis.scripts.efficiency import rows_of_traces
+    from oasis.profiling.efficiency.page import write_efficiency
+    from oasis.profiling.efficiency.rows import rows_of_traces
 
     return write_efficiency(estimates, out, rows_of_traces(traces))
 
@@ -124,7 +124,7 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path, estimates: 
     Without index.html only the tables are compared, because the page was never made there. The SVG and PDF versions of
     a PNG figure may be missing.
     """
-    from oasis.report.leaderboard import write_leaderboard, write_tables
+    from oasis.benchmark.leaderboard.writing import write_leaderboard, write_tables
 
     with tempfile.TemporaryDirectory() as name:
         new = Path(name)

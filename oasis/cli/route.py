@@ -8,16 +8,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli.options import check_result_file
 from oasis.cli.parser import Commands, add_command
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.runs.result_folders import command_of
 from oasis.errors import UserError, errors_as_warnings
-from oasis.files import records
-from oasis.files.backups import keeping_replaced
-from oasis.files.manifest import ALL, keeping_edits
+from oasis.heads.studies import import_study
 from oasis.routing import RoutingTable
-from oasis.runs.result_folders import command_of
-from oasis.studies import import_study
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -173,7 +173,7 @@ def _rewrite_page(folder: Path) -> None:
         (folder / "index.html").unlink()  # if this fails, no page shows the old routing
         import_study("profile", "page").write_page(folder)
     if command_of(folder.absolute().parent) == "study":
-        from oasis.studies.report import rewrite_pages
+        from oasis.heads.studies.report import rewrite_pages
 
         with keeping_edits(folder.absolute().parent, ALL):
             rewrite_pages(folder.absolute().parent)

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from oasis.cli import report, verify
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
 from oasis.cli.parser import Commands, add_command
+from oasis.core.files import existing_path
+from oasis.core.runs.limits import available_cpus
 from oasis.data import cards
 from oasis.errors import UserError
-from oasis.files import existing_path
-from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
     from oasis.score.request import Plan, ScoreRequest

@@ -11,18 +11,18 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
 from oasis.cli.options import check_result_folder
 from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.result_folders import check_folder_command
 from oasis.errors import UserError
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
 from oasis.routing import RoutingTable
-from oasis.runs.default_folders import default_folder
-from oasis.runs.result_folders import check_folder_command
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from oasis.cli.typed_command import TypedCommand
     from oasis.data.clips import ClipSelection
     from oasis.heads.profile.comparison import Sample
-    from oasis.scripts.jobs import Job
-    from oasis.scripts.programs import Program
+    from oasis.profiling.scripts.jobs import Job
+    from oasis.profiling.scripts.programs import Program
 
 MODEL_HELP = "a recipe such as dove, or a command with placeholders, as in `oasis bench`"
 OPTIONS = """
@@ -83,8 +83,8 @@ def _check_options(args: argparse.Namespace, always: Collection[str], with_model
 
 def count_script(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a script."""
+    from oasis.profiling.scripts.cost_table import measure_cost
     from oasis.profiling.table import is_profile_file
-    from oasis.scripts.cost_table import measure_cost
 
     job, gpus = counting_job(args, _FLOPS)
     if args.csv:
@@ -112,8 +112,8 @@ def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["J
         raise UserError(f"--writable {args.writable[0]} has no effect, because this script may write anywhere")
     if missing := next((folder for folder in args.writable if not folder.is_dir()), None):
         raise UserError(f"--writable {missing} is no folder; create it, or pass an existing one")
-    from oasis.scripts.jobs import Job
-    from oasis.scripts.part_names import PartChoice
+    from oasis.profiling.scripts.jobs import Job
+    from oasis.profiling.scripts.part_names import PartChoice
 
     gpus = load_gpus(args.gpu) if args.gpu else []
     routing = getattr(args, "routing", None)
@@ -159,7 +159,7 @@ def program_to_count(args: argparse.Namespace) -> Iterator["Program"]:
 
 def _frames_of_command(args: argparse.Namespace) -> int | None:
     """Return the length of the first clip among the arguments of a command."""
-    from oasis.video.source import frame_arrays
+    from oasis.data.video.source import frame_arrays
 
     with contextlib.suppress(ValueError, OSError):
         if clip := _typed_command(args).clip:
@@ -189,13 +189,13 @@ def clip_to_count(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
 def profile_script(args: argparse.Namespace) -> Profiled:
     """Run `oasis profile` on a script."""
     _check_options(args, _PROFILE, ["--frames", "--crop", "--rounds"])
+    from oasis.heads.scripts import profile
     from oasis.routing.heads import PATTERNS
-    from oasis.scripts import head_profile
 
     rounds = 1 if args.rounds is None else args.rounds
     if args.script is not None:  # a run with a routing would overwrite the outputs of a command without placeholders
         rounds = 0
-    request = head_profile.ScriptProfileRequest(
+    request = profile.ScriptProfileRequest(
         patterns=args.patterns or PATTERNS,
         rule=args.rule,
         statistic=args.statistic,
@@ -214,12 +214,12 @@ def profile_script(args: argparse.Namespace) -> Profiled:
         check_folder_command(out, "profile")
         check_result_folder(out, "profiles.csv")
         if args.script is None:
-            table = head_profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup))
+            table = profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup))
             return Profiled.with_bench_command(table, out, request.bench, has_summaries=args.summaries)
         typed = _typed_command(args)
         programs[0].clip, programs[0].frames = typed.clip_names, typed.clip
         comparing = functools.partial(_comparing_command, args, typed)
-        table = head_profile.profile_script(programs, request, out, comparing_command=comparing)
+        table = profile.profile_script(programs, request, out, comparing_command=comparing)
         return Profiled(table, out, comparing())
 
 
@@ -279,7 +279,7 @@ def _programs(
 ) -> Iterator[Sequence["Program"]]:
     """Yield the command after `--`, or else the --model on each of the `clips`, which are read only then."""
     from oasis.benchmark.methods.script_spec import split_assignments
-    from oasis.scripts.programs import CommandLine
+    from oasis.profiling.scripts.programs import CommandLine
 
     if args.script is not None:
         assignments, words = split_assignments(args.script)
@@ -295,8 +295,8 @@ def _on_clips(
     from oasis.benchmark.methods.script_process import Script
     from oasis.benchmark.methods.script_program import ScriptOnClip
     from oasis.benchmark.methods.script_spec import ScriptSpec
-    from oasis.video.target import write_clip
-    from oasis.video.timestamps import FPS
+    from oasis.data.video.target import write_clip
+    from oasis.data.video.timestamps import FPS
 
     spec = ScriptSpec.from_options(args.model, clone=args.clone, python=args.python, **model_options(args))
     script = Script(spec, needs_output)

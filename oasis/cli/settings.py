@@ -12,16 +12,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli import traces, vary
 from oasis.cli.options import check_result_folder
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.redaction import clean_text
+from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError, one_line
-from oasis.files.manifest import ALL, keeping_edits
-from oasis.files.redaction import clean_text
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
-from oasis.runs.default_folders import default_folder
 
 if TYPE_CHECKING:
     from oasis.profiling.idle.settings import SettingCosts
@@ -118,8 +118,8 @@ def _result_folder(args: argparse.Namespace) -> Path:
 
 def _keep(setting: "SettingCosts", trace: "Trace", gpus: Sequence[Gpu], out: Path) -> "SettingCosts":
     """Save a recording, and return its setting with the figures."""
+    from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
     from oasis.profiling.trace import file
-    from oasis.scripts.cost_table import redundancy_of_trace, table_of_trace
 
     result = redundancy_of_trace(trace, gpus)
     flops = result.estimates[0][0].count.total if gpus else table_of_trace(trace).total.flops or 0

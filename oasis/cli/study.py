@@ -6,7 +6,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
 from oasis.cli.models import add_model_options, model_text
 from oasis.cli.options import (
     CLIP_OPTIONS,
@@ -25,17 +24,18 @@ from oasis.cli.options import (
 )
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
+from oasis.core import files
+from oasis.core.files import existing_path, tables
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.runs.default_folders import default_folder
+from oasis.core.runs.limits import available_cpus
+from oasis.core.runs.result_folders import check_folder_command
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.files import existing_path, tables
-from oasis.files.backups import keeping_replaced
-from oasis.files.manifest import ALL, keeping_edits
-from oasis.runs.default_folders import default_folder
-from oasis.runs.limits import available_cpus
-from oasis.runs.result_folders import check_folder_command
 
 if TYPE_CHECKING:
-    from oasis.report.sections import Section
+    from oasis.core.pages.sections import Section
 
 PUBLISHED_MODELS = "heads"
 """The argument of `oasis stability` that stands for the tables of published models."""
@@ -160,8 +160,8 @@ def _study(args: argparse.Namespace) -> None:
     The report uses the built-in clips. It covers attention maps, the stability of head statistics, head importance, the
     Pareto front of routings, the benefit of temporal attention, and other redundancy.
     """
-    from oasis.report.sections import SECTION_FILE
-    from oasis.studies.report import Report, StudyRequest, rewrite_pages, write_study
+    from oasis.core.pages.sections import SECTION_FILE
+    from oasis.heads.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:
         with keeping_edits(out := _folder_of_report(args), ALL):
@@ -194,8 +194,8 @@ def _harm(args: argparse.Namespace) -> None:
     Heads are restricted to local patterns one at a time, in pairs and by whole layers, and the change in the output is
     measured.
     """
-    from oasis.heads.adapters import default_patterns
-    from oasis.studies.harm import measure as harm
+    from oasis.heads.models import default_patterns
+    from oasis.heads.studies.harm import measure as harm
 
     study_request = dataclass_from_arguments(
         harm.HarmRequest,
@@ -221,7 +221,7 @@ def _frontier(args: argparse.Namespace) -> None:
     _, harm_record = tables.read_rows(harms / "harms.csv", tables.Harm)
 
     from oasis.data.clips import ClipSelection
-    from oasis.studies.frontier import measure as frontier
+    from oasis.heads.studies.frontier import measure as frontier
 
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else tuple(harm_record["crop"])
     selection = ClipSelection(frames=harm_record["frames"], crop=crop, clips=args.clips, truth=args.gt)
@@ -251,12 +251,12 @@ def _stability(args: argparse.Namespace) -> None:
     check_result_folder(args.out, "chapter.json")
     paths, windows = _published_tables() if args.tables == [PUBLISHED_MODELS] else (_tables_by_name(args.tables), {})
 
+    from oasis.heads.studies.stability import page as stability_page
     from oasis.routing import densities
-    from oasis.studies.stability import page as stability_page
 
     defaults = {"reference": None, "rule": stability_page.RULE, "resamples": stability_page.RESAMPLES, "seed": 0}
     if args.statistic == "density" or any(map(densities.is_density_table, paths.values())):
-        from oasis.studies.densities import page as densities_page
+        from oasis.heads.studies.densities import page as densities_page
 
         if unused := [f"--{name}" for name, value in defaults.items() if getattr(args, name) != value]:
             raise UserError(
@@ -301,9 +301,9 @@ def _ablate(args: argparse.Namespace) -> None:
     Each arm is trained with several seeds and scored on held-out clips that are degraded like the training crops.
     Routings are compared at equal cost, applied before or after training.
     """
-    from oasis.studies.ablation import measure as ablation
-    from oasis.studies.ablation import page as ablation_figures
-    from oasis.studies.ablation.request import AblationRequest
+    from oasis.train.ablation import measure as ablation
+    from oasis.train.ablation import page as ablation_figures
+    from oasis.train.ablation.request import AblationRequest
 
     work = args.work or default_folder(f"ablation-{args.study}", [args.shards])
     out = check_result_file(

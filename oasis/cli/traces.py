@@ -42,10 +42,10 @@ def load(args: argparse.Namespace, options: Collection[str]) -> "Trace":
 
 def count_trace(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a trace. Without --gpu, it is estimated for the GPUs for which it was recorded."""
-    from oasis import files
+    from oasis.core import files
+    from oasis.profiling.scripts.cost_table import table_of_trace
     from oasis.profiling.table import is_profile_file
     from oasis.profiling.trace.file import reading
-    from oasis.scripts.cost_table import table_of_trace
 
     if args.csv:
         files.check_overwrite([args.csv], may_replace=is_profile_file)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from oasis.cli.options import DEVICE_OPTION, check_result_folder, dataclass_from_arguments, multiplies_in_bfloat16
 from oasis.cli.parser import Commands, add_command
+from oasis.core.files import existing_path
+from oasis.core.files.backups import keeping_replaced
 from oasis.errors import UserError
-from oasis.files import existing_path
-from oasis.files.backups import keeping_replaced
 from oasis.model.configs import SMALL_WAN
 from oasis.score.devices import choose_device
 
@@ -197,7 +197,7 @@ def _train_and_publish(
 ) -> None:
     import torch
 
-    from oasis.runs.torchrun import process_count
+    from oasis.core.runs.torchrun import process_count
     from oasis.train import publish, stages
     from oasis.train.encoder import read_encoder
     from oasis.train.run import run_training

@@ -19,11 +19,11 @@ from oasis.errors import UserError
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
+    from oasis.benchmark.upscale.job import Job
+    from oasis.benchmark.upscale.processes import ProcessRank
+    from oasis.benchmark.upscale.run import UpscaledClip
     from oasis.model.oasis import Oasis
-    from oasis.upscale.job import Job
-    from oasis.upscale.network import LoadedNetwork, Network
-    from oasis.upscale.processes import ProcessRank
-    from oasis.upscale.run import UpscaledClip
+    from oasis.networks.upscaler import LoadedNetwork, Network
 
 OASIS_DEFAULTS = {
     "routing": None,
@@ -108,9 +108,9 @@ def _upscale(args: argparse.Namespace) -> int:
     """
     import torch
 
+    from oasis.benchmark.upscale import precision
+    from oasis.benchmark.upscale.processes import join_processes
     from oasis.model import sequence_parallel
-    from oasis.upscale import precision
-    from oasis.upscale.processes import join_processes
 
     if args.graph and args.parallel == "context":
         raise UserError(
@@ -135,9 +135,9 @@ def _upscale(args: argparse.Namespace) -> int:
 
 def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
     """Upscale one clip, then print a summary and its degraded frames."""
+    from oasis.benchmark.upscale.planning import progress_bar
+    from oasis.benchmark.upscale.run import upscale_clip
     from oasis.extras.repair.detection import Survey
-    from oasis.upscale.planning import progress_bar
-    from oasis.upscale.run import upscale_clip
 
     survey = Survey(broken=job.source.broken)
     with progress_bar(job, visible=process.is_first) as bar:
@@ -156,7 +156,7 @@ def _estimate(args: argparse.Namespace) -> int:
 
     It takes the same options, and times a few frames and tiles.
     """
-    from oasis.upscale.api import default_output
+    from oasis.benchmark.upscale.api import default_output
 
     if args.output or os.access(args.input.absolute().parent, os.W_OK):
         return _print_estimates(args)
@@ -174,9 +174,9 @@ def _estimate_every_frame(model: "Network") -> None:
 
 
 def _print_estimates(args: argparse.Namespace) -> int:
-    from oasis.upscale import precision
-    from oasis.upscale.estimate import SAMPLE, estimate
-    from oasis.video.random_access import describe_video
+    from oasis.benchmark.upscale import precision
+    from oasis.benchmark.upscale.estimate import SAMPLE, estimate
+    from oasis.data.video.random_access import describe_video
 
     loaded, pairs = _network_and_outputs(args)
     _estimate_every_frame(loaded.model)
@@ -207,7 +207,7 @@ def _network_and_outputs(
     args: argparse.Namespace, process: "ProcessRank | None" = None
 ) -> "tuple[LoadedNetwork, dict[Path, Path]]":
     """Return the network and the output path of each clip. Without --model, existing outputs decide the network."""
-    from oasis.upscale import defaults
+    from oasis.benchmark.upscale import defaults
 
     if args.model is None and model_options(args):
         raise UserError("--weights and the calling convention need a model, as in --model net.py:Net")
@@ -231,13 +231,13 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     """Load the network `name` and configure it from the options."""
     import torch
 
+    from oasis.core.runs.precision import disable_tf32
     from oasis.model import cuda_graphs, fp8
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.key_frames import with_key_frames
     from oasis.networks.loading.sources import kind_of
-    from oasis.runs.precision import disable_tf32
-    from oasis.stack.capabilities import capabilities_of
-    from oasis.upscale.network import load_network
+    from oasis.networks.stack.capabilities import capabilities_of
+    from oasis.networks.upscaler import load_network
 
     if kind_of(name) != "oasis" and (oasis_options := _given_oasis_options(args)):
         raise UserError(f"{', '.join(oasis_options)} applies only to OASIS models, and {name!r} is not one")
@@ -275,7 +275,7 @@ def _wants_key_frames(args: argparse.Namespace) -> bool | None:
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
     """Return the output path of each input clip, for a network with this name and scale."""
-    from oasis.upscale.api import assign_outputs
+    from oasis.benchmark.upscale.api import assign_outputs
 
     paths, photos = [args.input, *args.output], args.fps is None
     return assign_outputs(paths, largest_scale, name, scale=args.scale, photos=photos, overwrite=args.overwrite)
@@ -283,8 +283,8 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
     """Return a job for each clip that can be upscaled, and the batch that records the clips that cannot."""
+    from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
     from oasis.model.tiling import Tiling
-    from oasis.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
 
     options = dataclass_from_arguments(
         UpscaleOptions,

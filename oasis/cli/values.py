@@ -15,12 +15,12 @@ from typing import Any, Literal, overload
 
 from oasis import data
 from oasis.attention.patterns import parse_pattern
+from oasis.core.files import check_file_or_folder, existing_path
+from oasis.core.runs.user_code import split_reference
 from oasis.data import cards
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
-from oasis.files import check_file_or_folder, existing_path
 from oasis.model.configs import MODELS
-from oasis.runs.user_code import split_reference
 
 DTYPES = ("float32", "bfloat16", "float16")
 PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))

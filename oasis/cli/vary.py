@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping, Sequence
 
 from oasis.cli.values import suggest_word
+from oasis.core.files.redaction import clean_text
 from oasis.errors import UserError
-from oasis.files.redaction import clean_text
 
 OPTION = """
     --vary LIST...  NAME=A,B runs the command with each value in place of {NAME}; repeat it for all combinations. An

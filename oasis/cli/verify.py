@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
+from oasis.core.files import existing_path
+from oasis.core.runs.limits import available_cpus
 from oasis.errors import UserError
-from oasis.files import existing_path
-from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
     from oasis.score.verdict import Comparison
@@ -131,7 +131,7 @@ def _print_comparisons(
         records = [comparison.record() for comparison in comparisons]
         print(json.dumps(records[0] if len(records) == 1 else {"status": status, "arms": records}, indent=1))
     elif args.markdown:
-        from oasis.report.board.terminal import verdict_table
+        from oasis.benchmark.leaderboard.terminal import verdict_table
 
         print(verdict_table(comparisons), end="")
     else:

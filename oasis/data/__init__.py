@@ -1,4 +1,4 @@
-"""Datasets and their cards, built-in clips, degradations, and published weights.
+"""Datasets and their cards, `video` files, built-in clips, degradations, and published weights.
 
 The sample loaders of scikit-image and scikit-learn may download, so photographs are read by path.
 """

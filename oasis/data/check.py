@@ -14,10 +14,10 @@ from oasis.data import layout
 from oasis.data.cards.dataset import DatasetCard, FrameSize
 from oasis.data.clips import hash_pixels
 from oasis.data.layout import DatasetClips, Role
+from oasis.data.video import folders
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.reading import frame_tensors
 from oasis.errors import UserError, one_line
-from oasis.video import folders
-from oasis.video.entries import visible_entries
-from oasis.video.reading import frame_tensors
 
 Kind = Literal["missing", "extra", "frames", "size", "damaged", "pixels"]
 _PNG_END = b"\x00\x00\x00\x00IEND\xaeB`\x82"  # the last chunk of every PNG

@@ -26,12 +26,12 @@ from PIL import ExifTags, Image
 from torch import Tensor
 
 from oasis import data
+from oasis.core.runs.formatting import list_names
 from oasis.data import builtin, unusable_files
+from oasis.data.video import containers, folders, reading
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
-from oasis.runs.formatting import list_names
-from oasis.video import containers, folders, reading
-from oasis.video.entries import visible_entries
-from oasis.video.tensors import frames_to_tensor
 
 # Names of the built-in clips, and the split that each stands for.
 BUILTIN: dict[str, builtin.Split | None] = dict(zip(data.BUILTIN, (None, "train", "test"), strict=True))

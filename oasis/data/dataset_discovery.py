@@ -21,8 +21,8 @@ from oasis.data.cards.dataset import DatasetCard, Layout
 from oasis.data.degrade import recipes
 from oasis.data.pairs import Version
 from oasis.data.prepare import recipe_of_prepared_folder
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
-from oasis.video.source import frame_arrays
 
 MAX_FOLDERS = 5000
 """The search stops after this many folders, which suggests that a whole disk was named."""

@@ -9,8 +9,8 @@ from PIL import Image
 
 from oasis.data.cards.dataset import FrameSize
 from oasis.data.degrade.recipes import SCALE
-from oasis.video import folders
-from oasis.video.source import frame_arrays
+from oasis.data.video import folders
+from oasis.data.video.source import frame_arrays
 
 Verdict = Literal["same", "different", "unknown"]
 _GRID = 16

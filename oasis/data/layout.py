@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Literal
 from unicodedata import normalize
 
+from oasis.core.files import weights_folder
 from oasis.data import clips, dataset_discovery, pairs, unusable_files
 from oasis.data.cards import ground_truth_name
 from oasis.data.cards.dataset import Clips, DatasetCard, Layout
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
-from oasis.files import weights_folder
-from oasis.video.entries import visible_entries
 
 Role = Literal["gt", "lq", "outputs"]
 

@@ -41,7 +41,7 @@ def load_opencv() -> ModuleType:
 
 def read_frames(path: Path) -> Iterator[UInt8[np.ndarray, "h w 3"]]:
     """Yield the frames of a clip as OpenCV decodes them. Raises UserError if it cannot."""
-    from oasis.video import folders  # imported lazily, so that argument checks stay fast
+    from oasis.data.video import folders  # imported lazily, so that argument checks stay fast
 
     cv2 = load_opencv()
     if images := folders.images_of_clip(path):

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from oasis import files
+from oasis.core import files
 from oasis.data import clips
+from oasis.data.video import containers, folders, stills
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
-from oasis.video import containers, folders, stills
-from oasis.video.entries import visible_entries
 
 
 @dataclass(frozen=True, kw_only=True)

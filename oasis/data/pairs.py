@@ -13,9 +13,9 @@ from unicodedata import normalize
 
 from oasis.data import clips, fingerprints, prepare
 from oasis.data.cards.dataset import FrameSize
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.source import clip_info
 from oasis.errors import UserError
-from oasis.video.entries import visible_entries
-from oasis.video.source import clip_info
 
 Role = Literal["gt", "lq", ""]
 DEPTH = 3

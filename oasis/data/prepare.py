@@ -20,21 +20,21 @@ from PIL import Image
 from tqdm import tqdm
 
 import oasis
-from oasis import files
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.runs.store import log_cached
 from oasis.data import builtin, clips
 from oasis.data.clips import PixelHash, hash_pixels
 from oasis.data.degrade import recipes
 from oasis.data.degrade.recipes import Pixels
 from oasis.data.degrade.stages import Frames, Stage
 from oasis.data.outputs import OutputNaming, record_path, relative_source_path
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import clip_info, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.runs.store import log_cached
-from oasis.video.reading import frame_tensors
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
-from oasis.video.timestamps import FPS
 
 FORMAT = 1
 RECORD_FILE = "prepared.json"

@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from pathlib import Path
 
+from oasis.data.video import folders
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
-from oasis.video import folders
-from oasis.video.entries import visible_entries
 
 _POINTER = b"version https://git-lfs.github.com/spec/"
 _LARGEST_POINTER = 1024

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import records, weights_folder
 from oasis.errors import UserError
-from oasis.files import records, weights_folder
 
 State = Literal["here", "missing", "wrong"]
 

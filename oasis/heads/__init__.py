@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from oasis.attention.capture.fused.stand_ins import stand_ins
     from oasis.attention.capture.watching import watch
     from oasis.attention.routed import change
-    from oasis.heads.explorer import HeadExplorer
+    from oasis.heads.explorer.recorder import HeadExplorer
     from oasis.heads.profile.summaries import profile_summaries
     from oasis.heads.table import HeadTable
     from oasis.heads.trace import AttentionTrace
@@ -30,7 +30,7 @@ __all__ = [
 _MODULES = {
     "AttentionCall": "oasis.attention.calls",
     "AttentionTrace": "oasis.heads.trace",
-    "HeadExplorer": "oasis.heads.explorer",
+    "HeadExplorer": "oasis.heads.explorer.recorder",
     "HeadTable": "oasis.heads.table",
     "change": "oasis.attention.routed",
     "profile_summaries": "oasis.heads.profile.summaries",

@@ -16,11 +16,11 @@ from oasis.attention.costs import head_flops
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.positions.tokens import Contents
 from oasis.attention.statistics import head_statistics
-from oasis.heads.adapters import ModelAdapter
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
+from oasis.heads.models import ModelAdapter
 from oasis.routing import Pattern
 from oasis.routing.heads import parse_local_patterns
-from oasis.runs.arguments import check_arguments
-from oasis.runs.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 
 CELLS_PER_SIDE, PASSES = 4, 4
 """Restricting a head changes neighbouring tokens alike, so cells are large, and more cotangents make up for it."""

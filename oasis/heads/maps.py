@@ -11,7 +11,7 @@ from torch import Tensor
 from oasis.attention.calls import AttentionCall
 from oasis.attention.diagnostics import attention_of_query
 from oasis.attention.patterns.grid import Grid
-from oasis.heads.adapters import ModelAdapter
+from oasis.heads.models import ModelAdapter
 
 
 @dataclass

@@ -11,7 +11,7 @@ from torch import Tensor
 
 from oasis.attention.calls import CombinedObserver, Observer
 from oasis.attention.statistics import QUERIES, HeadProbe, grid_columns
-from oasis.heads.adapters import ModelAdapter
+from oasis.heads.models import ModelAdapter
 from oasis.routing import Pattern
 from oasis.routing.heads import COLUMNS, DENSITY
 from oasis.routing.layers import joined_rows

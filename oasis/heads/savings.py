@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.formatting import describe_rounds, format_measured
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.timing.rounds import TOTAL, Clock, in_rounds, median_spread, wall_clock
 from oasis.errors import UserError
-from oasis.runs.arguments import check_arguments
-from oasis.runs.formatting import describe_rounds, format_measured
-from oasis.runs.precision import exact_float32
-from oasis.runs.timing.rounds import TOTAL, Clock, in_rounds, median_spread, wall_clock
 
 DENSE = "dense"
 Forward = Callable[[], Any]

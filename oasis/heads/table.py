@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 import pandas as pd
 from torch import nn
 
-from oasis import files
 from oasis.attention.calls import AttentionCall
 from oasis.attention.capture.omissions import Omissions
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import with_costs
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.statistics import QUERIES, head_statistics
+from oasis.core import files
 from oasis.errors import UserError
 from oasis.heads.notebook import html_of_needs
 from oasis.heads.weight_hash import weights_sha256
@@ -251,7 +251,7 @@ def _head_map() -> ModuleType:
     """Import the plotting module; UserError if matplotlib is missing."""
     if find_spec("matplotlib") is None:
         raise UserError("plotting needs matplotlib; run `pip install matplotlib`, or save the table as CSV")
-    from oasis.report import head_map
+    from oasis.heads import head_map
 
     return head_map
 

@@ -8,8 +8,8 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.calls import AttentionCall
+from oasis.core import files
 from oasis.errors import UserError
 
 SIGNS = 8

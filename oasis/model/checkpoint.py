@@ -12,9 +12,9 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar, get_args
 import torch
 from torch import Tensor, nn
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.records import parse_file
 from oasis.errors import UserError, prefixed
-from oasis.files.records import parse_file
 from oasis.model import tensors
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import DiT

@@ -5,8 +5,8 @@ from einops import reduce
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.core.runs.sections import section
 from oasis.model.vae import upscale_bicubically
-from oasis.runs.sections import section
 
 BOX = 5
 """Side, in LQ pixels, of the box filter that is applied twice; finer detail and noise are not transferred."""

@@ -11,11 +11,11 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves, tree_map
 
 from oasis.attention.kernels.cache import hold_cached_results
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.sections import report_sections_to
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.sections import report_sections_to
 
 WARM_UP = 3
 """Calls before the capture, in which libraries allocate workspaces and choose kernels, and tables are computed."""

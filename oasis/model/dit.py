@@ -18,11 +18,11 @@ from oasis.attention.kernels import attend
 from oasis.attention.kernels.masked import Heads
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
+from oasis.core.runs.sections import section
 from oasis.errors import UserError
 from oasis.model.configs import DiTConfig
 from oasis.model.layers import MLP, LayerNorm, Projections, padding_key_bias, rotary_table, rotate, timestep_embedding
 from oasis.routing import Pattern, RoutingTable
-from oasis.runs.sections import section
 
 Probe = Callable[[int, Tensor, Tensor, Tensor], Tensor | None]
 """Called once per layer with (layer, query, key, value), each "b heads n d", after the norms and the rotation.

@@ -11,8 +11,8 @@ from urllib.request import url2pathname
 import torch
 
 from oasis.attention.capture.weights import sha256_of_state
+from oasis.core.files import existing_path, weights_folder
 from oasis.errors import UserError
-from oasis.files import existing_path, weights_folder
 from oasis.model.checkpoint import CONFIG, LoadedWeights, load, read_config
 from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis

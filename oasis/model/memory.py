@@ -4,7 +4,7 @@ import torch
 from torch import Tensor
 from torch.utils._python_dispatch import _get_current_dispatch_mode_stack
 
-from oasis.runs import limits
+from oasis.core.runs import limits
 
 
 def free_bytes(device: torch.device) -> int:

@@ -7,6 +7,7 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.core.runs.sections import section
 from oasis.errors import UserError
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import Conditioning, DiT
@@ -15,7 +16,6 @@ from oasis.model.skip import LinearSkip
 from oasis.model.tiling import Tiling, padded_size
 from oasis.model.vae import SmallVAE, build_decoder, upscale_bicubically
 from oasis.model.wan_decoder import WanDecoder
-from oasis.runs.sections import section
 
 
 class Tiles(NamedTuple):

@@ -15,12 +15,12 @@ from jaxtyping import Float
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
+from oasis.core.runs.sections import section
 from oasis.model.colour_correction import with_colours_of
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import Probe
 from oasis.model.network import Network
 from oasis.model.unshuffle import crop_clip, pad_clip, unshuffle
-from oasis.runs.sections import section
 
 
 class Oasis(Network):

@@ -9,8 +9,8 @@ from jaxtyping import Float
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
+from oasis.core.files.pth import read_pth
 from oasis.errors import UserError, one_line
-from oasis.files.pth import read_pth
 
 SUFFIXES = (".pth", ".pt", ".ckpt", ".safetensors")
 

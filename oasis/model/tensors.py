@@ -13,11 +13,11 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.capture.weights import sha256_of_files
+from oasis.core import files
+from oasis.core.files.pth import read_pth
+from oasis.core.files.records import Field, parse_file
 from oasis.errors import UserError
-from oasis.files.pth import read_pth
-from oasis.files.records import Field, parse_file
 
 WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
 SHARD_BYTES = 5 * 10**9

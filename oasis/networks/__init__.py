@@ -1,16 +1,17 @@
 """Everything that `--model` accepts, behind one calling convention. `loader` is the way in.
 
 `published` has the baselines, `loading` reads research code and file formats, and `reduced` reads the folders that an
-analysis saves. This module loads a published network by its name.
+analysis saves. `stack` runs a network on video, with `keyframes` if asked to, and `deploy` runs it outside PyTorch.
+This module loads a published network by its name.
 """
 
 import importlib
 from pathlib import Path
 from typing import Any
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.pth import read_pth
 from oasis.data import weights
-from oasis.files.pth import read_pth
 from oasis.model import spandrel
 from oasis.model.checkpoint import LoadedWeights
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage

@@ -10,13 +10,13 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.core.runs.seeding import seeded
 from oasis.model.tiling import Tiling
-from oasis.networks import probes
+from oasis.networks import traits
+from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.stack.capabilities import Capabilities
 from oasis.networks.state import preserved_state
-from oasis.runs.seeding import seeded
-from oasis.stack.build import upscale_frames
-from oasis.stack.capabilities import Capabilities
 
 SCALE = 4
 """The upscaling factor of the published networks."""
@@ -55,9 +55,9 @@ class PublishedNetwork(nn.Module):
             scale=self.scale,
             key_frames=self.key_frames,
             isolated=self.isolated,
-            crop_radius=partial(probes.measure_receptive_field, self),
-            takes_crops=partial(probes.takes_crops, self),
-            is_deterministic=partial(probes.is_deterministic, self),
+            crop_radius=partial(traits.measure_receptive_field, self),
+            takes_crops=partial(traits.takes_crops, self),
+            is_deterministic=partial(traits.is_deterministic, self),
             **declared,
         )
 
@@ -131,7 +131,7 @@ class SingleImage(PublishedNetwork):
 
 
 class Recurrent(PublishedNetwork):
-    """A recurrent network that implements `oasis.stack.capabilities.Recurrence`."""
+    """A recurrent network that implements `oasis.networks.stack.capabilities.Recurrence`."""
 
     network: Any
 

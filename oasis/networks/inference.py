@@ -6,11 +6,11 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.core.runs.failures import noting_out_of_memory
+from oasis.core.runs.seeding import seeded
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork
-from oasis.runs.failures import noting_out_of_memory
-from oasis.runs.seeding import seeded
-from oasis.stack.capabilities import capabilities_of
+from oasis.networks.stack.capabilities import capabilities_of
 
 
 def root_of(model: nn.Module) -> nn.Module:
@@ -33,7 +33,7 @@ def convention_of(model: Any) -> dict[str, Any] | None:
 def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
     """Run a model on a whole clip in one call, without gradients, and with the same random seed every time.
 
-    This is the bare module, for ranking its units; video goes through `oasis.stack`. The output is in float32.
+    This is the bare module, for ranking its units; video goes through `oasis.networks.stack`. The output is in float32.
     """
     with torch.no_grad(), seeded(), noting_out_of_memory():
         return model(lq).float()

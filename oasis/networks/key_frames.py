@@ -1,15 +1,15 @@
-"""Turn key frames on or off for a loaded model. `oasis.stack.key_frames` runs them."""
+"""Turn key frames on or off for a loaded model. `oasis.networks.stack.key_frames` runs them."""
 
 from dataclasses import replace
 
 from torch import nn
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError
-from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
+from oasis.networks.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.networks.loaded import LoadedModel
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.state import copy_module
-from oasis.stack.capabilities import capabilities_of
 
 
 def unsuitable_reason(model: nn.Module) -> str | None:

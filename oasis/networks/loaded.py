@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from oasis.core.runs import user_code
 from oasis.model.oasis import Oasis
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.spec import ModelSpec
-from oasis.runs import user_code
-from oasis.stack.capabilities import Capabilities, capabilities_of
+from oasis.networks.stack.capabilities import Capabilities, capabilities_of
 
 
 @dataclass(frozen=True)

@@ -8,8 +8,13 @@ from typing import Any, TypeAlias
 import torch
 from torch import nn
 
-from oasis import networks, runs
+from oasis import networks
 from oasis.attention.capture.weights import sha256_of_state
+from oasis.core import runs
+from oasis.core.provenance.observation import Observation
+from oasis.core.runs import user_code
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.seeding import seeded
 from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model.loading import NO_ROUTING, load_model, select_routing
@@ -22,11 +27,7 @@ from oasis.networks.loading.user_models import check_no_options, load_checkpoint
 from oasis.networks.published.basicvsr import from_mmagic
 from oasis.networks.spec import Convention, ModelSpec
 from oasis.networks.state import copy_module
-from oasis.results.observation import Observation
 from oasis.routing import RoutingTable
-from oasis.runs import user_code
-from oasis.runs.arguments import check_arguments
-from oasis.runs.seeding import seeded
 
 Model: TypeAlias = str | Path | ModelSpec | LoadedModel | nn.Module | Callable[..., Any]
 Routing: TypeAlias = RoutingTable | str | Path

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
+from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
-from oasis.networks.loading import cells
-from oasis.runs.arguments import check_arguments
+from oasis.networks import cells
 from oasis.score.metric_conventions import RANGES
 
 LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")

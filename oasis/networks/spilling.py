@@ -10,8 +10,8 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
+from oasis.core.runs import limits
 from oasis.model.memory import free_bytes, is_plain_inference
-from oasis.runs import limits
 
 CPU_BUDGET = 2**28
 """The bytes of features that stay in the memory of a CPU."""

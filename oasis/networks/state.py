@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import torch
 from torch import Tensor, nn
 
-from oasis.runs.user_code import SHARED_STATE, ImportScope
+from oasis.core.runs.user_code import SHARED_STATE, ImportScope
 
 _Module = TypeVar("_Module", bound=nn.Module)
 _TORCH_INTERNALS = frozenset(vars(nn.Module())) - {"_buffers", "_modules"}

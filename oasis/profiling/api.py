@@ -11,9 +11,11 @@ from typing import Any, NamedTuple
 import torch
 from torch import nn
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling import breakdown, module_costs
 from oasis.profiling.clips import ShapeRecorder, Size, trace_clip, trace_on_shapes, trace_pass
 from oasis.profiling.gpu.api import naming_the_line
@@ -26,9 +28,7 @@ from oasis.profiling.latency import Latency, measure_latency, profile_call
 from oasis.profiling.module_costs import format_size
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
 from oasis.profiling.trace.model import Trace
-from oasis.runs.user_code import reporting_errors
 from oasis.score.devices import choose_device
-from oasis.stack.capabilities import capabilities_of
 
 Tracer = Callable[[Size, ShapeRecorder], Trace]
 """Records a model on shapes, for a clip of some size."""

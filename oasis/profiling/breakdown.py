@@ -18,8 +18,8 @@ import torch
 from torch import nn
 from torch.profiler import ProfilerActivity
 
-from ..probe.patching import patched
-from ..versions.pytorch import is_dynamo_compiling, module_call, nanoseconds_of
+from ..core.observer.patching import patched
+from ..core.versions.pytorch import is_dynamo_compiling, module_call, nanoseconds_of
 from . import kinds
 from .compiling import compilations, keep_from_compiler
 

@@ -10,8 +10,10 @@ from typing import Any, TypeAlias
 import torch
 from torch import Tensor
 
+from oasis.core.runs import limits
 from oasis.errors import UserError, one_line
 from oasis.networks.loading.custom import CustomNetwork
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling.flops import record_call
 from oasis.profiling.gpu.api import record_on_gpu
 from oasis.profiling.gpu.data_sheet import Gpu
@@ -24,8 +26,6 @@ from oasis.profiling.shapes import copy_sharing_weights, record_on_shapes, resto
 from oasis.profiling.table import format_flops
 from oasis.profiling.trace.counts import FlopCount
 from oasis.profiling.trace.model import Metadata, Recording, Trace
-from oasis.runs import limits
-from oasis.stack.capabilities import capabilities_of
 
 Size: TypeAlias = tuple[int, int, int]
 """Frames, height and width of a low-quality (LQ) clip."""

@@ -8,10 +8,10 @@ import matplotlib
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
+from oasis.core.pages import plotting
+from oasis.core.pages.stacked_bars import GREY, draw_stacked
 from oasis.profiling import kinds
 from oasis.profiling.table import CostRow, CostTable
-from oasis.report import plotting
-from oasis.report.stacked_bars import GREY, draw_stacked
 
 MAX_PARTS = 8
 OTHERS = "rest of the model"

@@ -13,8 +13,8 @@ import torch
 from torch import Tensor
 
 from ..attention.tensors import tensors_in
+from ..core.versions.pytorch import flop_formulas
 from ..errors import UserError
-from ..versions.pytorch import flop_formulas
 
 Formula = Callable[[Sequence[Any], Sequence[Tensor]], float]
 """Gets the arguments of an operator and the tensors that it returned, and returns its FLOPs."""

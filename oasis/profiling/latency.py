@@ -9,17 +9,17 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from oasis.core.runs import limits
+from oasis.core.runs.precision import exact_float32, tf32_enabled
+from oasis.core.runs.sections import report_sections_to
+from oasis.core.runs.timing.machine import processor_name
+from oasis.core.runs.timing.rounds import TOTAL, StoppingRule, measure, wall_clock
 from oasis.errors import UserError
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling import breakdown
 from oasis.profiling.clips import Size, random_clip
 from oasis.profiling.module_costs import format_size
 from oasis.profiling.recording.recorder import is_external
-from oasis.runs import limits
-from oasis.runs.precision import exact_float32, tf32_enabled
-from oasis.runs.sections import report_sections_to
-from oasis.runs.timing.machine import processor_name
-from oasis.runs.timing.rounds import TOTAL, StoppingRule, measure, wall_clock
-from oasis.stack.capabilities import capabilities_of
 
 ROUNDS = StoppingRule(spread=0.02, seconds=10.0)
 """By default, repeat until the median is known to 2 % or 10 seconds have been measured."""

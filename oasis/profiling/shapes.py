@@ -14,9 +14,9 @@ import torch
 from torch import nn
 from torch.nn.modules.module import register_module_forward_pre_hook
 
+from oasis.core.observer.cuda_answers import Generator
+from oasis.core.observer.patching import patched
 from oasis.networks.loading.custom import FunctionModule
-from oasis.probe.cuda_answers import Generator
-from oasis.probe.patching import patched
 from oasis.profiling.flops import record_call
 from oasis.profiling.recording.meta_device import MetaDevice, MixedDevices, holds_meta
 from oasis.profiling.recording.recorder import Recorder

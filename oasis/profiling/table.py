@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import oasis
-from oasis import files
-from oasis.files import cells, tables
+from oasis.core import files
+from oasis.core.files import cells, tables
 from oasis.profiling import kinds
 
 if TYPE_CHECKING:

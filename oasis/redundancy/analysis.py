@@ -14,9 +14,15 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import runs
-from oasis.deploy.dispatch import remove_graphs
+from oasis.core import runs
+from oasis.core.runs import dist
+from oasis.core.runs.code_hashes import hash_sources
+from oasis.core.runs.executor import LostJob
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.store import Store, log_cached
+from oasis.core.runs.timing.machine import processor_name
 from oasis.errors import UserError
+from oasis.networks.deploy.dispatch import remove_graphs
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.loader import LoadedModel
@@ -35,12 +41,6 @@ from oasis.redundancy.ranking.axis import Plan, Variant
 from oasis.redundancy.ranking.planning import plan_axes
 from oasis.redundancy.reducing.reduction import Reducer
 from oasis.redundancy.reducing.verification import HeldOut, Verifier
-from oasis.runs import dist
-from oasis.runs.code_hashes import hash_sources
-from oasis.runs.executor import LostJob
-from oasis.runs.precision import exact_float32
-from oasis.runs.store import Store, log_cached
-from oasis.runs.timing.machine import processor_name
 from oasis.score.metrics import of_tensors
 
 METHOD = 6

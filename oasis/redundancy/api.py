@@ -12,6 +12,8 @@ from typing import Any
 import torch
 from torch import nn
 
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.dist import Engine
 from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
@@ -19,8 +21,6 @@ from oasis.redundancy.inputs.samples import Clips
 from oasis.redundancy.options import AXES, Options, Tolerance, Workload
 from oasis.redundancy.outcome import reduce_within
 from oasis.redundancy.result import RedundancyReport, check_folder
-from oasis.runs.arguments import check_arguments
-from oasis.runs.dist import Engine
 from oasis.score.devices import choose_device
 
 

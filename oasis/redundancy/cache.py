@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from oasis import runs
-from oasis.runs import failures
-from oasis.runs.store import Store
+from oasis.core import runs
+from oasis.core.runs import failures
+from oasis.core.runs.store import Store
 
 Record = dict[str, Any]
 
@@ -17,7 +17,7 @@ Record = dict[str, Any]
 class Cache:
     """Results by stage and key.
 
-    A result has failed if it has an `error`, or if a failure was noted while it was computed (`oasis.runs.failures`).
+    A result has failed if it has an `error`, or if a failure was noted while it was computed (`runs.failures`).
     It is remembered for this run only.
 
     Attributes:

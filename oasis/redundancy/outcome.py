@@ -4,6 +4,7 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from oasis.core.runs.precision import exact_float32
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.executing.execution import Result
 from oasis.redundancy.executing.timing import describe_noise
@@ -13,7 +14,6 @@ from oasis.redundancy.reducing import tensorrt
 from oasis.redundancy.reducing.key_frames import KeyFrameOutcome, KeyFrameSearch
 from oasis.redundancy.reducing.reduction import Candidate, Reduction
 from oasis.redundancy.reducing.search import key_of
-from oasis.runs.precision import exact_float32
 
 NO_LPIPS = (
     f"without ground truth and without the LPIPS weights, a model must stay within {MIN_PSNR:g} dB of the original; "

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.keyframes.transfer import sharpness
+from oasis.networks.keyframes.transfer import sharpness
 from oasis.redundancy import self_distance
 from oasis.redundancy.inputs.samples import Frames, Sample, is_textured
 from oasis.redundancy.options import Tolerance

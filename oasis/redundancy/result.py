@@ -14,15 +14,18 @@ import pandas as pd
 import torch
 from torch import nn
 
-from oasis import files
-from oasis.deploy.export import ExportError
+from oasis.core import files
+from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.ownership import visible_names
+from oasis.core.runs.formatting import counted
+from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError, errors_as_warnings
-from oasis.files.manifest import ALL, keeping_edits
-from oasis.files.ownership import visible_names
+from oasis.networks.deploy.export import ExportError
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.executing import aggregation, breakdown, exporting
 from oasis.redundancy.executing.timing import describe_noise
@@ -37,9 +40,6 @@ from oasis.redundancy.reducing.verification import HELD_OUT
 from oasis.redundancy.reporting import axis_findings
 from oasis.redundancy.reporting.answer import answer, comparisons, headline
 from oasis.redundancy.reporting.reduction_findings import describe_key_frames, describe_reduction, measurements
-from oasis.runs.formatting import counted
-from oasis.runs.precision import exact_float32
-from oasis.stack.capabilities import capabilities_of
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -151,12 +151,12 @@ class RedundancyReport:
     __repr__ = __str__
 
     def _repr_html_(self) -> str:
-        from oasis.report.html import render_template
-        from oasis.report.plotting import render_figure
+        from oasis.core.pages.html import render_template
+        from oasis.core.pages.plotting import render_figure
 
         image = base64.b64encode(render_figure(self.figure(), "png")).decode("ascii")
         url = f"data:image/png;base64,{image}"
-        return render_template("redundancy_summary.html.j2", image=url, **self._page())
+        return render_template("redundancy/reporting/redundancy_summary.html.j2", image=url, **self._page())
 
     def _page(self) -> dict[str, Any]:
         crops = comparisons(self._outcome.final)
@@ -294,7 +294,7 @@ class RedundancyReport:
         Raises:
             UserError: If the suffix is unknown, or if the folder holds files that no analysis wrote.
         """
-        from oasis.report.plotting import save_figure
+        from oasis.core.pages.plotting import save_figure
 
         path = Path(path).expanduser()
         kind = path.suffix.lower().removeprefix(".")
@@ -319,8 +319,8 @@ class RedundancyReport:
 
         `links` are the titles of further pages, by relative path.
         """
-        from oasis.report.html import render_template
-        from oasis.report.plotting import save_figure
+        from oasis.core.pages.html import render_template
+        from oasis.core.pages.plotting import save_figure
 
         reducer, best, row = self._analysis.reducer, self._outcome.final, self._reduced_row
         self._folder = (destination or folder) / REDUCED
@@ -350,7 +350,7 @@ class RedundancyReport:
                 save_figure(figure, folder / f"redundancy.{kind}")
         graphs = [f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))]
         page = render_template(
-            "redundancy.html.j2",
+            "redundancy/reporting/redundancy.html.j2",
             image="redundancy.png",
             record=record,
             rows=self.variants.astype(object).where(self.variants.notna(), None).to_dict("records"),

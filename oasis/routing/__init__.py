@@ -6,14 +6,14 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from oasis import files
 from oasis.attention.patterns import FRAME as FRAME
 from oasis.attention.patterns import Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.records import Field
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.files.records import Field
 
 FORMAT = 1
 FORMAT_WITH_PARTS = 2

@@ -11,12 +11,12 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from oasis import files
 from oasis.attention.patterns import GLOBAL, SUMMARY_KINDS, parse_pattern, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
+from oasis.core import files
+from oasis.core.files import records
 from oasis.errors import UserError, prefixed
-from oasis.files import records
 from oasis.routing import Pattern, RoutingTable, decide
 from oasis.routing.heads import ColumnForm, check_complete, mean_by_head, parse_column
 from oasis.routing.layers import LAYER_COLUMNS, check_layers, has_names

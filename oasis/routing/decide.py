@@ -15,11 +15,12 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float
 
-from oasis import __version__, files
+from oasis import __version__
 from oasis.attention.patterns import Kind
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.tables import Harm, OutputChange, Timing
 from oasis.errors import UserError, prefixed
-from oasis.files import tables
-from oasis.files.tables import Harm, OutputChange, Timing
 from oasis.routing import Pattern, RoutingTable, rules
 from oasis.routing.heads import check_complete, column_array
 from oasis.routing.rules import Choices, Rule, random_like

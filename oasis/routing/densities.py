@@ -12,9 +12,9 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import tables
 from oasis.errors import UserError
-from oasis.files import tables
 from oasis.routing.heads import DENSITY, read_heads
 
 Densities = Float[np.ndarray, "steps layers heads"]

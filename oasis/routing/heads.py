@@ -12,8 +12,8 @@ import pandas as pd
 from jaxtyping import Float
 
 from oasis.attention.patterns import parse_pattern
+from oasis.core.files import records
 from oasis.errors import UserError, prefixed
-from oasis.files import records
 from oasis.routing import Pattern
 from oasis.routing.layers import LAYER_COLUMNS, MAX_FLOPS, by_head, check_layers, has_names, select_layers, shapes_of
 

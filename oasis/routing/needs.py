@@ -7,11 +7,11 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float
 
+from oasis.core.runs.formatting import counted
 from oasis.routing import RoutingTable, names_of, rules
 from oasis.routing.heads import clip_names, worst_step_by_head
 from oasis.routing.layers import by_head
 from oasis.routing.rules import Choices, PatternIndices
-from oasis.runs.formatting import counted
 
 TAU = 0.5
 """A head is local if its KL to a cheaper pattern is below this at every step, so it keeps 61 % of its mass."""

@@ -14,14 +14,14 @@ from jaxtyping import Shaped, UInt, UInt8
 from numpy import ndarray
 from PIL import Image
 
-from oasis import files
+from oasis.core import files
+from oasis.core.luma import BT601_LIMITED
+from oasis.core.runs.formatting import counted
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
-from oasis.runs.formatting import counted
 from oasis.score.metric_conventions import RANGES, parse_range
-from oasis.video.luma import BT601_LIMITED
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
-from oasis.video.timestamps import FPS
 
 OVERSHOOT = 0.5
 """How far floats may lie outside 0..1, as outputs of networks do; they are clamped."""
@@ -137,7 +137,7 @@ def _has_deep_integers(clip: Any, declared: ArrayFormat) -> bool:
 
 def _has_deep_file(path: Path) -> bool:
     """Try a file, or the last file in each of a folder's first few subfolders."""
-    from oasis.video.source import has_high_bit_depth  # the light package lacks PyAV
+    from oasis.data.video.source import has_high_bit_depth  # the light package lacks PyAV
 
     below = (Path(folder, max(names)) for folder, _, names in os.walk(path, followlinks=True) if names)
     for file in itertools.islice(below, 8) if path.is_dir() else [path]:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from oasis.files.tables import Score
+from oasis.core.files.tables import Score
 
 BY_METRIC = "frames were rounded to 8 bits, on which the metric is defined"
 BY_DECODER = "the decoder reduced frames to 8 bits; to keep their depth, use neither --opencv nor tiled TIFF"

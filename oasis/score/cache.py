@@ -10,11 +10,11 @@ from typing import Any
 
 from tqdm import tqdm
 
-from oasis import runs
-from oasis.files import records, tables
-from oasis.results import dependencies
-from oasis.runs.code_hashes import library_versions
-from oasis.runs.store import Store
+from oasis.core import runs
+from oasis.core.files import records, tables
+from oasis.core.provenance import dependencies
+from oasis.core.runs.code_hashes import library_versions
+from oasis.core.runs.store import Store
 from oasis.score import legacy, provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE
 from oasis.score.request import ClipJob, has_untagged_video

@@ -17,11 +17,13 @@ from typing import Any, TypeVar
 
 from tqdm import tqdm
 
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.user_code import describe_bug
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
+from oasis.data.video import cuts, pixels
+from oasis.data.video.source import Info, clip_info, frame_arrays
 from oasis.errors import UserError
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.user_code import describe_bug
 from oasis.score import bit_depth, custom_meter, pairing, registry
 from oasis.score.align import check, matrix, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
@@ -35,8 +37,6 @@ from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS
 from oasis.score.pairing import PairedFrames
 from oasis.score.registry import Metric
 from oasis.score.request import ClipJob, Region, has_untagged_video
-from oasis.video import cuts, pixels
-from oasis.video.source import Info, clip_info, frame_arrays
 
 Item = TypeVar("Item")
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
+from oasis.core.files import records, tables
+from oasis.core.files.tables import Score
+from oasis.core.runs.formatting import list_names
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.files import records, tables
-from oasis.files.tables import Score
-from oasis.runs.formatting import list_names
 from oasis.score import registry, undefined_frames
 
 Kind = Literal["different", "unknown", "caution"]

@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import cells, tables
+from oasis.core.files.markdown import escape_with_backslashes, markdown_table
 from oasis.errors import UserError
-from oasis.files import cells, tables
-from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.score import registry, significance, undefined_frames
 from oasis.score.scoring import ScoredMethod
 from oasis.score.summary import MetricMean

@@ -12,9 +12,9 @@ import torch
 from jaxtyping import Float32
 from torch import Tensor
 
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.user_code import describe_error
 from oasis.errors import UserError
-from oasis.runs.seeding import seeded
-from oasis.runs.user_code import describe_error
 from oasis.score import registry
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.metric_conventions import RANGES, expected_range

@@ -15,14 +15,14 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from oasis import files, runs
 from oasis.attention.capture.fused import stand_in_finder
+from oasis.core import files, runs
+from oasis.core.observer.file_access import WEIGHTS
+from oasis.core.provenance import dependencies
+from oasis.core.provenance.observation import Observation
+from oasis.core.runs import user_code
+from oasis.core.runs.user_code import ImportScope
 from oasis.errors import UserError
-from oasis.probe.file_access import WEIGHTS
-from oasis.results import dependencies
-from oasis.results.observation import Observation
-from oasis.runs import user_code
-from oasis.runs.user_code import ImportScope
 from oasis.score import registry
 from oasis.score.metric_conventions import is_lpips
 
@@ -180,7 +180,7 @@ def _hashes_of(paths: Iterable[Path]) -> dict[Path, str]:
 
 
 def _import(source: str) -> _Loaded:
-    from oasis.runs.seeding import seeded  # imports torch
+    from oasis.core.runs.seeding import seeded  # imports torch
 
     location, _, attribute = source.rpartition(":")
     used = Observation()

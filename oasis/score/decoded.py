@@ -5,9 +5,9 @@ import itertools
 from collections.abc import Iterator
 from pathlib import Path
 
+from oasis.data.video.source import Info, clip_info, has_high_bit_depth
+from oasis.data.video.upright import Pixels
 from oasis.score.align.inspection import FrameReader
-from oasis.video.source import Info, clip_info, has_high_bit_depth
-from oasis.video.upright import Pixels
 
 Rgb = Pixels
 CACHED_BYTES = 100_000_000

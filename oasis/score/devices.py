@@ -46,7 +46,7 @@ def describe_device(device: str) -> str:
     """Name the hardware of a device, as "CPU (MODEL)" or "2 x MODEL (80 GiB)". "cuda" stands for all visible GPUs."""
     import torch
 
-    from oasis.runs.timing.machine import processor_name
+    from oasis.core.runs.timing.machine import processor_name
 
     parsed = torch.device(device)
     if parsed.type != "cuda":

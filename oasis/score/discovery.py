@@ -8,10 +8,10 @@ from pathlib import Path
 
 from oasis.data import cards, clips, layout, pairs
 from oasis.data.cards.dataset import DatasetCard
+from oasis.data.video import folders
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
 from oasis.score.output_matching import match_outputs
-from oasis.video import folders
-from oasis.video.entries import visible_entries
 
 BUILTIN = "built-in"
 

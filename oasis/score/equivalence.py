@@ -9,8 +9,8 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import stats
 
+from oasis.core.runs.formatting import counted
 from oasis.errors import UserError
-from oasis.runs.formatting import counted
 from oasis.score import intervals, registry
 
 Answer = Literal["same", "worse", "better", "cannot tell"]

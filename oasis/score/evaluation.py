@@ -10,9 +10,9 @@ from typing import Any, Literal
 
 import pandas as pd
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
-from oasis.runs.arguments import check_arguments
 from oasis.score import arrays, bit_depth, registry, undefined_frames
 from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device

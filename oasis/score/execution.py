@@ -11,13 +11,15 @@ from typing import Any
 from tqdm import tqdm
 
 import oasis
-from oasis import files
-from oasis.files import cells, tables
-from oasis.files.redaction import clean_text
-from oasis.files.tables import Score
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
-from oasis.runs.store import log_cached
+from oasis.core import files
+from oasis.core.files import cells, tables
+from oasis.core.files.redaction import clean_text
+from oasis.core.files.tables import Score
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
+from oasis.core.runs.store import log_cached
+from oasis.data.video import containers, folders
+from oasis.data.video.source import has_high_bit_depth
 from oasis.score import bit_depth, clip, listing, pairing, provenance, registry, summary, workload
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.cache import ScoreCache
@@ -26,8 +28,6 @@ from oasis.score.comparability import shorten_list
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, Region
-from oasis.video import containers, folders
-from oasis.video.source import has_high_bit_depth
 
 
 @dataclass(frozen=True, kw_only=True)

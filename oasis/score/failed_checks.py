@@ -7,9 +7,9 @@ import json
 from importlib.metadata import version
 from pathlib import Path
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import weights_folder
 from oasis.data import weights
-from oasis.files import weights_folder
 from oasis.score import registry
 from oasis.score.registry import Metric
 

@@ -7,11 +7,11 @@ from typing import Any
 import yaml
 
 import oasis
-from oasis import files
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.data import cards
 from oasis.data.cards.dataset import DatasetCard
-from oasis.files import tables
-from oasis.files.tables import Score
 from oasis.score import registry
 from oasis.score.execution import ScoreOutcome
 from oasis.score.request import Plan

@@ -2,8 +2,8 @@
 
 import textwrap
 
+from oasis.core.files import tables, weights_folder
 from oasis.data import weights
-from oasis.files import tables, weights_folder
 from oasis.score import custom_metrics, registry
 from oasis.score.registry import Metric
 

@@ -12,10 +12,10 @@ from unicodedata import normalize
 
 from oasis.data import clips
 from oasis.data.pairs import ONLY_GT_WORDS, words_of
+from oasis.data.video import folders
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.source import clip_info
 from oasis.errors import UserError
-from oasis.video import folders
-from oasis.video.entries import visible_entries
-from oasis.video.source import clip_info
 
 _BY_RULE, _BY_NAME, _UNNAMED = range(3)
 _FORMAT_WORD = re.compile(r"(frame|image|img|png|video|mp4|preview|out|output|result)s?")

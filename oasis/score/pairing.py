@@ -11,8 +11,8 @@ import numpy as np
 from PIL import Image
 
 from oasis.data.pairs import words_of
-from oasis.video import folders
-from oasis.video.source import count_frames, frame_arrays
+from oasis.data.video import folders
+from oasis.data.video.source import count_frames, frame_arrays
 
 BY_NAME = "paired by the numbers in their names"
 _CLEARLY_LESS = 0.8

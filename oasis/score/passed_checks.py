@@ -4,8 +4,8 @@ import contextlib
 from importlib.metadata import version
 from pathlib import Path
 
-from oasis import files
-from oasis.files import weights_folder
+from oasis.core import files
+from oasis.core.files import weights_folder
 from oasis.score.registry import Example, Metric
 
 

@@ -8,16 +8,16 @@ import platform
 from collections.abc import Iterable
 from typing import Any
 
-from oasis import runs
+from oasis.core import runs
+from oasis.core.provenance import code_version
+from oasis.core.runs.code_hashes import library_versions
 from oasis.data import weights
-from oasis.results import code_version
-from oasis.runs.code_hashes import library_versions
 from oasis.score import registry
 
 PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
 PACKAGE_OF_FAMILY = {"maniqa": "timm", "vmaf": "imageio-ffmpeg"}
 """Further packages, each of which only one family of metrics uses."""
-_SCORING = ("score/", "video/", "data/", "files/", "runs/")
+_SCORING = ("score/", "data/", "core/files/", "core/runs/", "core/luma.py")
 _NOT_SCORING = ("score/accepted_code.py", "data/cards/", "data/weights.yaml")
 """A score's key has the settings of its dataset and the hashes of its weights instead."""
 

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 
 from oasis.data import clips
 from oasis.data.cards.dataset import DatasetCard
+from oasis.data.video import containers
 from oasis.errors import UserError
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
@@ -16,7 +17,6 @@ from oasis.score.align.policy import Fit
 from oasis.score.custom_metrics import CustomMetric
 from oasis.score.discovery import BUILTIN, LocatedClips, find_clips_to_score
 from oasis.score.pairing import PairedFrames, frame_numbers
-from oasis.video import containers
 
 Mean = Literal["clips", "frames"]
 

@@ -12,12 +12,12 @@ from pathlib import Path
 
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
+from oasis.core.runs import dist
+from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
-from oasis.files import tables
-from oasis.files.tables import Score
-from oasis.runs import dist
-from oasis.runs.default_folders import default_folder
 from oasis.score import execution, fetch, hub_export
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method

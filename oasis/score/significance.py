@@ -14,8 +14,8 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 from scipy import stats
 
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
 from oasis.score import comparability, registry
 from oasis.score.equivalence import ALPHA, MAX_CLIPS, POWER, with_unit
 from oasis.score.intervals import MIN_CLIPS

@@ -5,8 +5,8 @@ import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from oasis.files import tables
-from oasis.files.tables import Score
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.score import registry
 
 

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterable, Mapping
 
-from oasis.files.tables import Score
-from oasis.runs.formatting import format_ranges, runs_of
+from oasis.core.files.tables import Score
+from oasis.core.runs.formatting import format_ranges, runs_of
 
 MAX_RANGES = 20
 """The number of frame ranges that a note lists; frames.csv shows which frames were scored."""

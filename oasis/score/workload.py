@@ -4,15 +4,15 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
-from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
+from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
+from oasis.data.video.source import clip_info
 from oasis.score import clip, decoded, registry
 from oasis.score.clip import ClipScores
 from oasis.score.metrics import costs
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
-from oasis.video.source import clip_info
 
 _CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}

@@ -9,9 +9,12 @@ import torch
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import __version__, files
+from oasis import __version__
+from oasis.core import files
+from oasis.core.files.records import Field, parse_file
+from oasis.core.pages.html import render_template
+from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
-from oasis.files.records import Field, parse_file
 from oasis.model import tensors
 from oasis.model.checkpoint import Naming, read_published, save
 from oasis.model.configs import DiTConfig, OasisConfig
@@ -19,9 +22,7 @@ from oasis.model.loading import route
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.text_encoder import TextEncoder, folders_of_text_encoder, load_text_encoder
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
-from oasis.report.html import render_template
 from oasis.routing import RoutingTable
-from oasis.runs.arguments import check_arguments
 from oasis.train.dataset import ClipCrops, training_clips
 from oasis.train.encoder import read_encoder
 from oasis.train.initialisation import FIT_BATCHES, load_backbone, load_vae
@@ -134,7 +135,7 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
             "routing": table is not None,
         }
         files.write_text(folder / RECORD, json.dumps(record, indent=2, ensure_ascii=False) + "\n")
-        card = render_template("converted.md.j2", str, config=config, preset=preset, **record)
+        card = render_template("train/converted.md.j2", str, config=config, preset=preset, **record)
         files.write_text(folder / "README.md", card)
     return record
 

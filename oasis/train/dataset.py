@@ -21,13 +21,13 @@ from tqdm import tqdm
 from oasis.data import builtin
 from oasis.data.builtin import BuiltinClip
 from oasis.data.degrade import recipes
+from oasis.data.video.tensors import to_network
 from oasis.errors import UserError
 from oasis.score.metrics import flow
 from oasis.score.metrics.warping import occlusion_mask
 from oasis.train import objects
 from oasis.train.stages import FAMILIES, CropSize, check_batch_sizes
 from oasis.train.videos import Frames, LazyVideo, check_crop_sizes, holds_crops, read_videos, reduce_by_2
-from oasis.video.tensors import to_network
 
 Estimate = Callable[[Tensor, Tensor], np.ndarray]
 """Two frames "1 3 h w" in [0, 1] to the flow "h w 2" (dx, dy) in pixels of the first."""

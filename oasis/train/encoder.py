@@ -10,11 +10,11 @@ from einops import rearrange
 from jaxtyping import Float, Float32, UInt8
 from torch import Tensor, nn
 
+from oasis.data.video.tensors import to_network
 from oasis.errors import UserError
 from oasis.model.checkpoint import Naming, load_vae_half, read_published
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
-from oasis.video.tensors import to_network
 
 
 class WanEncoder(nn.Module):

@@ -10,12 +10,12 @@ from typing import NamedTuple
 import torch
 import torch.nn.functional as F
 
+from oasis.core.runs.limits import free_disk
+from oasis.core.runs.timing.rounds import TOTAL, StoppingRule, measure
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B, OasisConfig
 from oasis.model.cost.operations import OperationCount, SumLevel, sums_by_level
 from oasis.routing import RoutingTable
-from oasis.runs.limits import free_disk
-from oasis.runs.timing.rounds import TOTAL, StoppingRule, measure
 from oasis.train import memory_estimate
 from oasis.train.encoder import encoder_config
 from oasis.train.memory_estimate import gigabytes

@@ -12,9 +12,9 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from oasis.core.runs import limits
+from oasis.core.runs.store import log_cached
 from oasis.model.oasis import Oasis
-from oasis.runs import limits
-from oasis.runs.store import log_cached
 from oasis.train import memory_estimate
 from oasis.train import state as states
 from oasis.train.dataset import Batch, Corpus, CropSource

@@ -7,6 +7,7 @@ from einops import rearrange
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
+from oasis.data.video.warp import sample_along_flow
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import unshuffle
@@ -16,7 +17,6 @@ from oasis.train.dataset import Batch, Motion
 from oasis.train.encoder import WanEncoder
 from oasis.train.perceptual import Features, perceptual_loss
 from oasis.train.stages import Stage
-from oasis.video.warp import sample_along_flow
 
 LATENT_NOISE = 0.02  # relative to the latents' std; the decoder must tolerate imperfect latents
 

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import torch
 
+from oasis.core.runs import limits
+from oasis.core.runs.limits import free_disk
+from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, OasisConfig
 from oasis.model.oasis import network_without_values
-from oasis.runs import limits
-from oasis.runs.limits import free_disk
-from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES
 from oasis.train.dataset import batches_ahead
 from oasis.train.parallel import SINGLE_PROCESS, Processes
 from oasis.train.stages import CropSize, Stage

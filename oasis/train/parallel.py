@@ -16,8 +16,8 @@ from torch.distributed.tensor import DTensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
+from oasis.core.runs.torchrun import local_process_count, process_count, process_group
 from oasis.errors import UserError
-from oasis.runs.torchrun import local_process_count, process_count, process_group
 from oasis.train.losses import Objective
 from oasis.train.stages import Stage, check_batch_sizes
 

@@ -17,11 +17,15 @@ from matplotlib.figure import Figure
 from scipy.fft import dctn, idctn
 from torch import Tensor
 
-from oasis import files
+from oasis.core import files
+from oasis.core.pages import charts
+from oasis.core.pages.html import render_template
 from oasis.data import builtin, clips
 from oasis.data.degrade import recipes
+from oasis.data.video.source import count_frames, frame_arrays
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.errors import UserError, errors_as_warnings
-from oasis.heads.adapters import load
+from oasis.heads.models import load
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.checkpoint import save
@@ -31,8 +35,7 @@ from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
-from oasis.report import charts
-from oasis.report.html import render_template
+from oasis.networks.upscaling import upscale
 from oasis.routing import RoutingTable
 from oasis.routing.decide import route_heads
 from oasis.routing.heads import parse_local_patterns, read_heads, share_of_specialised_heads
@@ -46,9 +49,6 @@ from oasis.train.run import read_run_record
 from oasis.train.shards import Shards
 from oasis.train.stages import CropSize
 from oasis.train.videos import holds_crops, reduce_by_2
-from oasis.upscale.frames import upscale
-from oasis.video.source import count_frames, frame_arrays
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 SEGMENT = 17
 PROFILED_CROP = 48, 80
@@ -316,4 +316,4 @@ def render_card(scores: pd.DataFrame, **variables: Any) -> str:
         "buffers": sum(buffer.numel() for buffer in network.buffers()),
     }
     variables |= {"scores": scores, "gains": gains, "videos": videos, "numbers": numbers}
-    return render_template("published.md.j2", str, **variables)
+    return render_template("train/published.md.j2", str, **variables)

@@ -13,17 +13,18 @@ from typing import Any, Literal
 
 import torch
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.store import SETTINGS_FILE, Store
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
-from oasis.files.backups import keeping_replaced
 from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, read_config
 from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.routing import RoutingTable
-from oasis.runs.arguments import check_arguments
-from oasis.runs.store import SETTINGS_FILE, Store
 from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
@@ -47,7 +48,6 @@ from oasis.train.stages import (
     write_stages,
 )
 from oasis.train.videos import fingerprints_of_videos, hashes_of_videos, holds_crops, map_videos
-from oasis.video.source import frame_arrays
 
 SEED = 2026
 MAX_REPEATS = 50

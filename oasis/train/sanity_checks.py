@@ -16,12 +16,12 @@ import torch
 from einops import reduce
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs import limits
+from oasis.core.runs.timing.rounds import TOTAL, wall_clock
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
-from oasis.runs import limits
-from oasis.runs.timing.rounds import TOTAL, wall_clock
 from oasis.train import state
 from oasis.train.dataset import Batch
 from oasis.train.loop import Trainer, TrainingRun, make_corpus

@@ -7,11 +7,11 @@ import warnings
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from oasis.core.files import records
 from oasis.data import cards, clips, dataset_discovery, fingerprints, pairs
 from oasis.data.cards.dataset import DatasetCard
+from oasis.data.video import folders
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.video import folders
 
 _DERIVED_SUFFIX = re.compile(r"(?<=\d)[_-].*")
 """What tools append to the number of a clip that they cut up, as in BasicSR's sub-image 000_s001."""

@@ -18,16 +18,16 @@ from jaxtyping import UInt8
 from torch import Tensor
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.files.records import Field, parse_file
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
-from oasis.files.backups import keeping_replaced
-from oasis.files.records import Field, parse_file
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
 from oasis.train.dataset import ClipCrops, CropPair, Motion, degrade_randomly, mirror_motion
 from oasis.train.stages import CropSize
 from oasis.train.videos import Frames
-from oasis.video.tensors import frames_to_tensor
 
 FORMAT = 2
 INDEX = "shards.json"

@@ -7,9 +7,9 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated, Literal
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.records import Field, parse_file
 from oasis.errors import UserError
-from oasis.files.records import Field, parse_file
 from oasis.model import configs
 
 FAMILIES = {

@@ -17,7 +17,7 @@ from torch.distributed.tensor import DTensor
 from torch.utils._pytree import tree_leaves, tree_map_only
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError
 from oasis.train.parallel import SINGLE_PROCESS, Processes, copy_shard, shard_like, shards_on_first
 from oasis.train.stages import LOSSES, Stage

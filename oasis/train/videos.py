@@ -11,11 +11,11 @@ from jaxtyping import UInt8
 from tqdm import tqdm
 
 from oasis.data import clips
+from oasis.data.video import folders
+from oasis.data.video.source import clip_info, frame_arrays
 from oasis.errors import UserError
 from oasis.train.selection import fingerprint_of, training_videos
 from oasis.train.stages import CropSize
-from oasis.video import folders
-from oasis.video.source import clip_info, frame_arrays
 
 Frames = UInt8[np.ndarray, "_t _h _w 3"]
 _Result = TypeVar("_Result")

@@ -13,15 +13,15 @@ import pytest
 from messages import assert_mentions, raises_about
 from PIL import Image
 
-from oasis import files
 from oasis.benchmark import runner
 from oasis.benchmark.costs import method_profiling, routing_fidelity, timing
+from oasis.benchmark.leaderboard import columns
 from oasis.cli import main
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.runs.timing.machine import processor_name
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
-from oasis.files import tables
-from oasis.report.board import columns
-from oasis.runs.timing.machine import processor_name
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ from PIL import Image
 from skimage import data
 
 from oasis import bench
+from oasis.benchmark.leaderboard.paper_table import as_latex
 from oasis.benchmark.runner import Bench
 from oasis.cli import main
-from oasis.report.paper_table import as_latex
 
 pytestmark = [
     pytest.mark.slow,

@@ -20,11 +20,11 @@ import pytest
 import skimage.data
 from PIL import Image
 
-from oasis import files
 from oasis.benchmark.folder_checks import WORK_ENTRIES
+from oasis.core import files
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.data.weights import WEIGHTS
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]

@@ -24,9 +24,9 @@ from oasis.benchmark.datasets import inputs
 from oasis.benchmark.methods import stopwatch
 from oasis.cli import main
 from oasis.data.degrade import recipes
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 
 LENGTHS = {"beach": 5, "my city": 3, "night.v2": 4, "still": 1, "walk": 2}
 MY_VSR = """
@@ -97,7 +97,9 @@ def empty_folder(tmp_path: Path, warm_processes: None, monkeypatch: pytest.Monke
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])  # seconds each; test_bench has them
+    monkeypatch.setattr(
+        "oasis.benchmark.leaderboard.figures.write_plots", lambda *_: []
+    )  # seconds each; test_bench has them
 
 
 @pytest.fixture(scope="module")

@@ -17,9 +17,9 @@ from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.data import cards, fingerprints
 from oasis.data.cards.dataset import DatasetCard, Layout
 from oasis.data.degrade import recipes
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 LUMA = np.array([65.481, 128.553, 24.966]) / 255
 PUBLISHED = [card for card in map(cards.load, cards.card_names()) if card.task != "built-in"]
@@ -58,7 +58,7 @@ def nearest(frames: torch.Tensor) -> torch.Tensor:
 def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     monkeypatch.setattr(
         "oasis.benchmark.runner.Bench._profile_methods", lambda self: None
     )  # seconds each, like figures

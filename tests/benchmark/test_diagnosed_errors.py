@@ -12,12 +12,12 @@ from skimage import data
 
 import oasis
 from oasis.cli import main
+from oasis.core.files import tables
 from oasis.data.degrade import recipes
+from oasis.data.video import ffmpeg
+from oasis.data.video.source import clip_info
 from oasis.errors import UserError
-from oasis.files import tables
 from oasis.score.align import colour
-from oasis.video import ffmpeg
-from oasis.video.source import clip_info
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("only_tables", "in_empty_folder")]
 UPSCALE = """

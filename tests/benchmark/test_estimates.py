@@ -19,19 +19,19 @@ import oasis
 from oasis.benchmark import runner
 from oasis.benchmark.execution import jobs as execution
 from oasis.benchmark.execution import sampling
+from oasis.benchmark.leaderboard.cells import UNDECIDED
 from oasis.benchmark.methods import command as command_method
 from oasis.benchmark.methods import inference, stopwatch
 from oasis.benchmark.planning import plan_summary
 from oasis.benchmark.request import format_budget, parse_budget
+from oasis.benchmark.store.records import OutputRecord
 from oasis.cli import main
+from oasis.core.files import tables
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
-from oasis.files import tables
-from oasis.report.board.cells import UNDECIDED
-from oasis.results.records import OutputRecord
 from oasis.score.sampling import clip_order, frame_order, sample_pairs
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.usefixtures("no_alignment_check")
 FRAMES = 20

@@ -11,8 +11,8 @@ import torch
 import oasis
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.network_choices import NetworkChoice
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
-from oasis.video.target import write_clip
 
 NET = """
 import os, torch

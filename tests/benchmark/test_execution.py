@@ -16,12 +16,12 @@ from messages import assert_mentions, raises_about
 import oasis
 from oasis.benchmark.execution import cluster as cluster_checks
 from oasis.cli import main
+from oasis.core.runs import dist
+from oasis.core.runs.executor import local_resources
 from oasis.data import opencv
-from oasis.runs import dist
-from oasis.runs.executor import local_resources
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import workload
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 NET = """
 import os, pathlib, psutil, torch
@@ -46,7 +46,7 @@ def clips(tmp_path, monkeypatch, undrawn):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.benchmark.planning.planner.FRAMES_FOR_WORKERS", 0)
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     Path("clips").mkdir()
     for seed, name in enumerate("abc"):
         photo = frames_to_tensor(skimage.data.chelsea())[:, 80 + 10 * seed : 152 + 10 * seed]
@@ -218,7 +218,7 @@ def test_a_dry_run_knows_what_is_cached(capsys):
 
 def test_a_model_that_cannot_fit_is_rejected_before_any_clip(monkeypatch):
     calls = []
-    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: 1000)
+    monkeypatch.setattr("oasis.core.runs.limits.available_memory", lambda: 1000)
     with raises_about("mine memory --tile"):
         run({"mine": recording(calls)})
     assert not Path("runs/bench/work/outputs").exists()

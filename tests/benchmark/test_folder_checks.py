@@ -7,9 +7,9 @@ import pytest
 import oasis
 from oasis.benchmark import folder_checks
 from oasis.cli import main
+from oasis.core.files.ownership import holds_results
+from oasis.core.runs.store import Store
 from oasis.errors import UserError
-from oasis.files.ownership import holds_results
-from oasis.runs.store import Store
 
 
 def create(folder: Path, *names: str, text: str = "mine\n") -> Path:

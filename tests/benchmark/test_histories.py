@@ -25,11 +25,11 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
 import oasis
-from oasis import files
 from oasis.attention.patterns import GLOBAL, window
+from oasis.core import files
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.routing import FRAME, RoutingTable
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("no_alignment_check")
 STEPS = int(os.environ.get("OASIS_HISTORY_STEPS", 80))

@@ -7,13 +7,13 @@ from torch import nn
 
 import oasis
 from oasis.benchmark.costs import timing
-from oasis.deploy.calibration import Pass, collect_statistics
-from oasis.deploy.deployment import OPENVINO, Deployment
-from oasis.deploy.quantization import Int8Forward, quantize
+from oasis.benchmark.leaderboard.measured import scored_datasets
+from oasis.data.video.target import write_clip
+from oasis.networks.deploy.calibration import Pass, collect_statistics
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
+from oasis.networks.deploy.quantization import Int8Forward, quantize
 from oasis.networks.reduced.graphs import frame_graph
 from oasis.redundancy.executing.exporting import export_frame
-from oasis.report.board.measured import scored_datasets
-from oasis.video.target import write_clip
 
 
 class Net(nn.Module):

@@ -18,11 +18,11 @@ from oasis.benchmark.methods import isolation, network_choices
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.cli import main
+from oasis.core.runs.formatting import format_duration
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
-from oasis.runs.formatting import format_duration
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(x, scale_factor=4)\n"
 

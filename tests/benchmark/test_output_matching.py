@@ -12,10 +12,10 @@ from messages import raises_about
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.data import cards
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
 from oasis.score.request import ScoreRequest, plan
-from oasis.video.target import write_clip
 
 Match = Callable[..., list[str]]
 

@@ -15,12 +15,11 @@ from torch import nn
 from oasis import bench
 from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.leaderboard import figures, paper_table
+from oasis.benchmark.leaderboard.reported_rows import read_reported
 from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
+from oasis.data.video.regions import Box
 from oasis.errors import UserError
-from oasis.report import paper_table
-from oasis.report.board import figures
-from oasis.report.reported_rows import read_reported
-from oasis.video.regions import Box
 
 TIMED = (8, 180, 320)
 

@@ -8,8 +8,8 @@ from messages import assert_mentions
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning.forecast import PlanForecast
 from oasis.benchmark.planning.plan import Inference, Item, Settings, make_plan
-from oasis.runs import limits
-from oasis.runs.placement import Resources
+from oasis.core.runs import limits
+from oasis.core.runs.placement import Resources
 from oasis.score import registry
 
 RAFT = "ewarp@lai-output-full-occ-x1000"

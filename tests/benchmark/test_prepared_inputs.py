@@ -9,10 +9,10 @@ from mini_models import moving
 
 from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score.align.policy import MATRICES, parse_policy
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 
 def reds4(folder, frames, inputs="bi"):

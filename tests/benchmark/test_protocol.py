@@ -17,14 +17,14 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.legacy_outputs import adopt_legacy_output
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.cli import main
-from oasis.runs.store import Store
-from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.video.cuts import find_scene_cuts
-from oasis.video.reading import read_clip
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import to_network
+from oasis.core.runs.store import Store
+from oasis.data.video.cuts import find_scene_cuts
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import to_network
 
 NETS = """
 import torch
@@ -97,7 +97,7 @@ def nets(data, tmp_path, monkeypatch, warm_processes):
     """Write the networks and the dataset."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
     shutil.copytree(data, "data")
     Path("nets.py").write_text(NETS)

@@ -14,7 +14,7 @@ from oasis import ScriptSpec
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_process import Script
 from oasis.networks.spec import Convention
-from oasis.scripts.logs import describe_log
+from oasis.profiling.scripts.logs import describe_log
 
 CITY = InputSize(34, 144, 176, 4)
 REDS = InputSize(100, 180, 320, 4)

@@ -14,14 +14,14 @@ import torch.nn.functional as F
 from messages import assert_mentions, raises_about
 
 import oasis
-from oasis import files
 from oasis.benchmark.costs import timing
+from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.methods import inference, model_summary
 from oasis.benchmark.planning import scores
-from oasis.report.board import rows
-from oasis.results import file_hashes
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
+from oasis.core import files
+from oasis.core.provenance import file_hashes
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 
 FRAMES = 12
 NET = """

@@ -12,11 +12,11 @@ import oasis
 from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.benchmark.costs import timing
 from oasis.cli import main
-from oasis.heads import adapters
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.heads import models
 from oasis.model.loading import mark_as_trained, trained_routing
 from oasis.routing import RoutingTable
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 NET = """
 import torch
@@ -64,7 +64,7 @@ def flops(result):
 def test_each_routing_of_an_oasis_model_gets_a_row_with_its_pixels_flops_and_time():
     mini_models.checkpoint(Path("model"))
     for name in ("window-2x2", "window-8x8"):
-        routing_of(adapters.load("model"), name).save(f"{name}/routing.json")
+        routing_of(models.load("model"), name).save(f"{name}/routing.json")
     routings = ["none", "window-8x8/routing.json", "window-2x2/routing.json"]
     result = oasis.bench({"m": "model"}, routing={"m": routings}, data="data", metrics="psnr")
     names = ["m-dense", "m-window-8x8", "m-window-2x2"]
@@ -83,7 +83,7 @@ def test_a_routed_transformer_gives_the_pixels_that_its_profile_measured(model, 
         published(model)
     Path("net.py").write_text(NET)
     source = oasis.load_model("net.py:Net") if model == "in memory" else model
-    adapter = adapters.load(model.replace("in memory", "net.py:Net"))
+    adapter = models.load(model.replace("in memory", "net.py:Net"))
     table = routing_of(adapter, "window-4x4")
     methods = {"dense": source, "routed": source}
     result = oasis.bench(methods, routing={"routed": table}, data="data", metrics="psnr", timing=False)
@@ -97,7 +97,7 @@ def test_a_routed_transformer_gives_the_pixels_that_its_profile_measured(model, 
 @pytest.mark.slow
 def test_a_model_that_was_trained_with_a_routing_runs_with_it_and_says_so(capsys):
     mini_models.checkpoint(Path("dense"))
-    table = routing_of(adapters.load("dense"), "window-2x2")
+    table = routing_of(models.load("dense"), "window-2x2")
     table.save("dense/routing.json")
     shutil.copytree("dense", "trained")
     mark_as_trained(table, table.weights_sha256).save("trained/routing.json")
@@ -115,13 +115,13 @@ def test_a_model_that_was_trained_with_a_routing_runs_with_it_and_says_so(capsys
 @pytest.mark.parametrize("negation", ["", "not "])
 def test_the_card_of_a_stored_model_tells_whether_it_was_trained_with_its_routing(negation):
     mini_models.checkpoint(Path("model"))
-    routing_of(adapters.load("model"), "frame").save("model/routing.json")
+    routing_of(models.load("model"), "frame").save("model/routing.json")
     Path("model/README.md").write_text(f"The weights were {negation}trained with it.")
     assert (trained_routing("model") is None) == bool(negation)
 
 
 @pytest.mark.parametrize(("source", "facts"), [("bicubic", "little bicubic profile"), ("data/gt", "--routing models")])
 def test_a_routing_for_something_else_is_rejected(source, facts):
-    table = routing_of(adapters.load(str(mini_models.checkpoint(Path("model")))), "frame")
+    table = routing_of(models.load(str(mini_models.checkpoint(Path("model")))), "frame")
     with raises_about(facts):
         oasis.bench({"m": source}, routing={"m": table}, data="data")

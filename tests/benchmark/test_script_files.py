@@ -17,8 +17,8 @@ from oasis import ScriptSpec
 from oasis.benchmark.methods import source_search
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_process import Script
-from oasis.probe import launch
-from oasis.results.store import ResultStore
+from oasis.benchmark.store.store import ResultStore
+from oasis.core.observer import launch
 
 OTHER_PROGRAM = """
 import os, time

@@ -19,11 +19,11 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_spec import RECIPES, begins_with_variable, load_recipe
+from oasis.benchmark.store.store import ResultStore
 from oasis.cli import _MainParser, main
 from oasis.cli.bench import _named_methods
-from oasis.results.store import ResultStore
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 
 COPY = 'echo $(ls $1) $3 >> calls; cp -r "$1" "$2"'
 PLACEHOLDERS = " {input} {output}"

@@ -10,9 +10,9 @@ from pathlib import Path
 import mini_models
 import pytest
 
-from oasis.results import dependencies, file_hashes
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
+from oasis.core.provenance import dependencies, file_hashes
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 
 SETTINGS = """
 import os
@@ -145,7 +145,7 @@ def test_a_large_file_is_known_by_its_content_and_read_once(tmp_path, monkeypatc
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
     monkeypatch.setattr(file_hashes, "_is_settled", lambda changed: True)
     assert dependencies.changed({str(path): state}) == [str(path)]
-    monkeypatch.setattr("oasis.files.sha256", None)
+    monkeypatch.setattr("oasis.core.files.sha256", None)
     assert dependencies.state_of(str(path)) not in ("", state)
 
 

@@ -21,13 +21,13 @@ from oasis.benchmark import progress
 from oasis.benchmark.costs import timing
 from oasis.benchmark.methods import command, inference, script_profiler
 from oasis.benchmark.methods.script_costs import SizeCount
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core.provenance.identity import Identity
 from oasis.data.degrade import recipes
-from oasis.results import legacy
-from oasis.results.identity import Identity
-from oasis.results.records import OutputRecord
-from oasis.results.store import ResultStore
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 
 OUTPUTS = Path("runs/bench/work/outputs")
 CONVENTION = {"layout": "bchw", "value_range": "0..1", "scale": 4, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -78,7 +78,10 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
     effect = mock.patch.object(inference, "downscale", lambda *arguments: 0.9 * downscale(*arguments))
     if step == "input":
         effect = mock.patch.dict(recipes.FIXED, bi=lambda frame: degrade(frame) // 2)
-    with edited_code({"upscale/worker.py" if step == "inference" else "data/prepare.py": with_statement}), effect:
+    with (
+        edited_code({"benchmark/upscale/worker.py" if step == "inference" else "data/prepare.py": with_statement}),
+        effect,
+    ):
         edited, upscaled = run()
         assert (upscaled, edited) == ("ba", run(out="fresh")[0]) and edited != before
         assert [path.name for path in Path("runs/bench/results/measured").iterdir()] == ["mine-clips.csv"]
@@ -100,7 +103,7 @@ def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_ou
         write_clip(f"pairs/{role}/a", read_clip("clips/a").frames ^ bit, 25)
     monkeypatch.setattr(command.Reports, "obstacle", "")
     before = flops("1000")
-    with edited_code({"scripts/costs.py": with_statement}):
+    with edited_code({"profiling/scripts/costs.py": with_statement}):
         assert flops("2000") == 2 * before
     assert Path("calls.log").read_text().split() == ["called"]
 

@@ -11,7 +11,7 @@ from mini_models import moving
 
 from oasis.benchmark.execution.sampling import Sampling
 from oasis.cli import main
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 NET = """
 from torch import nn

@@ -13,10 +13,10 @@ from profile_decoder import DecoderCandidate
 from profiler import Profile
 from safetensors.torch import save_file
 
-from oasis.files import tables
+from oasis.core.files import tables
+from oasis.core.runs.timing.results import TimingSetting
 from oasis.model.configs import VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD, WanDecoder
-from oasis.runs.timing.results import TimingSetting
 
 STREAMED = DecoderCandidate(mode="streamed", width=2, tile=(3, 3), overlap=1, vae=None, setting=TimingSetting())
 

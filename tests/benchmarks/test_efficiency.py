@@ -8,10 +8,10 @@ import torch
 from gpu_scripts import HOLLOW
 from safetensors.torch import load_file
 
+from oasis.profiling.efficiency.page import KINDS, OTHER, STAGES, split_seconds
+from oasis.profiling.efficiency.rows import REPEATS, figures_of, path_of_trace, row_of
 from oasis.profiling.table import CardRow, CostRow, CostTable
 from oasis.profiling.trace.file import load_trace
-from oasis.report.efficiency import KINDS, OTHER, STAGES, split_seconds
-from oasis.scripts.efficiency import REPEATS, figures_of, path_of_trace, row_of
 
 
 def test_one_step_of_a_sampler_counts_for_all():

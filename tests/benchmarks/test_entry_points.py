@@ -10,12 +10,12 @@ import pytest
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis.files import tables
+from oasis.core.files import tables
+from oasis.core.runs.timing.rounds import TOTAL
+from oasis.data.video.target import write_clip
 from oasis.model import cost
 from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing.rounds import TOTAL
-from oasis.video.target import write_clip
 
 PROFILERS = Path(__file__).parents[2] / "benchmarks" / "profilers"
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import keep_pretraining as study
 import torch
 
-from oasis import files
+from oasis.core import files
 from oasis.model.configs import WAN_SMALL
 from oasis.model.loading import build
 from oasis.model.unshuffle import unshuffle

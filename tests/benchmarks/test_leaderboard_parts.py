@@ -10,17 +10,17 @@ from messages import raises_about
 from mini_models import moving
 
 from oasis import cli
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.data.video.target import write_clip
 from oasis.networks import loader
+from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.reduced.recipe import add_key_frames, save_reduced
-from oasis.report.board import rows
-from oasis.report.board.measured import measured_tables
-from oasis.video.target import write_clip
 
 
 def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(published, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("rlfn")))
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     monkeypatch.chdir(tmp_path)
     Path("data/testsets/vid4").mkdir(parents=True)
     for path in ("data/011.mkv", "data/testsets/vid4/city.mkv"):

@@ -22,12 +22,12 @@ from torch.utils.flop_counter import FlopCounterMode
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
+from oasis.core.runs.timing.results import TimingSetting
+from oasis.core.runs.timing.rounds import TOTAL
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME
 from oasis.routing.rules import Choices, quota
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.timing.results import TimingSetting
-from oasis.runs.timing.rounds import TOTAL
 
 CLIP = (9, 8, 12)
 ONCE = TimingSetting(rounds=2)

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from mini_models import network
 from phases import cpu_section_clock, exclusive_seconds, section_overhead
 
-from oasis.runs.sections import section
-from oasis.runs.timing.rounds import TOTAL, clock_overhead, wall_clock
+from oasis.core.runs.sections import section
+from oasis.core.runs.timing.rounds import TOTAL, clock_overhead, wall_clock
 
 NETWORK = ["unshuffle", "dit", "dit/self-attention", "dit/cross-attention", "dit/mlp", "skip", "decoder", "bicubic"]
 Tree = dict[str, "Tree"]

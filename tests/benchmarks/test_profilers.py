@@ -18,15 +18,15 @@ from torch import Tensor
 from trends import fit_growth
 
 from oasis.attention.patterns.grid import Grid
-from oasis.files import tables
+from oasis.core.files import tables
+from oasis.core.runs import sections
+from oasis.core.runs.timing.results import TimingSetting
+from oasis.core.runs.timing.rounds import TOTAL
+from oasis.data.video.target import write_clip
 from oasis.model import fp8
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
 from oasis.routing.shares import THIRDS, patterns_by_shares
-from oasis.runs import sections
-from oasis.runs.timing.results import TimingSetting
-from oasis.runs.timing.rounds import TOTAL
-from oasis.video.target import write_clip
 
 ONCE = TimingSetting(rounds=2)
 COMPILED = pytest.mark.skipif("standin_gpu" in sys.modules, reason="the stand-in device runs no compiled code")

@@ -17,8 +17,8 @@ from PIL import Image
 from oasis.data import cards, clips, layout
 from oasis.data.cards.dataset import Clips, DatasetCard, FrameSize, Layout
 from oasis.data.check import ClipFiles, Flaw, check_dataset_copy, inspect_clip
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
 
 CARD = dataclasses.replace(
     cards.load("builtin"),

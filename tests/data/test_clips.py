@@ -12,11 +12,11 @@ from PIL import Image
 
 from oasis.data import builtin, clips
 from oasis.data.clips import ClipSelection
-from oasis.video import decoding, upright
-from oasis.video.reading import read_clip
-from oasis.video.source import count_frames
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
+from oasis.data.video import decoding, upright
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import count_frames
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ import pytest
 import torch
 
 from oasis.data import clips
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
 
 
 def frames(*shape, seed=0):

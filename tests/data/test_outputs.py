@@ -9,8 +9,8 @@ import pytest
 from messages import assert_mentions, raises_about
 from PIL import ExifTags, Image
 
-from oasis import files
 from oasis.cli import main
+from oasis.core import files
 from oasis.data import builtin, clips
 from oasis.data.outputs import OutputNaming, assign_output_paths
 

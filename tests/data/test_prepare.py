@@ -8,8 +8,8 @@ from messages import raises_about
 
 from oasis.data import builtin, clips, prepare
 from oasis.data.degrade import recipes, stages
-from oasis.video.reading import frame_tensors, read_clip
-from oasis.video.target import write_clip
+from oasis.data.video.reading import frame_tensors, read_clip
+from oasis.data.video.target import write_clip
 
 
 def clip(frames=3, height=24, width=32, seed=0):

@@ -3,9 +3,9 @@ from pathlib import Path
 
 import pytest
 
+from oasis.core.files import tables
 from oasis.data import cards
 from oasis.data.cards import reported
-from oasis.files import tables
 from oasis.score import registry
 
 ROWS = Path(__file__).parents[2] / "reports" / "results" / "reported"

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from messages import raises_about
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import weights_folder
 from oasis.data import weights
-from oasis.files import weights_folder
 from oasis.score.registry import METRICS
 
 

@@ -8,11 +8,11 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.deploy import denoising
-from oasis.deploy.denoising import NoiseFilter
-from oasis.deploy.export import export_graph
-from oasis.deploy.runtime import Session
-from oasis.keyframes.transfer import sharpness
+from oasis.networks.deploy import denoising
+from oasis.networks.deploy.denoising import NoiseFilter
+from oasis.networks.deploy.export import export_graph
+from oasis.networks.deploy.runtime import Session
+from oasis.networks.keyframes.transfer import sharpness
 
 NOISE = 0.006
 

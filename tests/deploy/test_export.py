@@ -6,9 +6,9 @@ import torch
 from torch import nn
 from torch.utils.flop_counter import FlopCounterMode
 
-from oasis.deploy import export, no_ops
-from oasis.deploy.export import ExportError, export_graph
-from oasis.deploy.runtime import Session
+from oasis.networks.deploy import export, no_ops
+from oasis.networks.deploy.export import ExportError, export_graph
+from oasis.networks.deploy.runtime import Session
 
 IMAGE = torch.rand(1, 3, 8, 8, generator=torch.Generator().manual_seed(0))
 

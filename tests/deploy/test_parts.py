@@ -8,10 +8,10 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.deploy.deployment import OPENVINO, Deployment, Graph
-from oasis.deploy.dispatch import remove_graphs
-from oasis.deploy.parts import export_parts, find_parts
-from oasis.deploy.runtime import Session
+from oasis.networks.deploy.deployment import OPENVINO, Deployment, Graph
+from oasis.networks.deploy.dispatch import remove_graphs
+from oasis.networks.deploy.parts import export_parts, find_parts
+from oasis.networks.deploy.runtime import Session
 from oasis.profiling.flops import count_flops
 
 

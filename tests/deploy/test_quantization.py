@@ -10,10 +10,10 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.deploy import quantization
-from oasis.deploy.calibration import Pass, collect_statistics
-from oasis.deploy.export import export_graph
-from oasis.deploy.runtime import Session
+from oasis.networks.deploy import quantization
+from oasis.networks.deploy.calibration import Pass, collect_statistics
+from oasis.networks.deploy.export import export_graph
+from oasis.networks.deploy.runtime import Session
 
 IMAGE = (1, 16, 20, 24)
 LAYERS = {

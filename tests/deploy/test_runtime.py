@@ -11,12 +11,12 @@ import pytest
 import torch
 from torch import nn
 
-from oasis.deploy import runtime
-from oasis.deploy.dispatch import GraphCall, GraphFallbackWarning
-from oasis.deploy.export import ExportError, check_graph, export_graph
-from oasis.deploy.runtime import GraphError, Session
+from oasis.core.observer.patching import patched
 from oasis.networks import loader
-from oasis.probe.patching import patched
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.dispatch import GraphCall, GraphFallbackWarning
+from oasis.networks.deploy.export import ExportError, check_graph, export_graph
+from oasis.networks.deploy.runtime import GraphError, Session
 
 FREE = {2: "height", 3: "width"}
 WATCHED_RUN = """
@@ -33,8 +33,8 @@ def refuse(event, arguments):
 import torch
 sys.addaudithook(refuse)
 environment = dict(os.environ)
-from oasis.deploy.export import export_graph
-from oasis.deploy.runtime import Session, import_openvino
+from oasis.networks.deploy.export import export_graph
+from oasis.networks.deploy.runtime import Session, import_openvino
 
 layer, image = torch.nn.Conv2d(3, 4, 3), torch.rand(1, 3, 8, 8)
 (output,) = Session(export_graph(layer, layer, [image], {"input": {}}, {"output": {}}))(image)

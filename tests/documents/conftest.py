@@ -12,7 +12,7 @@ from page_examples import ROOT
 from safetensors.torch import load_file, save_file
 from small_world.sitecustomize import DECODER_BLOCKS, HEADS, LAYERS
 
-from oasis import files
+from oasis.core import files
 from oasis.model.configs import TRAINED
 
 

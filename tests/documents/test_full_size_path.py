@@ -13,12 +13,12 @@ from empty_folder import SCRIPTS, Machine
 from page_examples import ROOT, read_page
 from user_files import copy_of_set
 
+from oasis.data.video.target import write_clip
 from oasis.model import tensors
 from oasis.model.configs import SMALL_WAN, WAN_SMALL
 from oasis.model.loading import trained_routing
 from oasis.routing import RoutingTable
 from oasis.train import state
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import torch
 from user_files import frames
 
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 
 def larger_film(path: Path) -> None:

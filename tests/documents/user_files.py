@@ -23,7 +23,7 @@ from mini_models import moving
 from PIL import Image
 
 from oasis.data import cards
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

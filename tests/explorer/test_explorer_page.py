@@ -27,9 +27,9 @@ from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 MODEL = PlantedModel()
@@ -172,7 +172,7 @@ def test_timesteps_and_shapes_can_be_chosen_in_a_notebook(read, tmp_path) -> Non
 
 
 def test_large_maps_are_thinned_and_a_second_page_has_them_all(read, tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("oasis.explorer.page.MAX_PAGE_BYTES", 100_000)
+    monkeypatch.setattr("oasis.heads.explorer.page.MAX_PAGE_BYTES", 100_000)
     name = "</script><img src=x onerror=window.executed=1>"
     explore(type(name, (PlantedModel,), {})()).save(tmp_path / "my #1.html")
     reader = read(tmp_path / "my #1.html", "layer=1&head=1&query=2,8,13&outline=sliding-r1x1x2")
@@ -255,7 +255,7 @@ def test_windows_are_drawn_where_they_lie_and_guidance_starts_with_the_prompt(re
         assert np.isfinite(weights).sum() == 21 and reader.percentages("#frames") == [0, 1, 0]
     assert reader.find("#pass option").count() == 2
 
-    monkeypatch.setattr("oasis.explorer.page.MAX_PAGE_BYTES", 0)
+    monkeypatch.setattr("oasis.heads.explorer.page.MAX_PAGE_BYTES", 0)
     explorer.save(tmp_path / "thinned.html")
     reader = read(tmp_path / "thinned.html")
     weights, query = reader.weights(), ",".join(map(str, reader.query()))

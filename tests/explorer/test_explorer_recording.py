@@ -19,10 +19,10 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.tokens import Tokens
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
-from oasis.explorer import storage
-from oasis.explorer.thinning import thin_maps
+from oasis.heads.explorer import storage
+from oasis.heads.explorer.sampled_maps import record_layer
+from oasis.heads.explorer.thinning import thin_maps
 from oasis.heads.profile.recording import choose_clip
-from oasis.heads.sampled_maps import record_layer
 from oasis.routing import FRAME
 
 
@@ -96,7 +96,7 @@ def test_thinned_maps_fit_and_keep_every_head(two_passes, max_bytes: int, record
 def test_a_cell_stays_within_its_limit(two_passes, monkeypatch) -> None:
     monkeypatch.setattr("oasis.heads.notebook.MAX_CELL_BYTES", 400_000)
     assert "<iframe" not in two_passes._repr_html_()
-    monkeypatch.setattr("oasis.heads.explorer.MAX_CELL_MAP_BYTES", 200_000)
+    monkeypatch.setattr("oasis.heads.explorer.recorder.MAX_CELL_MAP_BYTES", 200_000)
     cell = two_passes._repr_html_()
     assert "<iframe" in cell and len(cell) <= 400_000
 
@@ -110,7 +110,7 @@ def test_a_script_with_other_code_is_not_taken_for_a_head(two_passes, tmp_path) 
 
 
 def test_a_folder_of_other_files_is_left_alone(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("oasis.explorer.page.MAX_PAGE_BYTES", 0)
+    monkeypatch.setattr("oasis.heads.explorer.page.MAX_PAGE_BYTES", 0)
     (tmp_path / "heads_files" / "mine").mkdir(parents=True)
     with pytest.raises(UserError, match="heads_files"):
         explore(PlantedModel()).save(tmp_path / "heads.html")

@@ -14,7 +14,7 @@ from explorer_pages import PlantedModel, Reader, assert_rounded, explore
 from mini_models import checkpoint, moving
 
 from oasis.cli import main
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 nbformat = pytest.importorskip("nbformat", reason="JupyterLab is not installed")
 pytestmark = pytest.mark.slow

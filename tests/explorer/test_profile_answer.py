@@ -13,14 +13,14 @@ from mini_models import checkpoint, moving
 
 from oasis.cli import main
 from oasis.data import clips
-from oasis.heads.adapters import load
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import to_network
+from oasis.heads.models import load
 from oasis.heads.profile.answer import read_answer
 from oasis.heads.profile.comparison import find_sample
 from oasis.heads.profile.page import write_page
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable
-from oasis.video.target import write_clip
-from oasis.video.tensors import to_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn")]
 NAME = "<img src=x onerror=window.executed=1>'{{7*7}}"
@@ -105,7 +105,7 @@ def test_without_its_maps_a_run_is_plotted_with_figures(root, tmp_path) -> None:
 
 def test_a_run_with_large_maps_gets_a_second_page(root, read, tmp_path, monkeypatch) -> None:
     run = shutil.copytree(root / "run", tmp_path / "run")
-    monkeypatch.setattr("oasis.explorer.page.MAX_PAGE_BYTES", 0)
+    monkeypatch.setattr("oasis.heads.explorer.page.MAX_PAGE_BYTES", 0)
     write_page(run)
     reader = read(run / "index.html")
     assert "1x1x1 of 2x8x12" in reader.text("#storage-note")

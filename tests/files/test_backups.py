@@ -4,8 +4,8 @@ from unittest import mock
 
 import pytest
 
-from oasis import files
-from oasis.files import backups, manifest
+from oasis.core import files
+from oasis.core.files import backups, manifest
 
 
 def contents(folder):

@@ -13,7 +13,7 @@ import pytest
 from disks import other_disk as other_disk
 from messages import raises_about
 
-from oasis import files
+from oasis.core import files
 
 
 def test_failure_leaves_the_old_file_and_nothing_else(tmp_path):
@@ -178,7 +178,9 @@ def test_what_is_no_folder_is_kept(tmp_path):
 
 
 def test_a_folder_is_for_one_program_until_it_ends(tmp_path):
-    output = f"from pathlib import Path; from oasis import files; hold = files.locked_folder(Path({str(tmp_path)!r})); "
+    output = (
+        f"from pathlib import Path; from oasis.core import files; hold = files.locked_folder(Path({str(tmp_path)!r})); "
+    )
     output += "hold.__enter__(); "
     holder = subprocess.Popen(
         [sys.executable, "-c", output + "print(1, flush=True); input()"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -199,7 +201,7 @@ def test_a_folder_is_for_one_program_until_it_ends(tmp_path):
 
 def test_a_folder_is_free_when_its_program_was_killed_though_a_forked_worker_lives(tmp_path):
     code = (
-        "import os, sys, time; from pathlib import Path; from oasis import files\n"
+        "import os, sys, time; from pathlib import Path; from oasis.core import files\n"
         f"with files.locked_folder(Path({str(tmp_path)!r})):\n"
         "    if not os.fork(): print(os.getpid(), flush=True)\n"  # the worker says that it runs
         "    time.sleep(60)\n"

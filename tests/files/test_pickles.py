@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from oasis.files import pickles
+from oasis.core.files import pickles
 
 
 class Touches:

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import torch
 
-from oasis.files.pth import read_pth
+from oasis.core.files.pth import read_pth
 
 FORMATS = pytest.mark.parametrize("zipped", [True, False], ids=["since 1.6", "before 1.6"])
 

@@ -1,6 +1,6 @@
 import pytest
 
-from oasis.files.redaction import clean_command, clean_text
+from oasis.core.files.redaction import clean_command, clean_text
 
 
 @pytest.fixture(autouse=True)

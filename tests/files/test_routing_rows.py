@@ -3,8 +3,8 @@ from pathlib import Path
 import pytest
 from messages import raises_about
 
-from oasis.files import tables
-from oasis.files.tables import Routing
+from oasis.core.files import tables
+from oasis.core.files.tables import Routing
 
 
 def _row(**changes: object) -> Routing:

@@ -7,9 +7,9 @@ import warnings
 import pytest
 from messages import raises_about
 
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow, read_reported
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.report.reported_rows import ReportedRow, read_reported
 from oasis.score.explain.reported import read_reported_values
 from oasis.score.explain.two_tables import read_values
 

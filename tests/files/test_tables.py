@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis import files
-from oasis.files import tables
-from oasis.files.tables import Ablation, Cost, Score, Timing
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.tables import Ablation, Cost, Score, Timing
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from("=+-@'\\x0\r\udcc6"), max_size=12)
 """Also what spreadsheets take for formulas, line breaks, and bytes that are no UTF-8, as in names of files."""

@@ -7,7 +7,7 @@ import pytest
 import torch
 from mini_pipelines import frames, pipeline
 
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 
 @pytest.fixture(scope="session")

@@ -10,14 +10,14 @@ import pytest
 import torch
 from mini_models import checkpoint, moving
 
-from oasis import files
-from oasis.files.manifest import MANIFEST
+from oasis.core import files
+from oasis.core.files.manifest import MANIFEST
+from oasis.data.video.target import write_clip
 from oasis.heads.profile.measure import profile
 from oasis.heads.profile.plan import ProfileRequest
 from oasis.heads.profile.typical_heads import select_typical_heads
 from oasis.routing import RoutingTable, densities
 from oasis.routing.heads import COLUMNS, DENSITY, read_heads
-from oasis.video.target import write_clip
 
 WRITTEN = ("heads.csv", "looks.npz", "profiles.csv", "routing.json", "run.json")
 BANNER = "UNTRAINED WEIGHTS"

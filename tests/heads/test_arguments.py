@@ -7,8 +7,8 @@ from test_concurrent_calls import WIDE, Network
 import oasis
 from oasis import heads
 from oasis.errors import UserError
-from oasis.heads.adapters import load
-from oasis.heads.routing.routed import route, unroute
+from oasis.heads.models import load
+from oasis.heads.routed.routed import route, unroute
 from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable
 

@@ -12,7 +12,7 @@ from torch import nn
 from oasis import heads
 from oasis.attention.patterns import window
 from oasis.errors import UserError
-from oasis.heads.routing.routed import route, unroute
+from oasis.heads.routed.routed import route, unroute
 from oasis.heads.weight_hash import weights_sha256
 from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable

@@ -11,7 +11,7 @@ from torch import Tensor, nn
 
 from oasis.cli import main
 from oasis.heads import HeadTable, watch
-from oasis.heads.adapters import default_patterns
+from oasis.heads.models import default_patterns
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 

@@ -13,15 +13,15 @@ from safetensors.torch import save_file
 
 from oasis.cli import main
 from oasis.data.clips import ClipSelection, crop_centre
-from oasis.heads.adapters import load
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import to_network
+from oasis.heads.models import load
 from oasis.heads.profile.comparison import find_sample
 from oasis.heads.profile.plan import ProfileRequest, make_plans
+from oasis.heads.studies.stability import conditions
 from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.published import dove
 from oasis.routing.heads import read_heads
-from oasis.studies.stability import conditions
-from oasis.video.target import write_clip
-from oasis.video.tensors import to_network
 
 pytestmark = pytest.mark.slow
 PROMPT = torch.randn(1, TEXT, 6, generator=torch.Generator().manual_seed(0))

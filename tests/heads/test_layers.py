@@ -16,7 +16,7 @@ from mini_pipelines import pipeline, transformer
 from torch import Tensor, nn
 
 from oasis import adapters, heads
-from oasis.heads.adapters import pipelines
+from oasis.heads.models import pipelines
 from oasis.heads.weight_hash import weights_sha256
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads

@@ -15,12 +15,12 @@ from tokenizers import Tokenizer, models, pre_tokenizers, processors
 from transformers import PreTrainedTokenizerFast, T5Config, T5EncoderModel, UMT5Config, UMT5EncoderModel
 
 from oasis.attention.patterns.grid import Grid
-from oasis.heads import adapters
-from oasis.heads.adapters import pipelines
+from oasis.data.video.tensors import to_network
+from oasis.heads import models as adapters
+from oasis.heads.models import pipelines
 from oasis.model import tensors
 from oasis.networks.pipelines.cogvideox import rotary_positions
 from oasis.networks.pipelines.loading import DiffusersOptions
-from oasis.video.tensors import to_network
 
 pytestmark = pytest.mark.slow
 Folder = Callable[[str], Path]

@@ -11,8 +11,9 @@ from diffusers import WanTransformer3DModel
 from safetensors.torch import load_file, save_file
 from test_pipeline_inputs import load
 
-from oasis import adapters, files
+from oasis import adapters
 from oasis.attention.patterns import parse_pattern
+from oasis.core import files
 from oasis.routing import RoutingTable
 
 Folder = Callable[[str], Path]
@@ -48,7 +49,7 @@ def test_the_other_transformer_is_loaded_onto_the_same_gpu(wan: Path, monkeypatc
     model = load(wan)
     (wan / "model_index.json").write_text(json.dumps({"_class_name": "WanPipeline", "boundary_ratio": 0.875}))
     monkeypatch.setattr(WanTransformer3DModel, "device", torch.device("cuda:1"))
-    monkeypatch.setattr("oasis.heads.adapters.pipelines.load", lambda folder, options, device: device)
+    monkeypatch.setattr("oasis.heads.models.pipelines.load", lambda folder, options, device: device)
     with model.at_timestep(200.0) as device:
         assert device == "cuda:1"
 

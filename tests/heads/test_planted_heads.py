@@ -9,10 +9,10 @@ from mini_pipelines import frames, pipeline, transformer
 
 from oasis.attention.capture.watching import attention_modules
 from oasis.cli import main
-from oasis.files import tables
-from oasis.report.sections import read_section
+from oasis.core.files import tables
+from oasis.core.pages.sections import read_section
+from oasis.data.video.target import write_clip
 from oasis.routing.heads import read_heads
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 PLANTED = {"frame": {(0, 1), (1, 2)}, "window-2x2": {(0, 2), (1, 0)}}

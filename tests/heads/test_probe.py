@@ -12,8 +12,8 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
 from oasis.attention.statistics import HeadProbe
 from oasis.heads import probe, watch
-from oasis.heads.adapters.dit import OasisAdapter, network_input
 from oasis.heads.maps import attention_maps
+from oasis.heads.models.dit import OasisAdapter, network_input
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.configs import TINY
 from oasis.model.loading import build, load_model

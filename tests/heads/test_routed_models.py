@@ -24,7 +24,7 @@ from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError
-from oasis.heads.routing.transformers_attention import GRID_LAST
+from oasis.heads.routed.transformers_attention import GRID_LAST
 from oasis.heads.weight_hash import weights_sha256
 from oasis.routing import RoutingTable
 

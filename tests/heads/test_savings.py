@@ -7,11 +7,11 @@ import pytest
 
 import oasis
 from oasis.cli import main
+from oasis.core.runs.formatting import format_measured
+from oasis.core.runs.timing.rounds import TOTAL
 from oasis.heads.profile.answer import read_answer, routing_hash
 from oasis.heads.savings import DENSE, median_of, rounds_against_dense
 from oasis.routing import RoutingTable
-from oasis.runs.formatting import format_measured
-from oasis.runs.timing.rounds import TOTAL
 
 
 def timed(dense: list[float], routed: list[float]):

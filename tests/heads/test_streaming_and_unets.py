@@ -17,12 +17,12 @@ from torch import Tensor, nn
 import oasis
 from oasis import adapters, heads
 from oasis.cli import main
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.routing.layers import LAYER_COLUMNS
-from oasis.video.target import write_clip
 
 SIDE, PLACES, FRAMES = 4, 16, 10
 CHUNKS = [range(4), range(4, 6), range(6, 8), range(8, 10)]

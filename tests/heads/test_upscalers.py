@@ -19,13 +19,13 @@ from oasis.attention.patterns import window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import keep_positions
 from oasis.cli import main
-from oasis.heads.adapters import load
+from oasis.data.video.target import write_clip
+from oasis.heads.models import load
 from oasis.heads.probe import measure_heads
 from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
-from oasis.video.target import write_clip
 
 SIZES: dict[str, Any] = {
     **{"img_size": 64, "embed_dim": 12, "window_size": 8, "upscale": 4, "mlp_ratio": 2, "upsampler": "pixelshuffle"},

@@ -10,14 +10,14 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from oasis.keyframes import flow, matching, overhead
-from oasis.keyframes.amplification import Amplification
-from oasis.keyframes.backoff import MATCHING_SHARE
-from oasis.keyframes.settings import SELF_FITTING
-from oasis.keyframes.stream import KeyFrameStream
-from oasis.keyframes.transfer import KeyFrame
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.networks.keyframes import flow, matching, overhead
+from oasis.networks.keyframes.amplification import Amplification
+from oasis.networks.keyframes.backoff import MATCHING_SHARE
+from oasis.networks.keyframes.settings import SELF_FITTING
+from oasis.networks.keyframes.stream import KeyFrameStream
+from oasis.networks.keyframes.transfer import KeyFrame
 
 SCRIPT = Path(__file__).parents[2] / "benchmarks" / "experiments" / "key_frame_artefacts.py"
 

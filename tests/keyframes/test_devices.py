@@ -10,10 +10,10 @@ import torch.nn.functional as F
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from oasis.keyframes import flow, resampling
-from oasis.keyframes.settings import SELF_FITTING
-from oasis.keyframes.stream import KeyFrameStream, peak_bytes
-from oasis.runs.precision import exact_float32
+from oasis.core.runs.precision import exact_float32
+from oasis.networks.keyframes import flow, resampling
+from oasis.networks.keyframes.settings import SELF_FITTING
+from oasis.networks.keyframes.stream import KeyFrameStream, peak_bytes
 
 CUDA = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs CUDA")]
 

@@ -7,13 +7,13 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis.keyframes import fences
-from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
-from oasis.keyframes.stream import KeyFrameStream
+from oasis.data.video.reading import read_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.networks.key_frames import key_frames_of
+from oasis.networks.keyframes import fences
+from oasis.networks.keyframes.settings import SELF_FITTING, KeyFrameSettings
+from oasis.networks.keyframes.stream import KeyFrameStream
 from oasis.redundancy.quality import sharpness_ratio
-from oasis.video.reading import read_clip
-from oasis.video.tensors import from_network, to_network
 
 
 def pan(speed=3):

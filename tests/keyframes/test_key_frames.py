@@ -10,27 +10,27 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
+from oasis.benchmark.upscale import job
 from oasis.cli import main
 from oasis.data import builtin
-from oasis.deploy import runtime
-from oasis.deploy.deployment import OPENVINO, Deployment
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.errors import UserError
-from oasis.keyframes.matching import active_area, grey_levels
-from oasis.keyframes.selection import select
-from oasis.keyframes.settings import KeyFrameSettings
-from oasis.keyframes.stream import KeyFrameStream
-from oasis.keyframes.transfer import sharpness
-from oasis.networks import probes
+from oasis.networks import traits as probes
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of, use_key_frames
+from oasis.networks.keyframes.matching import active_area, grey_levels
+from oasis.networks.keyframes.selection import select
+from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.keyframes.stream import KeyFrameStream
+from oasis.networks.keyframes.transfer import sharpness
 from oasis.networks.reduced.graphs import frame_graph
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.upscaling import upscale
 from oasis.redundancy.executing.exporting import export_frame
-from oasis.stack.build import upscale_frames
-from oasis.upscale import job
-from oasis.upscale.frames import upscale
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 
 @functools.cache

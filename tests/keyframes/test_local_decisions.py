@@ -9,12 +9,12 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis.keyframes import amplification, covering, resampling
-from oasis.keyframes.flow import blur
-from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
-from oasis.keyframes.stream import KeyFrameStream
+from oasis.data.video.reading import read_clip
+from oasis.networks.keyframes import amplification, covering, resampling
+from oasis.networks.keyframes.flow import blur
+from oasis.networks.keyframes.settings import SELF_FITTING, KeyFrameSettings
+from oasis.networks.keyframes.stream import KeyFrameStream
 from oasis.redundancy.reducing import fresh_process
-from oasis.video.reading import read_clip
 
 FORMAT_4 = KeyFrameSettings(adaptive=True)
 FORMAT_5 = KeyFrameSettings(adaptive=True, local=True)

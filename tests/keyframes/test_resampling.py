@@ -4,7 +4,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from oasis.keyframes import flow, resampling
+from oasis.networks.keyframes import flow, resampling
 
 SIZES = pytest.mark.parametrize(("scale", "size"), [(1, (17, 19)), (2, (16, 23)), (3, (21, 16)), (4, (18, 17))])
 

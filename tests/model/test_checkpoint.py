@@ -12,8 +12,8 @@ from safetensors.torch import load_file, save_file
 from small_models import SMALL_VAE, WAN_VAE, randomised, small_oasis
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.patterns import GLOBAL, window
+from oasis.core import files
 from oasis.model import loading
 from oasis.model.checkpoint import load, save
 from oasis.model.configs import MODELS, VAEConfig

@@ -18,7 +18,7 @@ from torch import Tensor
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import executed_pairs
-from oasis.heads.adapters.dit import token_grid
+from oasis.heads.models.dit import token_grid
 from oasis.model.loading import route
 from oasis.model.oasis import Oasis
 from oasis.model.sequence_parallel import HeadAssignment, assign_heads, share_tokens_over_processes, tokens_per_process

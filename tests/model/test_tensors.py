@@ -17,7 +17,7 @@ from safetensors.torch import load_file, save_file
 from small_models import randomised, small_oasis
 from torch import Tensor
 
-from oasis import files
+from oasis.core import files
 from oasis.model import tensors
 from oasis.model.checkpoint import load, save
 from oasis.model.oasis import Oasis

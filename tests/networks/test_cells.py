@@ -8,10 +8,10 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, load
 from oasis.networks.loading.trial import trial_clip
-from oasis.runs.seeding import seeded
 
 CLIP = trial_clip(5, 14, 19, seed=5)
 

@@ -19,16 +19,16 @@ from torch import Tensor, nn
 import oasis
 from oasis import networks
 from oasis.cli import main
-from oasis.deploy.runtime import Session
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.loading.onnx_graph import OnnxGraph
 from oasis.networks.loading.onnx_model import CONVENTION_KEY, OnnxModule
 from oasis.networks.loading.onnx_reference import ReferenceSession
 from oasis.networks.spec import ModelSpec
 from oasis.profiling.flops import count_flops
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 
 class Net(nn.Module):
@@ -230,7 +230,7 @@ def test_bench_scores_counts_and_times_a_file(
     tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     gt = moving(6, 64, 96)
     for name in ("gt", "lq"):
         (tmp_path / "data" / name).mkdir(parents=True)

@@ -10,10 +10,10 @@ import torch
 import torch.nn.functional as F
 
 import oasis
+from oasis.core.runs import removed_apis
 from oasis.errors import UserError
 from oasis.networks.reduced import stored_code
 from oasis.profiling.flops import count_flops
-from oasis.runs import removed_apis
 
 CLIP = torch.rand(1, 3, 2, 12, 14, generator=torch.Generator().manual_seed(0))
 NETWORK = """

@@ -14,12 +14,12 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint, checkpoint_sequential
 
+from oasis.core.observer import cuda_calls
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, load
 from oasis.networks.loading.trial import trial_clip
 from oasis.networks.state import copy_module
-from oasis.probe import cuda_calls
-from oasis.runs.seeding import seeded
 
 CLIP = trial_clip(7, 14, 19, seed=5)
 NETWORK = """

@@ -14,10 +14,10 @@ from torch import Tensor
 from oasis import networks
 from oasis.data import weights
 from oasis.data.degrade import stages
+from oasis.data.video.reading import frame_tensors
 from oasis.networks.base import PublishedNetwork
+from oasis.networks.upscaling import upscale
 from oasis.score.metrics import pixel
-from oasis.upscale.frames import upscale
-from oasis.video.reading import frame_tensors
 
 # Y-PSNR gains over bicubic on one frame of Vid4 calendar (BI x4) and parameters, as the manifest of the weights states
 # them.

@@ -5,7 +5,7 @@ from torch import nn
 from torch._dynamo import eval_frame
 
 from oasis.attention.capture.hooks import eager_mode
-from oasis.probe.patching import patched
+from oasis.core.observer.patching import patched
 
 
 def test_eager_mode_lasts_until_the_last_of_overlapping_blocks_ends() -> None:

@@ -9,7 +9,7 @@ from messages import raises_about
 from torch import Tensor, nn
 
 import oasis
-from oasis.runs.seeding import seeded
+from oasis.core.runs.seeding import seeded
 
 
 class Net(nn.Module):

@@ -8,7 +8,7 @@ import torch
 from mini_models import moving
 
 from oasis.errors import UserError
-from oasis.heads.adapters import load
+from oasis.heads.models import load
 from oasis.networks.spec import ModelSpec
 
 ARGUMENTS = {"embed_dim": 8, "depths": [2], "num_heads": [2], "window_size": 8, "upsampler": "pixelshuffledirect"}

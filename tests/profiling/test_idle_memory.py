@@ -14,9 +14,9 @@ import oasis
 from oasis.cli import main
 from oasis.profiling.idle.spans import HELD, IDLE_WEIGHTS, LONGER_CLIP, NEVER_READ, NEXT_CLIP, PARTLY_READ
 from oasis.profiling.idle.work import INDEPENDENT, REPEATED, UNUSED, find_work
+from oasis.profiling.scripts import read_only
+from oasis.profiling.scripts.cost_table import redundancy_of_trace
 from oasis.profiling.trace.file import load_trace, save_trace
-from oasis.scripts import read_only
-from oasis.scripts.cost_table import redundancy_of_trace
 
 MIB = 2**20
 TRACES = Path(__file__).parents[2] / "reports" / "traces"

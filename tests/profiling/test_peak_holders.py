@@ -19,8 +19,8 @@ from oasis.profiling.idle.page import draw_memory
 from oasis.profiling.latency import _peak_allocation
 from oasis.profiling.recording import variables
 from oasis.profiling.recording.recorder import Recorder
+from oasis.profiling.scripts.cost_table import redundancy_of_trace
 from oasis.profiling.trace.model import Metadata, Trace
-from oasis.scripts.cost_table import redundancy_of_trace
 
 MIB = 2**20
 CPU = torch.device("cpu")
@@ -344,7 +344,7 @@ def rows_of(path):
 
 @pytest.fixture
 def script(tmp_path, monkeypatch, warm_processes):
-    from oasis.scripts import read_only
+    from oasis.profiling.scripts import read_only
 
     if not read_only.landlock_version():
         pytest.skip("needs Landlock")

@@ -17,6 +17,8 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from oasis import forecast, networks
 from oasis.cli import main
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.model import cost
 from oasis.model.configs import TINY
@@ -27,8 +29,6 @@ from oasis.profiling import breakdown, clips
 from oasis.profiling.api import profile_model
 from oasis.profiling.flops import count_flops
 from oasis.profiling.formulas import register_formula
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 HUGE = (40, 4320, 7680)
 """Its output alone would take 255 GB."""

@@ -22,11 +22,11 @@ from oasis.profiling.idle.text import ExactRedundancy
 from oasis.profiling.idle.work import INDEPENDENT, REPEATED, UNUSED
 from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.recorder import Recorder
+from oasis.profiling.scripts import read_only
+from oasis.profiling.scripts.cost_table import measure_cost
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 from oasis.profiling.trace.model import Metadata, Trace
-from oasis.scripts import read_only
-from oasis.scripts.cost_table import measure_cost
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
 
 TOKENS, WIDTH, RANK = 6, 16, 2
 TABLES = {

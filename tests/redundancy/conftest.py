@@ -4,7 +4,7 @@ import pytest
 from caches import cached_copies
 
 from oasis.data import builtin
-from oasis.deploy.dispatch import GraphCall
+from oasis.networks.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
 from oasis.redundancy.executing import execution
 from oasis.redundancy.inputs import generated_clips

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 import torch
 
-from oasis import files
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.request import BenchRequest
+from oasis.core import files
 from oasis.errors import UserError
 from oasis.model.loading import mark_as_trained, packaged_routing
 from oasis.networks import loader

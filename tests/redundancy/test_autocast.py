@@ -13,8 +13,8 @@ from oasis import networks
 from oasis.model.loading import load_model
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.networks.reduced.wrappers import Autocast, Wrapped
+from oasis.networks.upscaler import default_dtype
 from oasis.profiling.flops import count_flops
-from oasis.upscale.network import default_dtype
 
 IMAGE = torch.rand(1, 3, 6, 6, generator=torch.Generator().manual_seed(0))
 

@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 import oasis
-from oasis.deploy.runtime import Session
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.stand_ins import Skip, StandIn
 from oasis.networks.reduced.steps import Step, apply_stored_steps

@@ -7,8 +7,9 @@ import pytest
 import torch
 from torch import nn
 
-from oasis.deploy.deployment import Deployment
+from oasis.core.runs.store import Store
 from oasis.networks import loader
+from oasis.networks.deploy.deployment import Deployment
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, timing
 from oasis.redundancy.executing.timing import Runnable, Timer
@@ -16,7 +17,6 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Cropping, Sample
 from oasis.redundancy.options import Options, Workload
 from oasis.redundancy.reducing import verification
-from oasis.runs.store import Store
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 

@@ -10,12 +10,12 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.nn.utils import parametrizations, prune
 
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.loader import load
 from oasis.networks.reduced.folding import apply_folds, find_folds
 from oasis.networks.state import copy_module
-from oasis.runs.seeding import seeded
 
 EXAMPLE = torch.rand(1, 3, 1, 20, 20, generator=torch.Generator().manual_seed(0))
 OTHER = torch.rand(1, 3, 2, 9, 27, generator=torch.Generator().manual_seed(1))

@@ -7,10 +7,11 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.deploy import export, parts
-from oasis.deploy.deployment import EAGER, OPENVINO
-from oasis.deploy.runtime import GraphError
+from oasis.core.runs.store import Store
 from oasis.networks import loader
+from oasis.networks.deploy import export, parts
+from oasis.networks.deploy.deployment import EAGER, OPENVINO
+from oasis.networks.deploy.runtime import GraphError
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
@@ -18,7 +19,6 @@ from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options, Workload
-from oasis.runs.store import Store
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 3, "size_multiple": 1, "min_size": 1, "stateful": False}
 

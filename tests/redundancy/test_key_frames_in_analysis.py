@@ -11,15 +11,15 @@ import oasis
 from oasis.benchmark.costs import timing
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.networks.inference import forward_clip
 from oasis.networks.key_frames import key_frames_of
+from oasis.networks.stack.build import upscale_frames
 from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import verification
-from oasis.stack.build import upscale_frames
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
 
 pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
 SOURCE = """

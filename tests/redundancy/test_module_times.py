@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 import oasis
-from oasis.deploy.runtime import kernel_seconds
+from oasis.networks.deploy.runtime import kernel_seconds
 from oasis.networks.inference import root_of
 from oasis.profiling.breakdown import Event
 from oasis.redundancy.executing import execution

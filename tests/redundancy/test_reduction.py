@@ -21,19 +21,19 @@ from torch import nn
 import oasis
 from oasis.cli import main
 from oasis.data import builtin
-from oasis.deploy import runtime
-from oasis.deploy.dispatch import GraphCall
-from oasis.deploy.runtime import Session
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor, to_network
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.dispatch import GraphCall
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.executing import execution
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing import fresh_process, search
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor, to_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_module")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}

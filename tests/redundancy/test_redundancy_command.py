@@ -13,6 +13,8 @@ from mini_models import checkpoint
 
 import oasis
 from oasis.cli import main
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.inference import forward_clip, root_of
@@ -20,8 +22,6 @@ from oasis.networks.reduced.recipe import save_reduced
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import analysis
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 COMMAND = shlex.split(

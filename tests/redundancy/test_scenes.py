@@ -6,12 +6,12 @@ import pytest
 import torch
 from PIL import Image
 
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.redundancy.analysis import Data
 from oasis.redundancy.inputs import scenes
 from oasis.redundancy.inputs.samples import Cropping, load_samples
 from oasis.redundancy.options import Options
-from oasis.video.target import write_clip
 
 CROPPING = Cropping(frames=3, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
 

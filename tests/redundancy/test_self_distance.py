@@ -13,16 +13,16 @@ import torch.nn.functional as F
 
 import oasis
 from oasis.data import builtin
-from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.networks.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.redundancy import quality, self_distance
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import fresh_process
 from oasis.score.metrics import of_tensors
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 ROOT, SOME = Path(__file__).parents[2], [1, 2]
 NO_GT = dict.fromkeys(("psnr_original", "psnr_change", "lpips_change"), math.nan) | {"psnr_to_original": 36.0}

@@ -8,8 +8,9 @@ import torch.nn.functional as F
 from PIL import ImageFont
 from torch import nn
 
-from oasis.deploy.runtime import Session
+from oasis.data.video.reading import read_clip
 from oasis.networks import loader
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import forward_clip
 from oasis.redundancy import quality
 from oasis.redundancy.executing import exporting
@@ -19,7 +20,6 @@ from oasis.redundancy.inputs.samples import Cropping, read_samples
 from oasis.redundancy.options import Options
 from oasis.redundancy.ranking import static_int8
 from oasis.score.metrics import of_tensors
-from oasis.video.reading import read_clip
 
 KNOWN = {"layout": "bchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
 

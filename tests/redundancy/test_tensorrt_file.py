@@ -7,10 +7,10 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.deploy import quantization
-from oasis.deploy.calibration import Pass, collect_statistics
-from oasis.deploy.runtime import Session
 from oasis.networks import loader
+from oasis.networks.deploy import quantization
+from oasis.networks.deploy.calibration import Pass, collect_statistics
+from oasis.networks.deploy.runtime import Session
 from oasis.redundancy.executing import exporting
 from oasis.redundancy.reducing import tensorrt
 

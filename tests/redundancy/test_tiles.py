@@ -8,11 +8,11 @@ import pytest
 import torch
 from PIL import Image
 
+from oasis.core.pages.html import render_template
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import tiles
-from oasis.report.html import render_template
 
 HARMLESS = {"psnr_original": 22, "psnr_to_original": 45, "psnr_change": -0.02, "lpips_change": 0.001}
 
@@ -51,7 +51,12 @@ def test_the_page_shows_the_worst_tile_in_consecutive_frames_beside_the_original
     crop = tiles.compare_tiles(output, original, Sample("clip", original[..., ::4, ::4], None))["crops"]["worst"]
     crops = [crop | {"title": "", "clip": ""}]
     page = render_template(
-        "redundancy_summary.html.j2", comparisons=crops, summary={}, findings={}, heading="", image=""
+        "redundancy/reporting/redundancy_summary.html.j2",
+        comparisons=crops,
+        summary={},
+        findings={},
+        heading="",
+        image="",
     )
     images = re.findall(r'base64,([^"]+)" alt="\D+(\d+)"', page)
     levels = [Image.open(io.BytesIO(base64.b64decode(png))).getpixel((48, 48))[0] for png, _ in images]

@@ -14,17 +14,17 @@ import pytest
 import torch
 
 import oasis
-from oasis import files
+from oasis.core import files
+from oasis.core.runs import failures
+from oasis.core.runs.store import Store
 from oasis.data import builtin
 from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
+from oasis.networks.upscaler import load_network
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.reducing import fresh_process
-from oasis.runs import failures
-from oasis.runs.store import Store
-from oasis.upscale.network import load_network
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}

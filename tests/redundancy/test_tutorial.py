@@ -13,7 +13,7 @@ NOTEBOOK = Path(__file__).parents[2] / "docs" / "tutorial.ipynb"
 def test_the_tutorial_ends_with_a_figure_a_smaller_model_and_a_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
     names = {"__name__": "tutorial"}
     for cell in json.loads(NOTEBOOK.read_text(encoding="utf-8"))["cells"]:
         if cell["cell_type"] == "code":

@@ -6,7 +6,7 @@ import pytest
 from matplotlib import pyplot
 from matplotlib.colors import Normalize
 
-from oasis.report import charts, plotting
+from oasis.core.pages import charts, plotting
 
 ROWS = pd.DataFrame({"row": [*"abab"], "x": [1, 2, 1, 2], "value": [0.5, 1.0, 2.0, 3.0]})
 ROWS["series"] = ["one", "one", "two", "two"]

@@ -2,9 +2,9 @@
 
 import pytest
 
+from oasis.benchmark.leaderboard.columns import metric_columns
+from oasis.benchmark.leaderboard.reported_rows import read_reported
 from oasis.errors import UserError
-from oasis.report.board.columns import metric_columns
-from oasis.report.reported_rows import read_reported
 from oasis.score import registry
 
 RAFT = "ewarp@dove-released-half-occ-x1000"

@@ -10,8 +10,8 @@ import yaml
 from matplotlib.figure import Figure
 from messages import raises_about
 
-from oasis.report import sections
-from oasis.report.sections import Section, SectionFinding
+from oasis.core.pages import sections
+from oasis.core.pages.sections import Section, SectionFinding
 
 TEXTS = {
     "question": "Whether & why.",
@@ -30,7 +30,8 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (tmp_path / "texts" / f"{name}.yaml").write_text(
             yaml.safe_dump({"title": title, **TEXTS}, sort_keys=False), encoding="utf-8"
         )
-    monkeypatch.setattr(sections, "TEXTS_FOLDER", tmp_path)
+    monkeypatch.setattr(sections, "PACKAGE", tmp_path)
+    monkeypatch.setattr(sections, "_TEXT_FOLDERS", ["texts"])
 
 
 def _write(folder: Path, name: str = "first", model: str = "tiny", **kwargs: Any) -> Section:
@@ -61,7 +62,7 @@ def test_a_failed_figure_or_sentence_does_not_affect_the_rest(tmp_path: Path) ->
 
     (tmp_path / "rows 1.csv").write_text("clip,value\na,1\n", encoding="utf-8")
     figures = {"map": lambda: Figure().no_such_method(), "other": partial(Figure, figsize=(2, 1))}
-    texts = sections.TEXTS_FOLDER / "texts" / "first.yaml"
+    texts = sections.PACKAGE / "texts" / "first.yaml"
     texts.write_text(
         texts.read_text(encoding="utf-8").replace("  map:", "  other: {alt: '', caption: ''}\n  map:"), encoding="utf-8"
     )

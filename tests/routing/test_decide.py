@@ -9,16 +9,16 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from oasis import files
 from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, uniform_kl
 from oasis.cli import main
+from oasis.core import files
+from oasis.heads.studies.frontier import tables as frontier_tables
 from oasis.routing import RoutingTable
 from oasis.routing.decide import compare_rules, route_heads, total_loss
 from oasis.routing.heads import COLUMNS, read_heads
 from oasis.routing.rules import STATISTICS, Choices, Rule, parse_rule, random_like
-from oasis.studies.frontier import tables as frontier_tables
 
 SCRIPT = Path(__file__).parents[2] / "analysis" / "route_heads.py"
 GRID = Grid(5, 13, 20)

@@ -9,12 +9,12 @@ import head_tables
 import numpy as np
 import pytest
 
-from oasis import files
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import main
-from oasis.files import tables
-from oasis.files.tables import Harm, OutputChange, Timing
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.tables import Harm, OutputChange, Timing
 from oasis.routing import FRAME, RoutingTable, decide, rules
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices

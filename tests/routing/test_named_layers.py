@@ -7,7 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.heads import COLUMNS, check_heads, read_heads

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from strategies import patterns
 
 from oasis.attention.patterns import GLOBAL, parse_pattern, window
-from oasis.files.records import Field
+from oasis.core.files.records import Field
 from oasis.routing import Pattern, RoutingTable
 
 JSON = st.one_of(

@@ -7,7 +7,7 @@ import pytest
 
 COUNT_PAGE_FAULTS = """
 import resource
-from oasis.runs import allocator
+from oasis.core.runs import allocator
 changed = allocator.keep_freed_memory()
 for _ in range(3):
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt

@@ -8,9 +8,9 @@ import pytest
 from PIL import Image
 
 from oasis.cli import main
+from oasis.core.runs.default_folders import MADE_OF, default_folder
 from oasis.heads.profile import measure
 from oasis.heads.profile.plan import ProfileRequest
-from oasis.runs.default_folders import MADE_OF, default_folder
 
 
 @pytest.fixture(autouse=True)

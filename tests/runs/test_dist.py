@@ -14,9 +14,9 @@ from unittest import mock
 import pytest
 from messages import raises_about
 
-from oasis.runs import dist
-from oasis.runs.executor import Executor, LostJob, Task, local_resources
-from oasis.runs.placement import Needs, Resources
+from oasis.core.runs import dist
+from oasis.core.runs.executor import Executor, LostJob, Task, local_resources
+from oasis.core.runs.placement import Needs, Resources
 
 pytestmark = pytest.mark.slow
 
@@ -157,7 +157,7 @@ def visible_gpu(_: int) -> tuple[int, str]:
 
 
 def test_each_declared_gpu_gets_one_worker_that_sees_only_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oasis.runs.limits.visible_gpus", lambda: {"3": 10**9, "GPU-a1": 10**9})
+    monkeypatch.setattr("oasis.core.runs.limits.visible_gpus", lambda: {"3": 10**9, "GPU-a1": 10**9})
     workers = {answer for _, answer in dist.run_jobs(visible_gpu, range(12), workers=64, device="cuda")}
     assert sorted(gpu for _, gpu in workers) == ["3", "GPU-a1"]
 
@@ -285,14 +285,14 @@ def test_a_node_is_started_again_only_if_it_timed_out() -> None:
 
 HEAD = """
 import ray, sys
-from oasis.runs import dist
+from oasis.core.runs import dist
 dist.start_local_ray(1)
 print(ray.get_runtime_context().gcs_address, flush=True)
 sys.stdin.read()
 """
 MEMBER = """
 from ray._private import ray_constants
-from oasis.runs import dist
+from oasis.core.runs import dist
 ray_constants.ENABLE_RAY_CLUSTER = False  # or Ray looks for the cluster at this machine's outer address
 try:
     dist.join_or_start_ray(1)

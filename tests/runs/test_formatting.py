@@ -1,6 +1,6 @@
 """Lengths of time and runs of numbers in words."""
 
-from oasis.runs.formatting import format_duration, format_ranges, runs_of
+from oasis.core.runs.formatting import format_duration, format_ranges, runs_of
 
 
 def test_a_duration_comes_in_the_largest_unit_of_which_it_holds_two() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from oasis.runs import limits
+from oasis.core.runs import limits
 
 
 @pytest.mark.parametrize("version", [1, 2])

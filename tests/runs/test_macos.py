@@ -32,7 +32,7 @@ builtins.open = io.open = hiding(io.open)
 os.stat, os.scandir = hiding(os.stat), hiding(os.scandir)
 usage = resource.getrusage
 resource.getrusage = lambda who: types.SimpleNamespace(ru_maxrss=usage(who).ru_maxrss * 1024)
-from oasis.runs import allocator, limits
+from oasis.core.runs import allocator, limits
 limits.sys = types.SimpleNamespace(platform="darwin")
 allocator.ctypes = types.SimpleNamespace(CDLL=lambda name: object())
 allocator.platform = types.SimpleNamespace(libc_ver=lambda: ("", ""))
@@ -64,10 +64,10 @@ def test_only_the_modules_with_a_fallback_use_such_calls():
     }
     assert users == {
         "compat/_exports.py",
-        "probe/file_attributes.py",  # only beside Landlock
-        "runs/allocator.py",
-        "runs/limits.py",
-        "runs/timing/machine.py",
+        "core/observer/file_attributes.py",  # only beside Landlock
+        "core/runs/allocator.py",
+        "core/runs/limits.py",
+        "core/runs/timing/machine.py",
         "score/devices.py",
         "train/shards.py",
     }
@@ -81,7 +81,7 @@ def test_upscaling_timing_and_writing_shards_work(tmp_path):
     code = """
 import numpy as np, pathlib, torch
 from oasis.train import shards
-from oasis.upscale.run import peak_memory_mib
+from oasis.benchmark.upscale.run import peak_memory_mib
 assert not main("upscale gt/clip large --model bicubic".split())
 assert not main("bench --data gt --methods bicubic --metrics psnr --out bench".split())
 assert 50 < peak_memory_mib(torch.device("cpu"))["host"] < 50_000

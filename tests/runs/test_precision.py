@@ -7,8 +7,8 @@ import torch
 import torch.nn.functional as F
 
 import oasis
-from oasis.runs.precision import exact_float32, tf32_enabled
-from oasis.runs.timing.rounds import measure
+from oasis.core.runs.precision import exact_float32, tf32_enabled
+from oasis.core.runs.timing.rounds import measure
 from oasis.score.metrics.meter import exact_inference
 
 backends: Any = torch.backends

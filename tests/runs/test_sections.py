@@ -5,7 +5,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from oasis.runs.sections import report_sections_to, section
+from oasis.core.runs.sections import report_sections_to, section
 
 
 class Log:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from messages import raises_about
 
-from oasis.runs.code_hashes import hash_sources, library_versions
-from oasis.runs.store import Store
+from oasis.core.runs.code_hashes import hash_sources, library_versions
+from oasis.core.runs.store import Store
 
 PACKAGE = {
     "__init__.py": "",
@@ -160,7 +160,7 @@ def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> 
 
 SCRIPT = """
 from pathlib import Path
-from oasis.runs import Store
+from oasis.core.runs import Store
 with Store(Path("work")).opened({"seed": 0}, __name__) as store:
     print(store.record("made", lambda: {"value": %d}))
 """
@@ -178,7 +178,7 @@ def test_a_script_is_a_source_of_its_own(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_the_studies_hash_all_that_decides_their_numbers() -> None:
     needed = {"routing", "model/cost", "attention/kernels", "data", "video"}
-    for module in ("oasis.studies.harm.measure", "oasis.benchmark.runner"):
+    for module in ("oasis.heads.studies.harm.measure", "oasis.benchmark.runner"):
         result = {
             parent.as_posix() for name in hash_sources(module) for parent in Path(name).relative_to("oasis").parents
         }
@@ -189,14 +189,14 @@ def test_the_studies_hash_all_that_decides_their_numbers() -> None:
 
 
 def test_other_settings_are_refused_by_name_and_value(tmp_path: Path) -> None:
-    Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.files")
-    Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.files")
+    Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.core.files")
+    Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.core.files")
     with pytest.raises(ValueError, match=r"seed 0, not 1; clips None, not 'a+\.\.\."):
-        Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.files")
+        Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.core.files")
     for text in ("{", "[]", '{"settings": 1}'):
         (tmp_path / "run.json").write_text(text)
         with raises_about("run.json settings"):
-            Store(tmp_path).check_settings({}, "oasis.files")
+            Store(tmp_path).check_settings({}, "oasis.core.files")
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from oasis.runs import torchrun
+from oasis.core.runs import torchrun
 
 
 def test_only_a_rank_that_succeeds_destroys_the_group(monkeypatch):

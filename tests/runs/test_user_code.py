@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from oasis.runs import user_code
+from oasis.core.runs import user_code
 
 
 def write(folder: Path, files: dict[str, str]) -> None:

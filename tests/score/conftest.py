@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 
 from oasis.data import builtin
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 
 
 @pytest.fixture(scope="session")

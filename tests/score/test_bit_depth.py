@@ -13,14 +13,14 @@ from skimage.metrics import structural_similarity
 
 import oasis
 from oasis.cli import main
-from oasis.files import tables
-from oasis.runs.store import Store
+from oasis.core.files import tables
+from oasis.core.runs.store import Store
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import bit_depth, comparability, registry
 from oasis.score.explain import all_protocols
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 LUMA = np.array([65.481, 128.553, 24.966]) / 255
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from messages import assert_mentions, raises_about
 
-from oasis.files import tables
-from oasis.files.tables import Score
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.score import comparability, summary
 
 PRINT: dict[str, Any] = {

@@ -15,10 +15,11 @@ from messages import assert_mentions
 from PIL import Image
 
 import oasis
-from oasis import files, verification
+from oasis import verification
 from oasis.cli import main
+from oasis.core import files
+from oasis.data.video.source import frame_arrays
 from oasis.score import evaluation, intervals, registry
-from oasis.video.source import frame_arrays
 
 METRICS = ["psnr@rgb", "ssim@y"]
 OWN = """

@@ -11,13 +11,13 @@ from PIL import Image
 
 from oasis import bench
 from oasis.benchmark.tables.tabulation import Tabulation
+from oasis.core.runs.store import Store
 from oasis.data.degrade import recipes
-from oasis.runs.store import Store
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import clip as clip_scoring
 from oasis.score import execution
 from oasis.score.request import ScoreRequest, plan
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 LENGTH = 100
 ALL = range(LENGTH)

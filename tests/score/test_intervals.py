@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from hypothesis.extra.numpy import arrays
 from scipy import stats
 
+from oasis.heads.studies.stability.comparisons import changed_share
 from oasis.score import intervals
-from oasis.studies.stability.comparisons import changed_share
 
 pytestmark = pytest.mark.slow
 REPETITIONS, RESAMPLES = 300, 200

@@ -19,7 +19,7 @@ from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from oasis.cli import main
-from oasis.files.tables import Score
+from oasis.core.files.tables import Score
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 

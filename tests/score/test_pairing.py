@@ -3,8 +3,8 @@ from pathlib import Path
 import pytest
 import torch
 
+from oasis.data.video.target import write_clip
 from oasis.score import pairing
-from oasis.video.target import write_clip
 
 
 def clip(folder: Path, numbers: list[int], name: str = "{:08d}.png") -> Path:

@@ -3,8 +3,8 @@
 import pytest
 from messages import assert_mentions
 
-from oasis.files import tables
-from oasis.files.tables import Score
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.score import prompts, verdict
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from oasis.runs import dist
+from oasis.core.runs import dist
 from oasis.score.execution import run
 from oasis.score.request import ScoreRequest, plan
 

@@ -14,18 +14,18 @@ from messages import assert_mentions
 
 import oasis
 from oasis.cli import main
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
 from oasis.data import builtin, cards
 from oasis.data.degrade.recipes import FIXED
-from oasis.files import tables
-from oasis.files.tables import Score
+from oasis.data.video import source
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import registry
 from oasis.score.clip import ClipScores
 from oasis.score.execution import ScoreOutcome, preview, run
 from oasis.score.request import ScoreRequest, plan
-from oasis.video import source
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 METRICS = "psnr@rgb,psnr@y-crop4,ssim@y"
 
@@ -114,7 +114,7 @@ def test_a_clip_that_a_metric_cannot_score_is_not_decoded_again(
     assert [row.status for row in lost + scored(pairs, tmp_path, metrics="ssim@y")[1]] == ["failed"] * 3 + ["ok"] * 3
 
 
-@pytest.mark.parametrize(("changed", "left"), [("model/dit.py", 0), ("video/source.py", 9)])
+@pytest.mark.parametrize(("changed", "left"), [("model/dit.py", 0), ("data/video/source.py", 9)])
 def test_what_other_code_measured_is_measured_again(pairs: Path, whole: Path, changed: str, left: int) -> None:
     with edited_code({changed: with_statement}):
         assert f"{left} of 9 values" in preview(plan(planned(pairs)), whole)[1]

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from code_edits import edited_code, with_statement
 
-from oasis.files import tables
-from oasis.runs.store import Store
+from oasis.core.files import tables
+from oasis.core.runs.store import Store
 from oasis.score import cache as score_cache
 from oasis.score import provenance, registry
 from oasis.score.accepted_code import ACCEPTED_CODE
@@ -63,7 +63,10 @@ def test_the_scoring_code_is_registered() -> None:
 @pytest.mark.parametrize(
     ("changed", "is_kept"),
     [(path, True) for path in ("__init__.py", "compat/names.py", "model/dit.py", "data/weights.yaml")]
-    + [(path, False) for path in ("score/metrics/psnr.py", "video/decoding.py", "data/builtin.py", "files/records.py")],
+    + [
+        (path, False)
+        for path in ("score/metrics/psnr.py", "data/video/decoding.py", "data/builtin.py", "core/files/records.py")
+    ],
 )
 def test_only_the_scoring_code_invalidates_a_value(tmp_path: Path, monkeypatch, changed, is_kept) -> None:
     cache = ScoreCache(tmp_path, MACHINE, {})

@@ -11,10 +11,10 @@ from huggingface_hub import ModelCard
 from messages import assert_mentions
 from PIL import Image
 
-from oasis import files
 from oasis.cli import main
+from oasis.core import files
+from oasis.core.files import tables
 from oasis.data import builtin
-from oasis.files import tables
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 

@@ -8,8 +8,11 @@ import pytest
 from messages import assert_mentions
 
 from oasis.cli import main
-from oasis.files import tables
-from oasis.files.tables import Score
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import verdict
 from oasis.score.equivalence import (
     MIN_CLIPS_FOR_SAME,
@@ -20,9 +23,6 @@ from oasis.score.equivalence import (
     parse_margins,
 )
 from oasis.score.variants import score_variants
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 CLIPS = tuple(f"{number:03d}" for number in range(24))
 

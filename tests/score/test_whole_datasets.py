@@ -12,13 +12,13 @@ from messages import raises_about
 from PIL import Image
 
 from oasis.cli import main
+from oasis.core.files import tables
+from oasis.core.files.tables import Score
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
 from oasis.data import builtin
-from oasis.files import tables
-from oasis.files.tables import Score
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
+from oasis.data.video.source import frame_arrays
 from oasis.score.request import ScoreRequest, plan
-from oasis.video.source import frame_arrays
 
 SIZES = {"car": (4, 94, 126), "park": (6, 78, 110)}
 """Frames, height and width of the ground truth, which neither 8 nor 4 divides."""

@@ -17,11 +17,11 @@ from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.script_spec import ScriptRecipe, ScriptSpec
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.networks.inference import convention_of
 from oasis.networks.spec import Convention
 from oasis.routing import FRAME, RoutingTable
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 SCRIPT = """
 import pathlib, sys, time
@@ -102,7 +102,7 @@ def test_stored_costs_are_measured_again_without_making_the_outputs_again(capsys
     with monkeypatch.context() as earlier:
         earlier.setattr("oasis.benchmark.methods.script_profiler.TIMING_VERSION", 1)
         earlier.setattr("oasis.benchmark.methods.script_profiler.hash_of_counter", lambda: "earlier")
-        earlier.setattr("oasis.scripts.times.ScriptTimes.modules", 700)
+        earlier.setattr("oasis.profiling.scripts.times.ScriptTimes.modules", 700)
         assert main([*BENCH, "--clips", "1", *MANY]) == 0
     assert times()["many"][0] > 200
     capsys.readouterr()

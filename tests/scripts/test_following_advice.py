@@ -11,9 +11,9 @@ from torch import nn
 
 from oasis.profiling.idle.spans import MAYBE_NEXT_CLIP
 from oasis.profiling.latency import _peak_allocation
-from oasis.scripts.cost_table import redundancy_of_trace, trace_script
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
+from oasis.profiling.scripts.cost_table import redundancy_of_trace, trace_script
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_processes")]
 START = """

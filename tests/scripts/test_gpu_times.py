@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from oasis.scripts import call_log
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.kinds import measure_kinds
-from oasis.scripts.times import ScriptTimes, TimingPlan
+from oasis.profiling.scripts import call_log
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.kinds import measure_kinds
+from oasis.profiling.scripts.times import ScriptTimes, TimingPlan
 
 
 def timed(calls, *, uses_gpu=True):

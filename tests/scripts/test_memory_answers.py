@@ -10,7 +10,7 @@ import pytest
 from messages import assert_mentions
 
 from oasis.cli import main
-from oasis.scripts import read_only
+from oasis.profiling.scripts import read_only
 
 pytestmark = [
     pytest.mark.slow,

@@ -12,11 +12,11 @@ from PIL import Image
 
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
-from oasis.scripts.cost_table import measure_cost
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.programs import CommandLine
-from oasis.scripts.read_only import landlock_version
+from oasis.profiling.scripts.cost_table import measure_cost
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.programs import CommandLine
+from oasis.profiling.scripts.read_only import landlock_version
 
 pytestmark = pytest.mark.slow
 PYTHON = os.environ.get("OASIS_SCRIPT_PYTHON", sys.executable)

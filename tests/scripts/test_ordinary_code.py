@@ -10,10 +10,10 @@ import torch
 from messages import assert_mentions, raises_about
 
 from oasis.profiling.gpu.devices import load_gpu
-from oasis.scripts import read_only
-from oasis.scripts.cost_table import measure_cost, redundancy_of_trace, table_of_trace, trace_script
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
+from oasis.profiling.scripts import read_only
+from oasis.profiling.scripts.cost_table import measure_cost, redundancy_of_trace, table_of_trace, trace_script
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 
 pytestmark = [
     pytest.mark.slow,

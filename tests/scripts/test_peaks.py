@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 
-from oasis.scripts.inside.peaks import PeakMemory
+from oasis.profiling.scripts.inside.peaks import PeakMemory
 
 WEIGHTS = 1
 

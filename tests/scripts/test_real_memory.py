@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from oasis.scripts.cost_table import redundancy_of_trace, trace_script
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
+from oasis.profiling.scripts.cost_table import redundancy_of_trace, trace_script
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 
 pytestmark = pytest.mark.slow
 OTHER_PYTHONS = ("OASIS_SCRIPT_PYTHON", "OASIS_NEWEST_PYTHON")

@@ -19,18 +19,18 @@ from messages import assert_mentions
 from torch import nn
 
 from oasis.cli import main
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.programs import CommandLine
+from oasis.profiling.scripts.read_only import landlock_version
+from oasis.profiling.scripts.times import ScriptTimes
 from oasis.profiling.table import CostRow, CostTable
 from oasis.routing import RoutingTable
 from oasis.routing.candidates import Candidates
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.programs import CommandLine
-from oasis.scripts.read_only import landlock_version
-from oasis.scripts.times import ScriptTimes
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 SCRIPT = str(Path(__file__).with_name("miniatures") / "pipeline_script.py")
 TOKENS = 3 * 8 * 12
@@ -144,7 +144,8 @@ def test_a_torch_below_every_floor_stops_the_script_at_its_import() -> None:
 def test_an_interrupt_ends_even_the_processes_that_have_left_their_parent() -> None:
     # A shell starts background jobs with SIGINT ignored, and their children inherit that.
     code = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
-    code += "from oasis.scripts import jobs, programs; import sys; programs.CommandLine(sys.argv[1:]).run(jobs.Job())"
+    code += "from oasis.profiling.scripts import jobs, programs; import sys; "
+    code += "programs.CommandLine(sys.argv[1:]).run(jobs.Job())"
     shell = "(setsid sleep 100 & echo $! >> pids); echo $$ >> pids; mv pids started; exec sleep 100"
     ours = subprocess.Popen([sys.executable, "-c", code, "sh", "-c", shell], stderr=subprocess.DEVNULL)
     while ours.poll() is None and not os.path.exists("started"):

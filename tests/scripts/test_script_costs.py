@@ -13,14 +13,14 @@ from messages import assert_mentions
 from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
 from oasis.errors import UserError
+from oasis.profiling.scripts.cost_table import measure_cost
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.part_names import PartChoice
+from oasis.profiling.scripts.programs import CommandLine
+from oasis.profiling.scripts.rounds import CONTROL, PLAIN, ROUTED, time_rounds
+from oasis.profiling.scripts.times import TimingPlan
 from oasis.routing import FRAME, RoutingTable
-from oasis.scripts.cost_table import measure_cost
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Job
-from oasis.scripts.part_names import PartChoice
-from oasis.scripts.programs import CommandLine
-from oasis.scripts.rounds import CONTROL, PLAIN, ROUTED, time_rounds
-from oasis.scripts.times import TimingPlan
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_processes")]
 PRELUDE = """

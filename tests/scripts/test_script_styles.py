@@ -10,11 +10,11 @@ import pytest
 import oasis
 from oasis.attention.patterns import GLOBAL
 from oasis.heads.weight_hash import weights_sha256
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
+from oasis.profiling.scripts.times import ScriptTimes
 from oasis.routing import FRAME, RoutingTable
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
-from oasis.scripts.times import ScriptTimes
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("warm_processes")]
 SCRIPT = str(Path(__file__).with_name("miniatures") / "styles_script.py")

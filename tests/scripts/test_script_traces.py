@@ -14,10 +14,10 @@ from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
 from oasis.profiling.gpu.devices import load_gpu
-from oasis.scripts import read_only
-from oasis.scripts.cost_table import measure_cost
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
+from oasis.profiling.scripts import read_only
+from oasis.profiling.scripts.cost_table import measure_cost
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 
 pytestmark = [
     pytest.mark.slow,

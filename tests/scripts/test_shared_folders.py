@@ -13,8 +13,8 @@ from pathlib import Path
 import mini_models
 import pytest
 
-from oasis import video
-from oasis.video.target import write_clip
+from oasis.data import video
+from oasis.data.video.target import write_clip
 
 SCRIPT = """
 import os, sys, numpy as np, torch

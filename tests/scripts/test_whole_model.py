@@ -16,12 +16,12 @@ from oasis.benchmark.methods.routing_notes import warn_of_profiled_clips
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.scripts.cost_table import measure_cost
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.programs import CommandLine
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
-from oasis.scripts.cost_table import measure_cost
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Job
-from oasis.scripts.programs import CommandLine
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn")]
 PYTHON = os.environ.get("OASIS_SCRIPT_PYTHON", sys.executable)

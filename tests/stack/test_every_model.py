@@ -12,22 +12,22 @@ from mini_models import network
 from torch import nn
 
 import oasis
+from oasis.benchmark.upscale import job
+from oasis.benchmark.upscale.memory import requirements
+from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.data import builtin
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.errors import UserError
-from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.networks.key_frames import use_key_frames
-from oasis.stack.build import build_stack, upscale_frames
-from oasis.stack.capabilities import capabilities_of
-from oasis.stack.interface import numbered
-from oasis.upscale import job
-from oasis.upscale.memory import requirements
-from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
+from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.stack.build import build_stack, upscale_frames
+from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.stack.interface import numbered
 
 HEIGHT, WIDTH, CUT = 24, 32, 11
 KEYS = KeyFrameSettings(tolerance=30)

@@ -8,17 +8,17 @@ import torch.nn.functional as F
 from torch import nn
 
 import oasis
+from oasis.benchmark.upscale.job import FinishedSegments, segments
+from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, upscale_file
+from oasis.benchmark.upscale.processes import ProcessRank
+from oasis.benchmark.upscale.worker import SegmentWorker
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import to_network
 from oasis.model.tiling import Tiling
-from oasis.stack.build import build_stack
-from oasis.stack.interface import Frame
-from oasis.upscale.frames import upscale
-from oasis.upscale.job import FinishedSegments, segments
-from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
-from oasis.upscale.processes import ProcessRank
-from oasis.upscale.worker import SegmentWorker
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import to_network
+from oasis.networks.stack.build import build_stack
+from oasis.networks.stack.interface import Frame
+from oasis.networks.upscaling import upscale
 
 FRAMES = torch.randint(256, (23, 3, 8, 12), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
 TILES = Tiling(frames=3, height=8, width=8, overlap_frames=1, overlap=2)

@@ -11,15 +11,15 @@ from messages import assert_mentions
 from mini_models import moving, trainable_checkpoint
 
 from oasis.cli import main
+from oasis.core.files import tables
 from oasis.data import builtin
-from oasis.files import tables
+from oasis.data.video.target import write_clip
 from oasis.model.loading import load_model
-from oasis.studies.ablation import heldout, quality
-from oasis.studies.ablation import measure as ablation
 from oasis.train import shards
+from oasis.train.ablation import heldout, quality
+from oasis.train.ablation import measure as ablation
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.videos import hashes_of_videos
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("undrawn")  # test_ablation_page.py draws
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}

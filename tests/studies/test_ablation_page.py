@@ -5,8 +5,8 @@ import pandas as pd
 import pytest
 from PIL import Image
 
-from oasis.files import tables
-from oasis.studies.ablation.page import differences_to_reference, write_figures
+from oasis.core.files import tables
+from oasis.train.ablation.page import differences_to_reference, write_figures
 
 DENSE = tables.Ablation(
     study="routing",

@@ -14,12 +14,12 @@ from oasis.attention import candidates as candidate_layers
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.cli import main
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.heads.profile import pattern_times, summaries
 from oasis.heads.profile.summaries import profile_summaries
 from oasis.routing import RoutingTable
 from oasis.routing.candidates import Candidates
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(slower than more exact|NO HEAD)")  # on such small grids
 TOKENS = {"image": (1, 16, 16)}

@@ -13,13 +13,13 @@ import oasis
 from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.data import builtin
 from oasis.data.degrade import recipes
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.heads import probe
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.heads.models.dit import OasisAdapter
+from oasis.heads.studies.stability import conditions
 from oasis.model import checkpoint
 from oasis.model.loading import load_model
 from oasis.routing.heads import read_heads
-from oasis.studies.stability import conditions
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.usefixtures("quick")
 PATTERNS = ("frame", "window-4x4")

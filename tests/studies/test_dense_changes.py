@@ -11,13 +11,13 @@ from mini_models import moving, network
 
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import GLOBAL, parse_pattern, window
-from oasis.heads.adapters.description import patterns_by_layer
-from oasis.heads.adapters.dit import DenseOasis, OasisAdapter
+from oasis.heads.models.description import patterns_by_layer
+from oasis.heads.models.dit import DenseOasis, OasisAdapter
 from oasis.heads.probe import measure_heads
+from oasis.heads.studies.harm.measure import output_changes_of_layer, plan_head_changes
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import route
 from oasis.routing import FRAME, Pattern, RoutingTable
-from oasis.studies.harm.measure import output_changes_of_layer, plan_head_changes
 
 LAYERS, HEADS = 3, 4
 FRAMES = moving(9, 12, 20)

@@ -13,7 +13,7 @@ from messages import assert_mentions, raises_about
 
 from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
-from oasis.report.sections import read_section
+from oasis.core.pages.sections import read_section
 from oasis.routing import FRAME, decide, densities
 from oasis.routing.heads import DENSITY
 from oasis.routing.rules import Choices

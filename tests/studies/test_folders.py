@@ -10,10 +10,10 @@ from messages import assert_mentions
 from mini_models import checkpoint, moving
 
 from oasis.cli import main
+from oasis.data.video.target import write_clip
 from oasis.heads.profile.measure import find_or_write_profile
 from oasis.heads.profile.plan import ProfileRequest
 from oasis.routing.heads import read_heads
-from oasis.video.target import write_clip
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn", "quick", "workspace")]
 SMALL = "--model little --frames 5 --crop 16x16 --patterns frame,window-4x4 --device cpu --workers 1"

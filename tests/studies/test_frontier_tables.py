@@ -8,11 +8,11 @@ import pytest
 from scipy import stats
 
 from oasis.attention.patterns.grid import Grid
-from oasis.files.tables import TOTALS
+from oasis.core.files.tables import TOTALS
+from oasis.heads.studies.frontier import measure as frontier
+from oasis.heads.studies.frontier import tables as fronts
 from oasis.routing import FRAME
 from oasis.routing.rules import Choices
-from oasis.studies.frontier import measure as frontier
-from oasis.studies.frontier import tables as fronts
 
 RANDOM = fronts.RANDOM
 STEPS, CLIPS = (0.3, 0.6), ("a", "b", "c")

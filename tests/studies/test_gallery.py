@@ -6,16 +6,16 @@ import pytest
 from mini_models import checkpoint, moving
 
 from oasis.attention.patterns import GLOBAL
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.core.pages.sections import read_section
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.profile import measure as profiling
 from oasis.heads.profile.plan import ProfileRequest
 from oasis.heads.profile.results import read_run
+from oasis.heads.studies.gallery import measure as gallery
 from oasis.model.loading import load_model
-from oasis.report.sections import read_section
 from oasis.routing import FRAME, RoutingTable
-from oasis.studies.gallery import measure as gallery
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 TABLE = RoutingTable(model="m", weights_sha256="0", patterns={"G": GLOBAL, "F": FRAME}, layers=("GF", "FF"))
 

@@ -6,10 +6,10 @@ import pytest
 from scipy import stats
 
 from oasis.attention.patterns import parse_pattern
-from oasis.files.tables import Harm
-from oasis.studies import resampling
-from oasis.studies.harm import tables as harm_tables
-from oasis.studies.harm.measure import plan_head_changes
+from oasis.core.files.tables import Harm
+from oasis.heads.studies import resampling
+from oasis.heads.studies.harm import tables as harm_tables
+from oasis.heads.studies.harm.measure import plan_head_changes
 
 PATTERNS = [parse_pattern(name) for name in ("frame", "window-2x2")]
 

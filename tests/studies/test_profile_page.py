@@ -11,10 +11,10 @@ import pytest
 from matplotlib.colors import to_hex
 from messages import raises_about
 
-from oasis import files
 from oasis.attention.patterns import window
 from oasis.attention.patterns.grid import Grid
-from oasis.explorer.page import layer_groups
+from oasis.core import files
+from oasis.heads.explorer.page import layer_groups
 from oasis.heads.profile import attention_maps, page, savings
 from oasis.heads.profile.results import RUN_FILES, read_run
 from oasis.model import cost

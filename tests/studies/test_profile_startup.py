@@ -6,11 +6,11 @@ import sys
 import pytest
 import torch
 
+from oasis.core.runs.store import Store
 from oasis.data import builtin, clips
 from oasis.heads.profile import plan, startup
+from oasis.heads.studies.harm.measure import patterns_to_resume
 from oasis.model.configs import WAN_1_3B
-from oasis.runs.store import Store
-from oasis.studies.harm.measure import patterns_to_resume
 
 CHILD = """
 import multiprocessing, time

@@ -12,14 +12,14 @@ from mini_pipelines import pipeline
 
 from oasis.attention.patterns import GLOBAL, window
 from oasis.data.clips import ClipSelection
-from oasis.heads.adapters import load
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.data.video.target import write_clip
+from oasis.heads.models import load
+from oasis.heads.models.dit import OasisAdapter
+from oasis.heads.studies.report import StudyRequest
+from oasis.heads.studies.similarity import measure as similarity
+from oasis.heads.studies.similarity import page, statistics
 from oasis.model.checkpoint import LoadedWeights
 from oasis.routing import FRAME, RoutingTable
-from oasis.studies.report import StudyRequest
-from oasis.studies.similarity import measure as similarity
-from oasis.studies.similarity import page, statistics
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.usefixtures("quick")
 

@@ -19,13 +19,13 @@ from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
 from oasis.cli import main
-from oasis.report.sections import read_section
+from oasis.core.pages.sections import read_section
+from oasis.heads.studies.stability import comparisons as stability
+from oasis.heads.studies.stability import page as stability_page
+from oasis.heads.studies.stability.tables import ChosenRouting, ComparisonSettings, HeadStatistics, read_tables
 from oasis.routing import decide
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import STATISTICS, Choices, Rule, parse_rule
-from oasis.studies.stability import comparisons as stability
-from oasis.studies.stability import page as stability_page
-from oasis.studies.stability.tables import ChosenRouting, ComparisonSettings, HeadStatistics, read_tables
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 

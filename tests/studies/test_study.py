@@ -24,22 +24,22 @@ from torch import Tensor
 
 from oasis.attention.patterns import GLOBAL, window
 from oasis.cli import main
+from oasis.core.files import tables
+from oasis.core.pages.sections import SECTION_FILE, read_section
 from oasis.data import builtin
 from oasis.data.clips import ClipSelection, load_selected_clips
-from oasis.files import tables
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
+from oasis.heads.studies import report as run
+from oasis.heads.studies.frontier import measure as frontier
+from oasis.heads.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM
+from oasis.heads.studies.harm import measure as harm
+from oasis.heads.studies.harm import tables as harm_tables
+from oasis.heads.studies.similarity import measure as redundancy
+from oasis.heads.studies.stability import conditions
 from oasis.model.loading import load_model
-from oasis.report.sections import SECTION_FILE, read_section
 from oasis.routing import FRAME, RoutingTable
 from oasis.score.metrics.of_tensors import psnr_y
-from oasis.studies import report as run
-from oasis.studies.frontier import measure as frontier
-from oasis.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM
-from oasis.studies.harm import measure as harm
-from oasis.studies.harm import tables as harm_tables
-from oasis.studies.similarity import measure as redundancy
-from oasis.studies.stability import conditions
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 CUT = ClipSelection(frames=5, crop=(24, 24), clips=3)
 RATIOS = (0.5, 0.7, 0.9)
@@ -272,7 +272,7 @@ def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studie
 STOPPED = """
 import os, signal, sys
 from oasis.cli import main
-from oasis.runs import Store
+from oasis.core.runs import Store
 put, done = Store.put, []
 def put_and_die(self, name, record):
     put(self, name, record)

@@ -8,6 +8,8 @@ import torch
 from PIL import Image
 
 from oasis.data import builtin
+from oasis.data.video.target import write_clip
+from oasis.data.video.warp import sample_along_flow
 from oasis.score.metrics import flow
 from oasis.train import dataset as corpus_module
 from oasis.train import objects, shards
@@ -30,8 +32,6 @@ from oasis.train.dataset import (
     training_clips,
 )
 from oasis.train.losses import warped_difference_loss
-from oasis.video.target import write_clip
-from oasis.video.warp import sample_along_flow
 
 SIZES = (CropSize(batch=2, frames=5, height=32, width=48), CropSize(batch=1, frames=9, height=32, width=32))
 

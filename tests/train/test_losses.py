@@ -3,9 +3,9 @@ import torch
 from torch import Tensor
 
 from oasis.data import builtin
+from oasis.data.video.warp import sample_along_flow
 from oasis.train.dataset import Motion, motion_of
 from oasis.train.losses import charbonnier, frame_difference_loss, gradient_loss, latent_loss, warped_difference_loss
-from oasis.video.warp import sample_along_flow
 
 
 def moving(frames: int = 4, height: int = 6, width: int = 7, batch: int = 2) -> tuple[Tensor, Tensor, Motion]:

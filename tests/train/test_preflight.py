@@ -11,6 +11,7 @@ import torch
 from torch.utils.flop_counter import FlopCounterMode
 
 from oasis.cli import main
+from oasis.data.video.target import write_clip
 from oasis.model.configs import WAN_1_3B, WAN_SMALL
 from oasis.model.loading import build
 from oasis.profiling.flops import recording
@@ -25,7 +26,6 @@ from oasis.train.parallel import Processes
 from oasis.train.run import TrainingSettings, run_training
 from oasis.train.shards import Shards, count_crops, write_shards
 from oasis.train.stages import LEGACY_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
-from oasis.video.target import write_clip
 
 FULL, SMALL = PRESETS["wan-1.3b"], PRESETS["wan-small"]
 LATENT = replace(SMALL.stages[0], steps=2, sizes=(CropSize(batch=2, frames=5, height=48, width=32),))

@@ -13,18 +13,18 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis import files
 from oasis.attention.patterns import GLOBAL
+from oasis.core import files
 from oasis.data import builtin
 from oasis.data.clips import find_clips
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.model.configs import SMALL_WAN, TINY
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable
 from oasis.score.metrics import pixel
 from oasis.train import publish
 from oasis.train.publish import correct_in_band_errors, gains, hours_of_stages, render_card
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_long_videos_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: p
     video_file = np.random.default_rng(0).integers(0, 256, (60, 18, 22, 3), dtype=np.uint8)
     write_clip(tmp_path / "film.mkv", frames_to_tensor(video_file), 25)
     monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ())
-    monkeypatch.setattr("oasis.video.reading.read_clip", lambda path: pytest.fail("a film is larger than memory"))
+    monkeypatch.setattr("oasis.data.video.reading.read_clip", lambda path: pytest.fail("a film is larger than memory"))
     pairs = list(publish.held_out_pairs(find_clips(tmp_path)))
     assert [pair.name for pair in pairs] == ["film-0", "film-21", "film-43"]
     for pair, start in zip(pairs, (0, 21, 43), strict=True):

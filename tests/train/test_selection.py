@@ -12,10 +12,10 @@ from PIL import Image
 
 from oasis.cli import main
 from oasis.data import cards, fingerprints
+from oasis.data.video import target
 from oasis.train.run import TrainingSettings, find_held_out
 from oasis.train.selection import training_videos
 from oasis.train.shards import INDEX
-from oasis.video import target
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*left out")
 

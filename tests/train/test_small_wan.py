@@ -14,6 +14,9 @@ from mini_models import moving
 
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.model import tensors
 from oasis.model.configs import SMALL_WAN, WAN_SMALL
 from oasis.model.loading import load_model
@@ -26,9 +29,6 @@ from oasis.train.loop import TrainingRun
 from oasis.train.pretrain import autoencoder, layouts, muon
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 PRESET = PRESETS["wan-small"]
 

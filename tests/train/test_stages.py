@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 import yaml
 
-from oasis.files.records import Field
+from oasis.core.files.records import Field
 from oasis.train import stages
 from oasis.train.stages import PRESETS, SCHEDULES, Schedule
 

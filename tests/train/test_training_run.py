@@ -18,15 +18,15 @@ import torch
 from mini_models import trainable_checkpoint
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
-from oasis import files
 from oasis.cli import main
+from oasis.core import files
 from oasis.data import builtin
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.model.loading import load_model
 from oasis.train import dataset, state
 from oasis.train.dataset import ClipCrops, CropSize
 from oasis.train.run import TrainingSettings, read_run_record, run_training
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}

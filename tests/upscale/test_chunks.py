@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis.model.tiling import Tiling
-from oasis.stack.chunking import chunks
-from oasis.stack.chunks import in_chunks
-from oasis.stack.interface import Frame, Output
+from oasis.networks.stack.chunking import chunks
+from oasis.networks.stack.chunks import in_chunks
+from oasis.networks.stack.interface import Frame, Output
 
 TILINGS = st.integers(1, 9).flatmap(
     lambda frames: st.builds(Tiling, frames=st.just(frames), overlap_frames=st.integers(0, (frames - 1) // 2))

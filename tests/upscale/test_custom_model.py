@@ -8,12 +8,12 @@ import torch
 from mini_models import moving
 
 import oasis
+from oasis.benchmark.upscale import precision
 from oasis.cli import main
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
 from oasis.networks import loader
 from oasis.networks.reduced.recipe import save_reduced
-from oasis.upscale import precision
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
 
 NET = """
 import torch

@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.data import builtin
-from oasis.video import cuts, pixels
+from oasis.data.video import cuts, pixels
 
 SIZE = (48, 80)
 

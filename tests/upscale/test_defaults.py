@@ -8,12 +8,12 @@ from statistics import fmean
 import pytest
 from mini_models import moving
 
+from oasis.benchmark.upscale import defaults
 from oasis.cli import main
 from oasis.data import weights
+from oasis.data.video.target import write_clip
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
-from oasis.upscale import defaults
-from oasis.video.target import write_clip
 
 
 @pytest.fixture(autouse=True)

@@ -18,17 +18,17 @@ from oasis.attention.patterns import parse_pattern
 from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.upscale.memory import requirements
+from oasis.data.video.reading import read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.networks import loader
 from oasis.networks.published import dove
+from oasis.networks.stack.build import build_stack
+from oasis.networks.stack.interface import numbered
+from oasis.networks.upscaler import load_network
 from oasis.profiling.api import profile_loaded
 from oasis.routing import RoutingTable
-from oasis.stack.build import build_stack
-from oasis.stack.interface import numbered
-from oasis.upscale.memory import requirements
-from oasis.upscale.network import load_network
-from oasis.video.reading import read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network, to_network
 
 pytestmark = pytest.mark.slow
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and

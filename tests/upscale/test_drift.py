@@ -13,20 +13,20 @@ from messages import assert_mentions
 from torch import Tensor, nn
 
 import oasis
+from oasis.benchmark.upscale.job import FinishedSegments, segments
+from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, upscale_file
+from oasis.benchmark.upscale.processes import ProcessRank
+from oasis.benchmark.upscale.worker import SegmentWorker
+from oasis.data.video.reading import frame_tensors, read_clip
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent
 from oasis.networks.loader import load
-from oasis.stack import drift
-from oasis.stack.build import upscale_frames
-from oasis.upscale.frames import upscale
-from oasis.upscale.job import FinishedSegments, segments
-from oasis.upscale.planning import UpscaleOptions, plan_job, upscale_file
-from oasis.upscale.processes import ProcessRank
-from oasis.upscale.worker import SegmentWorker
-from oasis.video.reading import frame_tensors, read_clip
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network, to_network
+from oasis.networks.stack import drift
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.upscaling import upscale
 
 
 def enlarge(frames: Tensor, scale: int = 2) -> Tensor:

@@ -7,20 +7,20 @@ import torch
 from mini_models import checkpoint, moving
 
 from oasis import networks
+from oasis.benchmark.upscale import memory
+from oasis.benchmark.upscale.estimate import SAMPLE, estimate
+from oasis.benchmark.upscale.job import Job
+from oasis.benchmark.upscale.run import upscale_clip
 from oasis.cli import main
-from oasis.keyframes import stream
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.data.video import decoding
+from oasis.data.video.source import describe_source
+from oasis.data.video.target import choose_target, write_clip
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.networks.key_frames import use_key_frames
-from oasis.upscale import memory
-from oasis.upscale.estimate import SAMPLE, estimate
-from oasis.upscale.job import Job
-from oasis.upscale.run import upscale_clip
-from oasis.video import decoding
-from oasis.video.source import describe_source
-from oasis.video.target import choose_target, write_clip
+from oasis.networks.keyframes import stream
+from oasis.networks.keyframes.settings import KeyFrameSettings
 
 
 def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch) -> None:
@@ -74,7 +74,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
 ) -> None:
     monkeypatch.setattr("oasis.networks.published.basicvsr.BLOCKS", 1)
     loaded = LoadedWeights(networks.build(name).eval(), "")
-    monkeypatch.setattr("oasis.upscale.network.load_network", lambda *_: loaded)
+    monkeypatch.setattr("oasis.networks.upscaler.load_network", lambda *_: loaded)
     write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", name]) == 0
     assert growth in capsys.readouterr().out.rpartition(" MiB, ")[2]
@@ -100,7 +100,7 @@ def test_frames_that_fit_nowhere_are_refused_at_once(tmp_path: Path, monkeypatch
     forward = networks.base.SingleImage.forward
     calls = []
     monkeypatch.setattr(networks.base.SingleImage, "forward", lambda self, lq: calls.append(1) or forward(self, lq))
-    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: 100_000)
+    monkeypatch.setattr("oasis.core.runs.limits.available_memory", lambda: 100_000)
     for command in ("upscale", "estimate"):
         assert main([command, str(tmp_path / "in.mkv"), "--model", "bicubic"]) == 2
         assert "32x32 frame needs 0.0 GB" in capsys.readouterr().err
@@ -111,17 +111,17 @@ def test_a_network_that_needs_more_memory_gets_smaller_tiles(monkeypatch) -> Non
     network = networks.build("bicubic")
     whole = network.tiling(1080, 1920)
     needed = memory.network_bytes(network, (1080, 1920))
-    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed)
+    monkeypatch.setattr("oasis.core.runs.limits.available_memory", lambda: needed)
     monkeypatch.setattr(memory, "_BYTES_PER_PIXEL", 0)
     assert memory.tiles_that_fit(network, "video", (1080, 1920), whole) == whole
-    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: needed - 1)
+    monkeypatch.setattr("oasis.core.runs.limits.available_memory", lambda: needed - 1)
     assert str(memory.tiles_that_fit(network, "video", (1080, 1920), whole)) == "16x1080x960"
 
 
 def test_key_frames_count_in_the_choice_of_tiles(monkeypatch) -> None:
     network, size = networks.build("bicubic"), (1080, 1920)
     free = stream.peak_bytes(*size, 4, 33) + memory.network_bytes(network, size) - 1
-    monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: free)
+    monkeypatch.setattr("oasis.core.runs.limits.available_memory", lambda: free)
     assert str(memory.tiles_that_fit(network, "video", size, network.tiling(*size))) == "16x1080x1920"
     use_key_frames(network, KeyFrameSettings())
     assert str(memory.tiles_that_fit(network, "video", size, network.tiling(*size))) == "33x1080x960"

@@ -6,8 +6,8 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis.upscale.worker import downscale
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
+from oasis.benchmark.upscale.worker import downscale
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 
 
 @pytest.mark.parametrize("kind", [np.uint8, np.uint16])

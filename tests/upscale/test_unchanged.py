@@ -8,19 +8,19 @@ from mini_models import moving
 from torch import nn
 
 from oasis import networks
-from oasis.deploy.dispatch import GraphCall
+from oasis.benchmark.upscale.job import Job
+from oasis.benchmark.upscale.run import upscale_clip
+from oasis.data.video.source import describe_source
+from oasis.data.video.target import choose_target, write_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.probes import MAX_RADIUS, measure_receptive_field
-from oasis.stack.build import build_stack
-from oasis.stack.interface import numbered
-from oasis.upscale.frames import upscale
-from oasis.upscale.job import Job
-from oasis.upscale.run import upscale_clip
-from oasis.video.source import describe_source
-from oasis.video.target import choose_target, write_clip
-from oasis.video.tensors import from_network, to_network
+from oasis.networks.deploy.dispatch import GraphCall
+from oasis.networks.stack.build import build_stack
+from oasis.networks.stack.interface import numbered
+from oasis.networks.traits import MAX_RADIUS, measure_receptive_field
+from oasis.networks.upscaling import upscale
 
 
 class Global(nn.Module):

@@ -12,17 +12,17 @@ from hypothesis import strategies as st
 from mini_models import moving, network
 
 from oasis.attention.patterns import GLOBAL
+from oasis.data.video.reading import frame_tensors, read_clip
+from oasis.data.video.source import clip_info
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.model.loading import build
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling, tile_starts
+from oasis.networks.stack.build import build_stack
+from oasis.networks.stack.interface import numbered
+from oasis.networks.upscaling import upscale
 from oasis.routing import FRAME, RoutingTable
-from oasis.stack.build import build_stack
-from oasis.stack.interface import numbered
-from oasis.upscale.frames import upscale
-from oasis.video.reading import frame_tensors, read_clip
-from oasis.video.source import clip_info
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network, to_network
 
 ANY_TILING = st.builds(
     lambda frames, height, width, part, piece: Tiling(

@@ -28,23 +28,23 @@ from oasis import networks
 from oasis.attention.kernels import folded, sdpa
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
+from oasis.benchmark.upscale import processes
+from oasis.benchmark.upscale.job import FinishedSegments, Job
+from oasis.benchmark.upscale.kernels import fastest_kernels
+from oasis.benchmark.upscale.run import UpscaledClip, upscale_clip
 from oasis.cli import main
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.data.video import cuts
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import clip_info, count_frames, describe_source
+from oasis.data.video.target import choose_target, write_clip
 from oasis.errors import UserError
 from oasis.model import cuda_graphs
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
+from oasis.networks.upscaling import upscale
 from oasis.routing import FRAME
-from oasis.runs.failures import is_out_of_memory
-from oasis.upscale import processes
-from oasis.upscale.frames import upscale
-from oasis.upscale.job import FinishedSegments, Job
-from oasis.upscale.kernels import fastest_kernels
-from oasis.upscale.run import UpscaledClip, upscale_clip
-from oasis.video import cuts
-from oasis.video.reading import read_clip
-from oasis.video.source import clip_info, count_frames, describe_source
-from oasis.video.target import choose_target, write_clip
 
 TILING = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
 
@@ -286,9 +286,9 @@ def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
 ) -> None:
     source, used, preferring = clip(tmp_path / "in.mkv", moving(20, 8, 8)), [], sdpa.prefer_backend
     monkeypatch.setattr(sdpa, "prefer_backend", lambda name: used.append(name) or preferring(name))
-    monkeypatch.setattr("oasis.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-math"})
+    monkeypatch.setattr("oasis.benchmark.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-math"})
     stopped(loaded, job(source, tmp_path / "out.mkv"), after=15)
-    monkeypatch.setattr("oasis.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-flash"})
+    monkeypatch.setattr("oasis.benchmark.upscale.run.fastest_kernels", lambda *_: {GLOBAL: "sdpa-flash"})
     done = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert done is not None and done.record["kernels"] == {"global": "sdpa-math"} and set(used) == {"sdpa-math"}
     done = upscale_clip(loaded, job(source, tmp_path / "anew.mkv"))
@@ -306,12 +306,12 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
             raise torch.OutOfMemoryError
         return {GLOBAL: "sdpa-math"}
 
-    monkeypatch.setattr("oasis.upscale.kernels.fastest_backends", choose)
+    monkeypatch.setattr("oasis.benchmark.upscale.kernels.fastest_backends", choose)
     request = job(clip(tmp_path / "in.mkv", moving(3, 40, 20)), tmp_path / "out.mkv", tiling=Tiling.of(5, 32, 32))
     assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa-math"}
     assert grids == [Grid(2, 16, 10), Grid(2, 16, 8), Grid(2, 8, 8)]
     monkeypatch.setattr(loaded.model.dit, "backend", "varlen")
-    monkeypatch.setattr("oasis.upscale.kernels.fastest_backends", folded.fastest_backends)
+    monkeypatch.setattr("oasis.benchmark.upscale.kernels.fastest_backends", folded.fastest_backends)
     monkeypatch.setattr(loaded.model.dit, "patterns", ((GLOBAL, FRAME), (FRAME, FRAME)))
     assert fastest_kernels(loaded.model, request) == {GLOBAL: "sdpa"}
     monkeypatch.setattr(loaded.model.dit, "backend", "masked")

@@ -9,9 +9,9 @@ import av
 import numpy as np
 
 from oasis.cli import main
-from oasis.video import ffmpeg, source
-from oasis.video.colour import Colour
-from oasis.video.source import describe_source
+from oasis.data.video import ffmpeg, source
+from oasis.data.video.colour import Colour
+from oasis.data.video.source import describe_source
 
 GREY = np.arange(4, dtype=np.uint8)[:, None, None, None] * 40 + np.zeros((48, 64, 3), np.uint8)
 

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from made import FINE, GREY, beside, encode, noise, repacked, uncollected
 from odd import BROKEN, READ, REFUSED
 
-from oasis.video import source
-from oasis.video.reading import read_clip
-from oasis.video.source import clip_info, describe_source, frame_arrays
+from oasis.data.video import source
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import clip_info, describe_source, frame_arrays
 
 
 def times_of(path):

@@ -17,9 +17,9 @@ import pytest
 from imageio_ffmpeg import get_ffmpeg_exe
 from made import beside, packets, seconds, upscaled, write_with_ffmpeg
 
+from oasis.benchmark.upscale.job import FinishedSegments
 from oasis.cli import main
-from oasis.upscale.job import FinishedSegments
-from oasis.video import ffmpeg
+from oasis.data.video import ffmpeg
 
 pytestmark = pytest.mark.slow
 SUFFIXES = (".mp4", ".mkv", ".mov")

@@ -7,9 +7,9 @@ import av
 import pytest
 from made import AUDIO_INPUT, GREY, VIDEO_INPUT, boxed, encode, packets, upscaled, write_with_ffmpeg
 
-from oasis.video import ffmpeg, source
-from oasis.video.source import count_frames, describe_source
-from oasis.video.target import choose_target
+from oasis.data.video import ffmpeg, source
+from oasis.data.video.source import count_frames, describe_source
+from oasis.data.video.target import choose_target
 
 
 def test_files_are_opened_by_what_pyav_18_and_19_have(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

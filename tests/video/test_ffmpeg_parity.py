@@ -13,12 +13,12 @@ from numpy import ndarray
 from oracle import RATE, Decoded, Kind, Mark, kinds, show, write_video
 
 from oasis.cli import main
+from oasis.data.video.source import Source, describe_source, upright_frames
+from oasis.data.video.target import choose_target
 from oasis.extras.repair.detection import REPEATED
 from oasis.extras.repair.run import RepairJob, repair_video
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import load_model
-from oasis.video.source import Source, describe_source, upright_frames
-from oasis.video.target import choose_target
 
 ALL, AT_LEAST, SHARDS = 336, 300, 4
 """Videos that are tried, those that ffmpeg must be able to write, and tests that share them."""

@@ -11,7 +11,7 @@ from made import AUDIO_INPUT, VIDEO_INPUT, boxed, upscaled, write_with_ffmpeg
 from PIL import ExifTags, Image
 from PIL.PngImagePlugin import PngInfo
 
-from oasis.video.source import describe_source
+from oasis.data.video.source import describe_source
 
 pytestmark = pytest.mark.slow
 DATE, LOCATION = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)

@@ -14,7 +14,7 @@ from made import GREY, VIDEO_INPUT, encode, packets, upscaled, write_with_ffmpeg
 from odd import ALPHA
 from PIL import Image, ImageCms
 
-from oasis.video.source import clip_info, count_frames, describe_source
+from oasis.data.video.source import clip_info, count_frames, describe_source
 
 
 def test_a_recording_of_a_browser_is_transparent_only_where_its_frames_are(tmp_path: Path) -> None:

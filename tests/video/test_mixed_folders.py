@@ -10,7 +10,7 @@ from made import upscaled, write_with_ffmpeg
 from PIL import Image
 
 from oasis.cli import main
-from oasis.video import folders, source
+from oasis.data.video import folders, source
 
 # What ffmpeg is to write, whatever the file is called.
 KINDS = {

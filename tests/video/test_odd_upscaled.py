@@ -8,7 +8,7 @@ from mini_models import checkpoint
 from odd import BROKEN, READ, REFUSED
 
 from oasis.cli import main
-from oasis.video.source import describe_source
+from oasis.data.video.source import describe_source
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ import pytest
 
 from oasis.data import opencv
 from oasis.data.degrade import stages
+from oasis.data.video import cuts, pixels
 from oasis.score.metrics import flow
-from oasis.video import cuts, pixels
 
 
 @pytest.fixture(scope="module")

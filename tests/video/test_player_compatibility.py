@@ -14,8 +14,8 @@ from made import AUDIO_INPUT, VIDEO_INPUT, packets, seconds, upscaled, write_wit
 from PIL import Image
 
 from oasis.cli import main
-from oasis.video import ffmpeg
-from oasis.video.source import clip_info, describe_source
+from oasis.data.video import ffmpeg
+from oasis.data.video.source import clip_info, describe_source
 
 pytestmark = pytest.mark.slow
 

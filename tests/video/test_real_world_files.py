@@ -12,11 +12,11 @@ import pytest
 from made import AUDIO_INPUT, VIDEO_INPUT, beside, boxed, packets, repacked, seconds, upscaled, write_with_ffmpeg
 from PIL import Image
 
-from oasis import video
 from oasis.cli import main
-from oasis.video import source
-from oasis.video.reading import read_clip
-from oasis.video.source import clip_info, count_frames, describe_source, frame_arrays
+from oasis.data import video
+from oasis.data.video import source
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import clip_info, count_frames, describe_source, frame_arrays
 
 pytestmark = pytest.mark.slow
 DISPLAY = "G(13250,34500)B(7500,3000)R(34000,16000)WP(15635,16450)L(10000000,1)"
@@ -269,7 +269,7 @@ def test_what_cannot_end_well_is_refused_before_the_first_frame(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     video_file = write_with_ffmpeg(tmp_path / "x.mp4", *VIDEO_INPUT)
-    monkeypatch.setattr("oasis.upscale.job.FinishedSegments.add", None)
+    monkeypatch.setattr("oasis.benchmark.upscale.job.FinishedSegments.add", None)
     long = "x" * (os.pathconf(tmp_path, "PC_NAME_MAX") - 4) + ".mkv"
     assert main(["upscale", str(video_file), str(tmp_path / long), "--model", "bicubic"]) == 2
     assert "255 bytes" in capsys.readouterr().err

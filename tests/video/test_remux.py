@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import FINE, beside, encode, noise, packets, plain, seconds, smooth, uncollected
 
-from oasis.video import remux, source
-from oasis.video.colour import Colour
-from oasis.video.remux import join_segments
-from oasis.video.source import Tags, count_frames, describe_source, frame_arrays
-from oasis.video.target import choose_target, write_segment
+from oasis.data.video import remux, source
+from oasis.data.video.colour import Colour
+from oasis.data.video.remux import join_segments
+from oasis.data.video.source import Tags, count_frames, describe_source, frame_arrays
+from oasis.data.video.target import choose_target, write_segment
 
 pytestmark = pytest.mark.slow
 

@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import noise, plain, smooth
 
-from oasis.video import source
-from oasis.video.remux import join_segments
-from oasis.video.source import count_frames, describe_source
-from oasis.video.target import choose_target, write_segment
+from oasis.data.video import source
+from oasis.data.video.remux import join_segments
+from oasis.data.video.source import count_frames, describe_source
+from oasis.data.video.target import choose_target, write_segment
 
 pytestmark = pytest.mark.slow
 # Container, codec, bits; all lossless.

@@ -9,9 +9,9 @@ from heif import box, photograph
 from made import plain
 from PIL import Image, ImageCms
 
-from oasis.video import source, stills
-from oasis.video.source import Tags, describe_source
-from oasis.video.target import choose_target, write_segment
+from oasis.data.video import source, stills
+from oasis.data.video.source import Tags, describe_source
+from oasis.data.video.target import choose_target, write_segment
 
 
 def scene(height: int, width: int) -> np.ndarray:

@@ -5,9 +5,9 @@ import pytest
 from av.video.reformatter import Colorspace
 from made import encode, plain
 
-from oasis.video.colour import Colour
-from oasis.video.source import Tags, describe_source
-from oasis.video.target import choose_target
+from oasis.data.video.colour import Colour
+from oasis.data.video.source import Tags, describe_source
+from oasis.data.video.target import choose_target
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,10 @@ from av.video.reformatter import Colorspace
 from made import repacked
 from PIL import Image
 
-from oasis.video.reading import frame_tensors, read_clip
-from oasis.video.source import clip_info, count_frames, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network, to_network
+from oasis.data.video.reading import frame_tensors, read_clip
+from oasis.data.video.source import clip_info, count_frames, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network, to_network
 
 
 def noise(*shape, seed=0):

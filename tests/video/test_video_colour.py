@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made import noise, plain
 
-from oasis.video.colour import MATRICES, Colour, frame_to_rgb
-from oasis.video.reading import read_clip
-from oasis.video.source import Tags, clip_info, frame_arrays
-from oasis.video.target import choose_target, write_segment
+from oasis.data.video.colour import MATRICES, Colour, frame_to_rgb
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import Tags, clip_info, frame_arrays
+from oasis.data.video.target import choose_target, write_segment
 
 # K_R and K_B by the code of H.273, table 4.
 SHARES = {

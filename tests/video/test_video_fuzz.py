@@ -9,8 +9,8 @@ import pytest
 import torch
 from made import repacked
 
-from oasis.video.source import clip_info, count_frames, frame_arrays
-from oasis.video.target import write_clip
+from oasis.data.video.source import clip_info, count_frames, frame_arrays
+from oasis.data.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 MUTANTS = 160

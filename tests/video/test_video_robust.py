@@ -14,12 +14,12 @@ from made import GREY, encode
 from odd import ALPHA
 from PIL import Image
 
-from oasis.video.colour import Colour
-from oasis.video.reading import read_clip
-from oasis.video.source import clip_info, count_frames, frame_arrays
-from oasis.video.stills import encode_png_chunk as chunk
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network
+from oasis.data.video.colour import Colour
+from oasis.data.video.reading import read_clip
+from oasis.data.video.source import clip_info, count_frames, frame_arrays
+from oasis.data.video.stills import encode_png_chunk as chunk
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network
 
 
 def png(path, samples, *, bits=8, kind=2, extra=b""):

@@ -10,7 +10,7 @@ import pandas as pd
 from numpy.typing import NDArray
 from wins import spreads
 
-from oasis import files
+from oasis.core import files
 
 METRICS = {"psnr@y": "PSNR", "ssim@y": "SSIM", "lpips@alex": "LPIPS", "dists@pyiqa": "DISTS"}
 """The name that papers use for each metric, regardless of frame subsampling."""

@@ -11,8 +11,8 @@ from jinja2 import Environment, StrictUndefined
 from scipy import stats
 from wins import by_clip, choices, claims, errors, printed, spreads
 
-from oasis import files
-from oasis.files.markdown import markdown_table
+from oasis.core import files
+from oasis.core.files.markdown import markdown_table
 from oasis.score import significance
 from oasis.score.equivalence import ALPHA
 

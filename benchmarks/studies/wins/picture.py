@@ -6,7 +6,7 @@ import pandas as pd
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
-from oasis.report.plotting import COLORS, STYLE, WIDTH
+from oasis.core.pages.plotting import COLORS, STYLE, WIDTH
 
 LEFT, RIGHT = 1 / 30, 30
 """Axis limits; smaller leads and ties are drawn at the left limit."""

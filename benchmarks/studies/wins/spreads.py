@@ -10,7 +10,7 @@ import pandas as pd
 import yaml
 from scipy import stats
 
-from oasis.files import records
+from oasis.core.files import records
 from oasis.score.intervals import Mean
 
 

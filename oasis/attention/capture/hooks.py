@@ -18,9 +18,9 @@ from typing import Any
 
 from torch import nn
 
+from ...core.observer.patching import patched
+from ...core.versions.pytorch import disable_compiler, hook_for_instances, is_dynamo_compiling, is_exporting, set_stance
 from ...errors import UserError
-from ...probe.patching import patched
-from ...versions.pytorch import disable_compiler, hook_for_instances, is_dynamo_compiling, is_exporting, set_stance
 
 PROCESSORS = "_oasis_processors"
 """Attribute of a model that is routed by attention processors instead of the hook."""

@@ -20,8 +20,8 @@ from torch import Tensor, nn
 from torch._ops import OpOverload, OpOverloadPacket
 from torch.overrides import TorchFunctionMode, _get_current_function_mode_stack
 
+from ...core.versions import zip_strict
 from ...errors import UserError
-from ...versions import zip_strict
 from ..kernels.masked import MASKED
 from ..observing import observing
 from ..positions.locator import Locator

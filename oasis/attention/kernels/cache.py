@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 import torch
 from torch import Tensor
 
-from ...versions.pytorch import is_compiling
+from ...core.versions.pytorch import is_compiling
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _holders: list[list[object]] = []

@@ -15,8 +15,8 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
+from ...core.versions.pytorch import HAS_CUSTOM_OPERATORS
 from ...errors import UserError, one_line
-from ...versions.pytorch import HAS_CUSTOM_OPERATORS
 from ..patterns import GLOBAL, Pattern
 from ..patterns.grid import Grid
 from . import sdpa, triton

@@ -13,7 +13,7 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
-from ...versions.pytorch import is_compiling, products_without_tf32
+from ...core.versions.pytorch import is_compiling, products_without_tf32
 from ..patterns.pairs import CLUSTERING_QUERIES
 from ..tensors import Bool, Float, Int
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import torch
 from torch import Tensor
 
+from ...core.versions import zip_strict
 from ...errors import UserError
-from ...versions import zip_strict
 from ..patterns import Pattern
 from ..patterns.axes import pattern_axes
 from ..patterns.blocks import BLOCK, needed_blocks

@@ -11,9 +11,9 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import scaled_dot_product_attention
 from ...errors import UserError
-from ...versions import zip_strict
-from ...versions.pytorch import scaled_dot_product_attention
 from ..patterns import Pattern
 from ..patterns.axes import AxisCells, pattern_axes
 from ..patterns.grid import Grid

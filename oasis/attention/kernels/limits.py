@@ -9,8 +9,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from ...core.versions import zip_strict
 from ...errors import UserError
-from ...versions import zip_strict
 
 WIDTH_STEP = 8
 """Widths of heads must be multiples of this."""

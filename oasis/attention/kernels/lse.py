@@ -10,8 +10,8 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
+from ...core.versions.pytorch import HAS_LSE_KERNELS
 from ...errors import UserError
-from ...versions.pytorch import HAS_LSE_KERNELS
 from ..patterns import Pattern
 from ..patterns.grid import Grid
 from ..tensors import Float, at_least_float32

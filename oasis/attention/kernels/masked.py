@@ -9,7 +9,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from ...versions import zip_strict
+from ...core.versions import zip_strict
 from ..patterns import Pattern
 from ..patterns.grid import Grid
 from ..patterns.tiles import boxes

@@ -20,8 +20,8 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from ...core.versions.pytorch import cpu_capability
 from ...errors import UserError
-from ...versions.pytorch import cpu_capability
 from ..tensors import Float
 
 MAX_WIDTH = 64

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 import torch
 import torch.nn.functional as F
 
-from ...versions.pytorch import is_compiling, sdpa_kernel
+from ...core.versions.pytorch import is_compiling, sdpa_kernel
 from ..patterns import Pattern
 from .limits import require_torch
 from .timing import median_seconds

@@ -13,8 +13,8 @@ import torch
 from einops import rearrange, repeat
 from torch import Tensor
 
-from ...versions import zip_strict
-from ...versions.pytorch import is_compiling
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import is_compiling
 from ..patterns.axes import Axis, AxisTiles, sliding_tiles
 from ..tensors import Bool, Int
 

@@ -21,7 +21,7 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
-from ...versions import zip_strict
+from ...core.versions import zip_strict
 from ..patterns import Pattern
 from ..patterns.axes import pattern_axes
 from ..patterns.grid import Grid

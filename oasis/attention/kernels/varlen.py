@@ -15,8 +15,8 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
+from ...core.versions import zip_strict
 from ...errors import UserError
-from ...versions import zip_strict
 from ..patterns import GLOBAL, Pattern
 from ..patterns.grid import Grid
 from ..patterns.pairs import check_summary_backend

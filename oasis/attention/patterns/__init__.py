@@ -109,7 +109,7 @@ class Pattern:
 
     @classmethod
     def read(cls, file: Any) -> "Pattern":
-        """Parse the output of `to_json`, given as an `oasis.files.records.Field`; UserError names an invalid field."""
+        """Parse the output of `to_json`, given as a `records.Field`; UserError names an invalid field."""
         entries = file.record(("kind",), ("size", "shift", "frames", "radius", "text", "summary"))
         if "shift" in entries:
             entries["shift"].boolean()

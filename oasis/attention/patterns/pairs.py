@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from ...core.versions import zip_strict
 from ...errors import UserError
-from ...versions import zip_strict
 from . import Pattern, blocks, tiles
 from .axes import Tile, pattern_axes, sliding_tiles
 from .grid import Grid

@@ -8,7 +8,7 @@ import math
 from dataclasses import replace
 from typing import NamedTuple
 
-from ...versions import zip_strict
+from ...core.versions import zip_strict
 from . import GLOBAL, Pattern
 from .axes import Axis, pattern_axes
 from .grid import Grid

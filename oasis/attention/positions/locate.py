@@ -16,7 +16,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from ...versions import zip_strict
+from ...core.versions import zip_strict
 from ..patterns.grid import Grid
 from ..tensors import Bool, Int, raw_bytes
 from .sources import BLANK, COLUMN, FRAME, ITEM, LOST, ROW, Clip, Source, Sources

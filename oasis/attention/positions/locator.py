@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
-from ...versions.pytorch import nbytes
+from ...core.versions.pytorch import nbytes
 from ..tensors import is_backward_pass, is_capturing, tensors_in
 from .locate import CHANNELS, IRREGULAR, Location, locate
 from .records import ALWAYS_TRACED, KEPT_RECORDS, Record, store

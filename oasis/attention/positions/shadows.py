@@ -14,8 +14,8 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from ...versions import zip_strict
-from ...versions.pytorch import lasting_storage, nbytes
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import lasting_storage, nbytes
 from .sources import OUTSIDE, Source, Sources
 
 

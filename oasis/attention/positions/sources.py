@@ -15,7 +15,7 @@ from typing import Literal
 import torch
 from torch import Tensor
 
-from ...versions import zip_strict
+from ...core.versions import zip_strict
 from ..tensors import Int
 
 OUTSIDE = -1

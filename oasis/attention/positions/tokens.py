@@ -12,9 +12,9 @@ from typing import NamedTuple, Union
 import torch
 from torch import Tensor
 
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import unravel_index
 from ...errors import UserError
-from ...versions import zip_strict
-from ...versions.pytorch import unravel_index
 from ..observing import observing
 from ..patterns.grid import Grid
 from ..tensors import Int

@@ -14,8 +14,8 @@ import torch
 from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode, _get_current_dispatch_mode_stack, _pop_mode, _push_mode
 
-from ...versions import zip_strict
-from ...versions.pytorch import is_composite
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import is_composite
 from ..observing import observing
 from ..tensors import is_backward_pass, tensors_in
 from .shadows import Shadows, compact, storage_of, unexpanded

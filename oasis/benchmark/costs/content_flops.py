@@ -9,21 +9,21 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from oasis import runs
 from oasis.benchmark.costs.timing import CLIP_PIECE
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.table_frames import at_table_size
+from oasis.benchmark.store.records import NoteRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
+from oasis.core.provenance import code_version
+from oasis.core.runs.user_code import reporting_errors
 from oasis.data.clips import ClipSelection, crop_centre
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.tensors import to_network
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size, count_pass, random_clip
-from oasis.results import code_version
-from oasis.results.records import NoteRecord
-from oasis.results.store import ResultStore
-from oasis.runs.user_code import reporting_errors
-from oasis.video.reading import frame_tensors
-from oasis.video.tensors import to_network
 
 MAX_FRAMES = 32
 """The frames of a dataset that are counted. They are spread evenly over it."""

@@ -13,7 +13,6 @@ from typing import Any
 import torch
 
 import oasis
-from oasis import runs
 from oasis.benchmark.costs import content_flops, peak_memory, timing
 from oasis.benchmark.costs.fvcore_count import count_with_fvcore
 from oasis.benchmark.costs.timing import TimedCall
@@ -25,8 +24,15 @@ from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import machine_is_idle
 from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.store.records import CostRecord, TimingRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
+from oasis.core.files import tables
+from oasis.core.provenance import code_version
+from oasis.core.runs.formatting import list_names
+from oasis.core.runs.timing.machine import machine_state, processor_name
+from oasis.core.runs.user_code import describe_error, reporting_errors
 from oasis.errors import UserError
-from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
 from oasis.model.cost.operations import cost_rows, total
@@ -35,14 +41,8 @@ from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import DependsOnContent, Size
 from oasis.profiling.module_costs import format_size
-from oasis.results import code_version
-from oasis.results.records import CostRecord, TimingRecord
-from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
 from oasis.routing.shares import THIRDS, read_or_build_table
-from oasis.runs.formatting import list_names
-from oasis.runs.timing.machine import machine_state, processor_name
-from oasis.runs.user_code import describe_error, reporting_errors
 
 SMALL = (5, 48, 80)
 """The clip on which fvcore counts an OASIS model, as a cross-check."""

@@ -4,20 +4,20 @@ import contextlib
 import math
 from collections.abc import Mapping
 
-from oasis import runs
 from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
+from oasis.benchmark.store.records import CostRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
+from oasis.core.provenance import code_version
+from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size, trace_clip
 from oasis.profiling.module_costs import count_trace
 from oasis.profiling.recording.recorder import is_external
 from oasis.profiling.trace.model import Trace
-from oasis.results import code_version
-from oasis.results.records import CostRecord
-from oasis.results.store import ResultStore
-from oasis.runs.user_code import reporting_errors
 
 
 def largest_clip(prepared: PreparedDataset) -> Size:

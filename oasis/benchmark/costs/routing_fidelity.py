@@ -11,21 +11,21 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs
+from oasis.core import files, runs
+from oasis.core.files import tables
+from oasis.core.provenance import code_version
+from oasis.core.runs.store import Store
 from oasis.data import builtin
-from oasis.files import tables
-from oasis.heads import adapters
-from oasis.heads.adapters.description import local_head_patterns
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.heads import models
+from oasis.heads.head_effect import EffectMeter
+from oasis.heads.models.description import local_head_patterns
 from oasis.heads.profile import measure as profiling
 from oasis.heads.profile.plan import ProfileRequest
-from oasis.redundancy.executing.head_effect import EffectMeter
-from oasis.results import code_version
+from oasis.heads.studies.degraded import degrade
 from oasis.routing import RoutingTable, decide
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices, Rule, random_like
-from oasis.runs.store import Store
-from oasis.studies.degraded import degrade
-from oasis.video.tensors import frames_to_tensor
 
 RATIOS = (0.4, 0.6, 0.8)
 """FLOP budgets at which routings are compared, as fractions of dense attention."""
@@ -45,7 +45,7 @@ def profile_heads(model: str, device: str, folder: Path) -> Path:
 
 def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Path:
     """Evaluate routings on the held-out built-in clips (cached), and return the path of the table."""
-    adapter = adapters.load(model, device=device)
+    adapter = models.load(model, device=device)
     metadata = {
         "weights_sha256": adapter.description.weights_sha256,
         "heads_csv_sha256": files.sha256(heads_csv),
@@ -65,7 +65,7 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
     return store.file("fidelity.csv", write)
 
 
-def _rows(adapter: adapters.ModelAdapter, heads_csv: Path, store: Store) -> Iterator[tables.Fidelity]:
+def _rows(adapter: models.ModelAdapter, heads_csv: Path, store: Store) -> Iterator[tables.Fidelity]:
     """Yield the rows of all clips, caching those of each clip in `store`."""
     routings = list(_routings(heads_csv))
 
@@ -89,7 +89,7 @@ def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable
 
 
 def _effects(
-    adapter: adapters.ModelAdapter, name: str, routings: list[tuple[dict[str, object], RoutingTable]]
+    adapter: models.ModelAdapter, name: str, routings: list[tuple[dict[str, object], RoutingTable]]
 ) -> Iterator[dict[str, object]]:
     """Yield the effect of each routing on a built-in clip with groups of heavily degraded frames."""
     clean = builtin.render_clip(name, degraded=False).hr

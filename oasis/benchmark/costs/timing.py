@@ -24,19 +24,19 @@ from oasis.benchmark.methods import inference
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import Stopwatch
+from oasis.core.files import tables
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.timing import rounds
+from oasis.core.runs.timing.machine import MachineState, machine_record, machine_state
+from oasis.core.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
+from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
-from oasis.files import tables
 from oasis.networks.loader import LoadedModel
+from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.upscaler import Network
 from oasis.profiling.clips import Size, count_clip
 from oasis.profiling.module_costs import format_size
 from oasis.routing.shares import THIRDS, patterns_by_shares
-from oasis.runs.precision import exact_float32
-from oasis.runs.timing import rounds
-from oasis.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
-from oasis.runs.user_code import reporting_errors
-from oasis.stack.capabilities import capabilities_of
-from oasis.upscale.network import Network
 
 SIZE = (32, 180, 320)
 """Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""

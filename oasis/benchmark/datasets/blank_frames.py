@@ -5,10 +5,10 @@ import itertools
 from collections.abc import Sequence
 from pathlib import Path
 
-from oasis.results.aggregate import FrameDraw
+from oasis.benchmark.store.aggregate import FrameDraw
+from oasis.data.video import folders, pixels
+from oasis.data.video.source import frame_arrays
 from oasis.score import sampled_metrics
-from oasis.video import folders, pixels
-from oasis.video.source import frame_arrays
 
 MAX_BLANK_FRAMES = 8
 """A sample scores about so many of a clip's blank frames."""

@@ -8,20 +8,20 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from oasis import runs
 from oasis.benchmark.datasets import pair_checks
+from oasis.benchmark.leaderboard.datasets import canonical_name, card_of
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.core import runs
+from oasis.core.pages.html import file_name
 from oasis.data import builtin, cards, clips, dataset_discovery, layout, pairs
 from oasis.data.cards.dataset import DatasetCard
 from oasis.data.dataset_discovery import DatasetCopy
 from oasis.data.degrade.recipes import SCALE
 from oasis.data.pairs import Version
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.source import Info, clip_info
 from oasis.errors import UserError
-from oasis.report.board.datasets import canonical_name, card_of
-from oasis.report.html import file_name
-from oasis.results.clip_hashes import hash_if_readable
 from oasis.score.output_matching import is_lossy
-from oasis.video.entries import visible_entries
-from oasis.video.source import Info, clip_info
 
 BUILTIN = "builtin-test"
 DEFAULT_RECIPE = "bi"

@@ -8,24 +8,24 @@ from pathlib import Path
 
 import numpy as np
 
-from oasis import files, runs
 from oasis.benchmark.datasets.discovery import BUILTIN, Dataset, InputSize
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.benchmark.store.output_files import OutputVersions
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import files, runs
+from oasis.core.pages.html import file_names
+from oasis.core.provenance import code_version
+from oasis.core.runs.store import Store
 from oasis.data import prepare
 from oasis.data.degrade import recipes
-from oasis.report.html import file_names
-from oasis.results import code_version
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.results.output_files import OutputVersions
-from oasis.results.store import ResultStore
-from oasis.runs.store import Store
+from oasis.data.video import folders
+from oasis.data.video.lossless import copy_without_conversion
+from oasis.data.video.source import clip_info, frame_arrays, has_high_bit_depth
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score.align.check import UNSTATED
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES, Matrix
-from oasis.video import folders
-from oasis.video.lossless import copy_without_conversion
-from oasis.video.source import clip_info, frame_arrays, has_high_bit_depth
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 SEED = 0
 MAX_LISTED_CLIPS = 8

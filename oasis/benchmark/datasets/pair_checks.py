@@ -11,13 +11,13 @@ from einops import reduce
 from jaxtyping import Float, UInt8
 from numpy import ndarray
 
+from oasis.data.video import pixels
+from oasis.data.video.source import clip_info, frame_arrays
 from oasis.errors import UserError
 from oasis.score.align import matrix
 from oasis.score.align.colour import compare_colours
 from oasis.score.align.policy import Matrix
 from oasis.score.align.registration import register
-from oasis.video import pixels
-from oasis.video.source import clip_info, frame_arrays
 
 MAX_CLIPS = 3
 MAX_SIDE = 512

@@ -7,10 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.dist import RayExecutor
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.runs.dist import RayExecutor
 from oasis.score import provenance
 
 

@@ -21,10 +21,10 @@ from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.planning.plan import Item
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
-from oasis.results import code_version
-from oasis.runs import limits
-from oasis.runs.executor import Executor
-from oasis.video.source import frame_arrays
+from oasis.core.provenance import code_version
+from oasis.core.runs import limits
+from oasis.core.runs.executor import Executor
+from oasis.data.video.source import frame_arrays
 
 REMARK = "reuses outputs and times from earlier code of OASIS, which gave the same pixels in a check"
 

@@ -17,9 +17,9 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from oasis import runs
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
+from oasis.benchmark.leaderboard.datasets import title
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.network import release_models
@@ -27,14 +27,14 @@ from oasis.benchmark.planning import scores
 from oasis.benchmark.planning.forecast import PlanForecast, ready_jobs
 from oasis.benchmark.planning.plan import Item, PlannedJob
 from oasis.benchmark.planning.rows import BenchRow, Wanted
+from oasis.benchmark.store import output_files
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.core import runs
+from oasis.core.runs import allocator, limits
+from oasis.core.runs.executor import Executor, LostJob, Task
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.formatting import format_duration
 from oasis.errors import UserError, one_line
-from oasis.report.board.datasets import title
-from oasis.results import output_files
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.runs import allocator, limits
-from oasis.runs.executor import Executor, LostJob, Task
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.formatting import format_duration
 from oasis.score import workload
 from oasis.score.devices import torch_threads
 

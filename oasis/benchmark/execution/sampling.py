@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from oasis.benchmark.execution.jobs import Execution
+from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.methods.base import Log
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws, SampleCell, SampleRound, SampleStep, cells_of
-from oasis.report.board.estimates import NOT_SAMPLED
-from oasis.runs import limits
-from oasis.runs.executor import Executor
-from oasis.runs.formatting import format_duration
-from oasis.runs.placement import Resources
+from oasis.core.runs import limits
+from oasis.core.runs.executor import Executor
+from oasis.core.runs.formatting import format_duration
+from oasis.core.runs.placement import Resources
 from oasis.score import sampled_metrics
 
 FIRST_ROUND_SECONDS = 25.0

@@ -7,20 +7,21 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
-from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import isolation
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import Elapsed
+from oasis.benchmark.store import output_files
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.benchmark.store.records import OutputRecord
+from oasis.core import runs
+from oasis.core.provenance import code_version
+from oasis.core.provenance.identity import Identity
+from oasis.core.runs.formatting import list_names
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
-from oasis.results import code_version, output_files
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.results.identity import Identity
-from oasis.results.records import OutputRecord
-from oasis.runs.formatting import list_names
 
 Log: TypeAlias = Callable[[str], Any]
 

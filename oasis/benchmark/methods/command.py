@@ -16,7 +16,6 @@ from pathlib import Path
 import torch
 from tqdm import tqdm
 
-from oasis import files, runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import routing_notes
@@ -30,26 +29,27 @@ from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
 from oasis.benchmark.methods.script_profiler import ScriptFailed, ScriptProfiler
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import files, runs
+from oasis.core.pages.html import file_name
+from oasis.core.provenance import code_version
+from oasis.core.provenance.identity import Identity
+from oasis.core.runs.timing.machine import processor_name
+from oasis.data.video.lossless import copy_without_conversion
+from oasis.data.video.source import clip_info, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
 from oasis.model.loading import select_routing
 from oasis.networks.loader import Routing
-from oasis.report.html import file_name
-from oasis.results import code_version
-from oasis.results.identity import Identity
-from oasis.results.records import OutputRecord
-from oasis.results.store import ResultStore
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.logs import describe_log, lines_in_log
 from oasis.routing import RoutingTable
-from oasis.runs.timing.machine import processor_name
 from oasis.score import workload
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.align.policy import MATRICES
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.logs import describe_log, lines_in_log
-from oasis.video.lossless import copy_without_conversion
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 INPUT, OUTPUT = "{input}", "{output}"
 WARM_UP_FRAMES = 2

@@ -4,14 +4,14 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.stack import drift
-from oasis.stack.build import build_stack, isolated
-from oasis.stack.interface import Frame, Output, as_stepper, numbered
-from oasis.stack.restarts import with_restarts
-from oasis.upscale.network import Network
-from oasis.upscale.worker import downscale
-from oasis.video.reading import frame_tensors
-from oasis.video.tensors import from_network, to_network
+from oasis.benchmark.upscale.worker import downscale
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.tensors import from_network, to_network
+from oasis.networks.stack import drift
+from oasis.networks.stack.build import build_stack, isolated
+from oasis.networks.stack.interface import Frame, Output, as_stepper, numbered
+from oasis.networks.stack.restarts import with_restarts
+from oasis.networks.upscaler import Network
 
 TOLERANCE = 4 * drift.TOLERANCE
 """The excess that is worth a warning: from there on, BasicVSR lost more than 1 dB on training clips."""

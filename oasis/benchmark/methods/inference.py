@@ -23,21 +23,21 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.drift_check import record_drift
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import Elapsed, Stopwatch
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.upscale.worker import downscale
+from oasis.core.runs import user_code
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.seeding import seeded
+from oasis.data.video.source import clip_info, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.networks.base import Bicubic, SingleImage
 from oasis.networks.loader import LoadedModel
+from oasis.networks.stack.build import build_stack
+from oasis.networks.stack.interface import numbered
 from oasis.networks.state import preserved_state
-from oasis.results.records import OutputRecord
-from oasis.runs import user_code
-from oasis.runs.precision import exact_float32
-from oasis.runs.seeding import seeded
-from oasis.stack.build import build_stack
-from oasis.stack.interface import numbered
-from oasis.upscale.worker import downscale
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
-from oasis.video.timestamps import FPS
 
 BUFFERED_FRAMES = 4
 """So many sampled frames are computed before the encoder starts, which takes far more memory than they do."""

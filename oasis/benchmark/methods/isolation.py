@@ -22,9 +22,9 @@ from typing import Any, TypeVar
 
 import torch
 
+from oasis.core.runs import allocator
+from oasis.core.runs.user_code import describe_bug, describe_error
 from oasis.errors import UserError
-from oasis.runs import allocator
-from oasis.runs.user_code import describe_bug, describe_error
 
 T = TypeVar("T")
 _BOOTSTRAP = (

@@ -15,18 +15,19 @@ from oasis.benchmark.methods.base import Log, Method, MethodOutput
 from oasis.benchmark.methods.inference import StoredFrames, Written
 from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.benchmark.upscale.memory import requirements
+from oasis.core.provenance import code_version, dependencies
+from oasis.core.provenance.identity import Identity
+from oasis.core.runs.timing.machine import processor_name
 from oasis.model.loading import select_routing
 from oasis.networks import BICUBIC
 from oasis.networks.loader import LoadedModel
-from oasis.results import code_version, dependencies, legacy
-from oasis.results.identity import Identity
-from oasis.results.records import OutputRecord
-from oasis.results.store import ResultStore
+from oasis.networks.stack.chunking import chunks
+from oasis.networks.stack.selection import frames_up_to_last_group
 from oasis.routing import RoutingTable
-from oasis.runs.timing.machine import processor_name
-from oasis.stack.chunking import chunks
-from oasis.stack.selection import frames_up_to_last_group
-from oasis.upscale.memory import requirements
 
 T = TypeVar("T")
 

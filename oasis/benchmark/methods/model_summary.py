@@ -6,17 +6,18 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Self
 
-from oasis import runs
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides, protocol_of
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
+from oasis.core.provenance import code_version, dependencies, file_hashes
 from oasis.data.cards.methods import MethodCard
-from oasis.deploy.dispatch import GraphCall
 from oasis.model.tiling import Tiling
+from oasis.networks.deploy.dispatch import GraphCall
 from oasis.networks.loader import LoadedModel
 from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.spec import ModelSpec
 from oasis.profiling.recording.recorder import is_external
-from oasis.results import code_version, dependencies, file_hashes, legacy
-from oasis.results.store import ResultStore
 
 LARGE_BYTES = 200e6
 """A model with more bytes in its files is not loaded just to be identified."""

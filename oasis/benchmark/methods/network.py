@@ -8,21 +8,21 @@ from typing import Any, TypeVar
 
 import torch
 
-from oasis import files, runs
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.methods import exclusive_gpus, isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.network_choices import NetworkChoice
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import files, runs
+from oasis.core.runs import limits
 from oasis.data.cards.methods import MethodCard
 from oasis.model.loading import NO_ROUTING, select_routing
 from oasis.networks.loader import LoadedModel
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.published import dove
-from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
-from oasis.runs import limits
 
 T = TypeVar("T")
 _resident: dict[str, LoadedModel] = {}

@@ -9,21 +9,21 @@ from typing import Literal
 from oasis import networks
 from oasis.benchmark.methods.protocol import diffusion_dtype
 from oasis.benchmark.methods.routing_notes import routed_title
+from oasis.core.pages.html import file_names
 from oasis.data import weights
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
-from oasis.heads.routing.loaded_routing import route_loaded
+from oasis.heads.loaded_routing import route_loaded
 from oasis.model import spandrel
 from oasis.model.configs import MODELS
 from oasis.model.loading import NO_ROUTING, select_routing
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
-from oasis.report.html import file_names
+from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.upscaler import Network
 from oasis.routing import RoutingTable
 from oasis.routing.rules import DEFAULT_BUDGET
-from oasis.stack.capabilities import capabilities_of
-from oasis.upscale.network import Network
 
 OASIS_MODELS = {
     "tiny": ("oasis-tiny-dense", "OASIS tiny"),

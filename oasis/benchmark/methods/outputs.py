@@ -6,21 +6,21 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, plain_name
 from oasis.benchmark.datasets.inputs import BenchClip, first_frames
+from oasis.benchmark.leaderboard.datasets import accepted_clip_names, card_of, dataset_name, input_name
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.benchmark.store.records import OutputRecord
+from oasis.core import runs
+from oasis.core.provenance.identity import Identity
 from oasis.data.pairs import words_of
+from oasis.data.video.entries import visible_entries
+from oasis.data.video.source import clip_info
 from oasis.errors import UserError
-from oasis.report.board.datasets import accepted_clip_names, card_of, dataset_name, input_name
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.results.identity import Identity
-from oasis.results.records import OutputRecord
 from oasis.score.align.matrix import is_untagged_video
 from oasis.score.output_matching import find_outputs, is_lossy, match_only_output, match_outputs
-from oasis.video.entries import visible_entries
-from oasis.video.source import clip_info
 
 
 class OutputsMethod(Method):

@@ -12,14 +12,17 @@ from typing import Any, TypeVar
 
 import torch
 
-from oasis import runs
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.methods import exclusive_gpus, inference, isolation, source_search
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.model_summary import ModelSummary
 from oasis.benchmark.methods.protocol import DEFAULTS, Overrides, diffusion_dtype, is_diffusion_model, protocol_of
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
+from oasis.core.provenance.observation import Observation
+from oasis.core.runs.user_code import split_reference
 from oasis.data.cards.methods import MethodCard
-from oasis.heads.routing.loaded_routing import route_loaded
+from oasis.heads.loaded_routing import route_loaded
 from oasis.networks import loader
 from oasis.networks.base import SCALE
 from oasis.networks.inference import convention_of
@@ -28,10 +31,7 @@ from oasis.networks.loading import detection
 from oasis.networks.loading.trial import NoConventionError, trial_clip
 from oasis.networks.spec import ModelSpec
 from oasis.networks.state import copy_module
-from oasis.results.observation import Observation
-from oasis.results.store import ResultStore
 from oasis.routing import RoutingTable
-from oasis.runs.user_code import split_reference
 
 T = TypeVar("T")
 _loaded: list[LoadedModel] = []

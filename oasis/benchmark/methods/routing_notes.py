@@ -4,10 +4,10 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
-from oasis import runs
+from oasis.core import runs
+from oasis.core.runs.formatting import list_names
 from oasis.networks.loader import Routing
 from oasis.routing import RoutingTable
-from oasis.runs.formatting import list_names
 
 
 def routing_key(table: RoutingTable | None) -> str:

@@ -3,17 +3,17 @@
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from oasis.benchmark.store.records import OutputRecord
+from oasis.core.provenance import code_version
+from oasis.core.runs.timing.machine import processor_name
 from oasis.profiling.kinds import expensive_operators
-from oasis.results import code_version
-from oasis.results.records import OutputRecord
-from oasis.runs.timing.machine import processor_name
-from oasis.scripts.costs import ScriptCount
-from oasis.scripts.jobs import Reports
-from oasis.scripts.model_rule import ScriptModel
-from oasis.scripts.part_names import PartChoice
-from oasis.scripts.times import ScriptTimes
+from oasis.profiling.scripts.costs import ScriptCount
+from oasis.profiling.scripts.jobs import Reports
+from oasis.profiling.scripts.model_rule import ScriptModel
+from oasis.profiling.scripts.part_names import PartChoice
+from oasis.profiling.scripts.times import ScriptTimes
 
-PROBE = "oasis.scripts.inside.start"
+PROBE = "oasis.profiling.scripts.inside.start"
 """The module that starts all code of OASIS that runs in the process of a script."""
 _ON_COSTS = ("has ", "saves ")
 """How the remarks on a count begin."""

@@ -9,8 +9,8 @@ from typing import Any
 
 from oasis.benchmark.methods import source_search
 from oasis.benchmark.methods.script_process import Script
-from oasis.probe import file_access
-from oasis.results import dependencies
+from oasis.core.observer import file_access
+from oasis.core.provenance import dependencies
 
 
 def used_environment(

@@ -15,10 +15,11 @@ from typing import Any
 
 from oasis.benchmark.methods import script_environment, source_search
 from oasis.benchmark.methods.script_process import Script
-from oasis.probe import file_access
-from oasis.results import dependencies, legacy
-from oasis.results.file_hashes import identify_file
-from oasis.results.store import ResultStore
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.store import ResultStore
+from oasis.core.observer import file_access
+from oasis.core.provenance import dependencies
+from oasis.core.provenance.file_hashes import identify_file
 
 LISTING = os.sep
 """Ends a path that stands for the names in a folder."""

@@ -8,11 +8,11 @@ from pathlib import Path
 import numpy as np
 
 from oasis.benchmark.datasets.discovery import InputSize
-from oasis.video import ffmpeg
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
-from oasis.video.timestamps import FPS
+from oasis.data.video import ffmpeg
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.timestamps import FPS
 
 
 def write_input(source: Path, original: InputSize, size: InputSize, path: Path) -> None:

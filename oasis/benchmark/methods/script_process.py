@@ -14,20 +14,20 @@ from typing import Any
 
 import torch
 
-from oasis import files
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_spec import RECIPES, ScriptRecipe, ScriptSpec, recipe_for, split_assignments
+from oasis.core import files
+from oasis.core.files.redaction import clean_command
+from oasis.core.observer import file_access, launch
+from oasis.data.video import ffmpeg
 from oasis.errors import UserError
-from oasis.files.redaction import clean_command
 from oasis.networks.spec import Convention
-from oasis.probe import file_access, launch
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.linked_folders import expand_link, linked_folder, vacate
-from oasis.scripts.logs import describe_log
-from oasis.scripts.missing_kernels import MissingKernels
-from oasis.scripts.part_names import PartChoice
-from oasis.scripts.processes import run_to_end
-from oasis.video import ffmpeg
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.linked_folders import expand_link, linked_folder, vacate
+from oasis.profiling.scripts.logs import describe_log
+from oasis.profiling.scripts.missing_kernels import MissingKernels
+from oasis.profiling.scripts.part_names import PartChoice
+from oasis.profiling.scripts.processes import run_to_end
 
 INPUTS = {
     "{input}": "input",
@@ -246,7 +246,7 @@ class Script:
         return Reports.read(scratch / "probe")
 
     def file_accesses(self, scratch: Path) -> list[dict[str, Any]]:
-        """Return what `oasis.probe.file_access` reported from the last `run` in a folder."""
+        """Return what `oasis.core.observer.file_access` reported from the last `run` in a folder."""
         return launch.read_reports(scratch / "probe", file_access.TOPIC)
 
     def original_path(self, path: str, scratch: Path) -> str | None:

@@ -13,18 +13,18 @@ from dataclasses import dataclass, field, replace
 
 from tqdm import tqdm
 
-from oasis import files, runs
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.script_costs import ClipTime, SizeCount, hash_of_counter, with_count, with_time
 from oasis.benchmark.methods.script_files import ScriptFiles
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_shapes import flops_at_table_size
+from oasis.benchmark.store.records import OutputRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import files, runs
 from oasis.errors import UserError, one_line
-from oasis.results.records import OutputRecord
-from oasis.results.store import ResultStore
-from oasis.scripts.jobs import Job, Reports
-from oasis.scripts.rounds import NotTimed, time_rounds
-from oasis.scripts.times import ScriptTimes, TimingPlan
+from oasis.profiling.scripts.jobs import Job, Reports
+from oasis.profiling.scripts.rounds import NotTimed, time_rounds
+from oasis.profiling.scripts.times import ScriptTimes, TimingPlan
 
 TIMING_VERSION = 3
 """Raise it when stored times of scripts are wrong, so that they are measured again."""

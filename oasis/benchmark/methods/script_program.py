@@ -14,14 +14,14 @@ from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_inputs import ReadWatch, write_input
 from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
 from oasis.data.clips import SCALE
+from oasis.data.video.source import clip_info, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.logs import lines_in_log
+from oasis.profiling.scripts.programs import UNCHANGED_CLONE, Program, title_of
 from oasis.score.output_matching import find_outputs, match_only_output, match_outputs
-from oasis.scripts.jobs import Job
-from oasis.scripts.logs import lines_in_log
-from oasis.scripts.programs import UNCHANGED_CLONE, Program, title_of
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
 
 CLIP = "clip0000"
 

@@ -16,13 +16,13 @@ from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_program import ScriptOnClip
 from oasis.benchmark.methods.table_frames import TABLE_FRAME, at_table_size
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
-from oasis.scripts.jobs import Job
-from oasis.scripts.value_trials import check_invented_values
-from oasis.video.reading import frame_tensors
-from oasis.video.target import write_clip
-from oasis.video.timestamps import FPS
+from oasis.profiling.scripts.jobs import Job
+from oasis.profiling.scripts.value_trials import check_invented_values
 
 TOLERANCE = 1e-3
 """Shapes must give the real count at the real size to within this share."""

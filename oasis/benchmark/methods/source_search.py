@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from oasis.probe.file_access import REDIRECTION, SYSTEM
-from oasis.results.file_hashes import identify_file
-from oasis.runs.user_code import is_library_file
+from oasis.core.observer.file_access import REDIRECTION, SYSTEM
+from oasis.core.provenance.file_hashes import identify_file
+from oasis.core.runs.user_code import is_library_file
 
 SCRIPTS = (".py", ".sh", ".yaml", ".yml", ".toml")
 """Suffixes of files that may refer to other files."""

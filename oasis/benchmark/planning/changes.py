@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 from oasis.benchmark.methods.outputs import OutputsMethod
 from oasis.benchmark.planning.rows import BenchRow
-from oasis.files.records import flatten_record
-from oasis.results import legacy
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.runs.formatting import list_names
+from oasis.benchmark.store import legacy
+from oasis.benchmark.store.clip_hashes import hash_if_readable
+from oasis.core.files.records import flatten_record
+from oasis.core.runs.formatting import list_names
 from oasis.score import provenance
 from oasis.score.cache import is_accepted
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from graphlib import TopologicalSorter
 
 from oasis.benchmark.planning.plan import STORED_BYTES, PlannedJob, Settings
-from oasis.runs.formatting import counted, format_duration
-from oasis.runs.placement import WORKER_BYTES, Placement, Resources
+from oasis.core.runs.formatting import counted, format_duration
+from oasis.core.runs.placement import WORKER_BYTES, Placement, Resources
 from oasis.score.metrics import costs
 
 NETWORK_SECONDS = {

@@ -8,7 +8,7 @@ from typing import Literal
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning import previews
-from oasis.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
+from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
 from oasis.score import workload
 from oasis.score.metrics import costs
 

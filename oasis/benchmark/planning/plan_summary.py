@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.leaderboard.datasets import input_name, title
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
@@ -11,9 +12,8 @@ from oasis.benchmark.planning.forecast import PlanForecast
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.request import format_budget
-from oasis.report.board.datasets import input_name, title
-from oasis.runs.formatting import format_duration
-from oasis.runs.placement import Resources
+from oasis.core.runs.formatting import format_duration
+from oasis.core.runs.placement import Resources
 from oasis.score.devices import describe_device
 
 HOUR = 3600

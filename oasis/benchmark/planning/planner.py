@@ -18,8 +18,8 @@ from oasis.benchmark.planning.forecast import UNKNOWN_SECONDS, PlanForecast, typ
 from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.benchmark.planning.scores import reads_input
 from oasis.benchmark.request import BenchRequest
-from oasis.runs import limits
-from oasis.runs.placement import Resources
+from oasis.core.runs import limits
+from oasis.core.runs.placement import Resources
 from oasis.score.sampled_metrics import frames_read
 
 FRAMES_FOR_WORKERS = 40

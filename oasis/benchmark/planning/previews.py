@@ -10,13 +10,13 @@ import numpy as np
 from einops import repeat
 from PIL import Image
 
-from oasis import files
 from oasis.benchmark.datasets.inputs import BenchClip
+from oasis.benchmark.leaderboard.site import GT_NAME, SLICE
 from oasis.benchmark.methods.base import MethodOutput
-from oasis.report.board.site import GT_NAME, SLICE
+from oasis.core import files
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.upright import Pixels
 from oasis.score.align.policy import MATRICES
-from oasis.video.source import frame_arrays
-from oasis.video.upright import Pixels
 
 MAX_SIZE = (288, 480)
 """Maximum height and width of a preview."""

@@ -9,15 +9,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeAlias
 
-from oasis import runs
 from oasis.benchmark.datasets.blank_frames import draw_frames, find_blank_frames
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
 from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.planning import previews, scores
 from oasis.benchmark.request import BenchRequest
-from oasis.results.aggregate import FrameDraw, KnownScores
-from oasis.results.records import ScoreRecord
-from oasis.results.store import ResultStore
+from oasis.benchmark.store.aggregate import FrameDraw, KnownScores
+from oasis.benchmark.store.records import ScoreRecord
+from oasis.benchmark.store.store import ResultStore
+from oasis.core import runs
 from oasis.score import registry, sampled_metrics, sampling
 from oasis.score.clip import ClipFacts
 from oasis.score.execution import ScoreRun

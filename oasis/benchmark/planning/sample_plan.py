@@ -13,7 +13,7 @@ from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning.plan import FILE_SECONDS, JOB_SECONDS, Item, frame_area
 from oasis.benchmark.planning.planner import Planner, needs_input
 from oasis.benchmark.planning.rows import BenchRow, Wanted
-from oasis.results.aggregate import FrameDraw
+from oasis.benchmark.store.aggregate import FrameDraw
 from oasis.score import sampled_metrics
 from oasis.score.metrics import costs
 from oasis.score.sampled_metrics import frames_read, unit_of

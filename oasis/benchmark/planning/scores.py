@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 
 from oasis.benchmark.datasets.discovery import BUILTIN, Dataset
 from oasis.benchmark.datasets.inputs import BenchClip, PreparedDataset
+from oasis.benchmark.leaderboard.columns import dataset_metrics
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.request import BenchRequest
-from oasis.files import tables
-from oasis.report.board.columns import dataset_metrics
-from oasis.results.records import ScoreRecord
+from oasis.benchmark.store.records import ScoreRecord
+from oasis.core.files import tables
 from oasis.score import registry, undefined_frames, workload
 from oasis.score.align.colour import AS_IF
 from oasis.score.align.policy import parse_policy

@@ -15,21 +15,21 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from oasis import files
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.conditions import Conditions
+from oasis.benchmark.leaderboard.datasets import ESTIMATES, PROVISIONAL
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow
+from oasis.benchmark.leaderboard.site import SLICE
+from oasis.benchmark.leaderboard.writing import write_leaderboard
 from oasis.benchmark.methods.base import Log, Method
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.result import BenchResult
+from oasis.benchmark.store import legacy
+from oasis.core import files
+from oasis.core.files import tables
+from oasis.core.files.redaction import clean_text
+from oasis.core.runs.store import Store
 from oasis.data.cards.methods import MethodCard, load_method_cards
-from oasis.files import tables
-from oasis.files.redaction import clean_text
-from oasis.report.board import rows
-from oasis.report.board.conditions import Conditions
-from oasis.report.board.datasets import ESTIMATES, PROVISIONAL
-from oasis.report.board.site import SLICE
-from oasis.report.leaderboard import write_leaderboard
-from oasis.report.reported_rows import ReportedRow
-from oasis.results import legacy
-from oasis.runs.store import Store
 from oasis.score.sampled_metrics import sampled_name
 
 TABLES = ("table.tex", "table.md", "table.csv")

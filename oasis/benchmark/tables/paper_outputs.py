@@ -6,19 +6,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from oasis import files, runs
 from oasis.benchmark.datasets.inputs import PreparedDataset
+from oasis.benchmark.leaderboard.datasets import dataset_name
+from oasis.benchmark.leaderboard.reported_rows import read_reported
+from oasis.benchmark.leaderboard.stored_run import FIGURES, write_quality_plots
 from oasis.benchmark.methods.base import Log, Method
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
+from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
+from oasis.core import files, runs
+from oasis.core.pages.html import file_name
+from oasis.core.runs.store import Store
 from oasis.errors import UserError, errors_as_warnings
-from oasis.report.board.datasets import dataset_name
-from oasis.report.html import file_name
-from oasis.report.reported_rows import read_reported
-from oasis.report.stored_run import FIGURES, write_quality_plots
-from oasis.results.clip_hashes import hash_if_readable
-from oasis.runs.store import Store
 
 _STYLE = 3
 """The version of the qualitative figure's layout. Figures of another version are drawn again."""

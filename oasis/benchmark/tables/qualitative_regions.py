@@ -11,10 +11,10 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
 from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.leaderboard.qualitative import CropBox, Panel, as_pdf, draw_comparison
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
-from oasis.report.qualitative import CropBox, Panel, as_pdf, draw_comparison
 from oasis.score.align.policy import MATRICES
-from oasis.video.source import frame_arrays
 
 SEARCHED_FRAMES = 64
 """Frames of a dataset that are searched for the largest difference, shared among its clips; at least 2 of each."""

@@ -10,6 +10,9 @@ from typing import Any
 from oasis.benchmark.costs import peak_memory, timing
 from oasis.benchmark.costs.method_profiling import MethodCosts
 from oasis.benchmark.datasets import pair_checks
+from oasis.benchmark.leaderboard.columns import describe_protocol
+from oasis.benchmark.leaderboard.conditions import Conditions
+from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.methods.base import MethodOutput
 from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.outputs import OutputsMethod
@@ -17,15 +20,12 @@ from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws
 from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
+from oasis.benchmark.store.aggregate import ClipValue, FrameDraw
+from oasis.benchmark.store.records import ScoreRecord
 from oasis.benchmark.tables.output_folder import ResultsFolder
-from oasis.files.tables import Estimate, Score
+from oasis.core.files.tables import Estimate, Score
+from oasis.core.runs.formatting import list_names
 from oasis.profiling.module_costs import format_size
-from oasis.report.board.columns import describe_protocol
-from oasis.report.board.conditions import Conditions
-from oasis.report.board.estimates import NOT_SAMPLED
-from oasis.results.aggregate import ClipValue, FrameDraw
-from oasis.results.records import ScoreRecord
-from oasis.runs.formatting import list_names
 from oasis.score import bit_depth, registry, undefined_frames
 from oasis.score.align.inspection import PLACED
 from oasis.score.align.matrix import describe_matrices

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple
 
-from oasis.files import records
-from oasis.files.records import Field
+from oasis.core.files import records
+from oasis.core.files.records import Field
 
 FROM_FOLDER = "from the folder"
 

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
 
 Text = Annotated[str, lambda field: field.text("(?s).*", "a string, which may be empty")]
 Link = Annotated[str, lambda field: field.text("(https?://.*)?", "a URL that starts with https://, or an empty string")]

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
 
 
 @dataclass(frozen=True, kw_only=True)

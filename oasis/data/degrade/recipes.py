@@ -12,13 +12,13 @@ import numpy as np
 from jaxtyping import UInt8
 from numpy import ndarray
 
+from oasis.core.files import records
+from oasis.core.files.records import Field
 from oasis.data.degrade import second_order, stages, strengths
 from oasis.data.degrade.second_order import VARIANTS, PipelineForm
 from oasis.data.degrade.stages import FILTERS, INTERPOLATIONS, KERNELS, Codec, Domain, StageObserver, ignore_stages
 from oasis.data.degrade.strengths import draw_damaged_strengths, draw_strengths, draw_uneven_strengths
 from oasis.errors import UserError
-from oasis.files import records
-from oasis.files.records import Field
 
 FORMAT, SCALE = second_order.FORMAT, stages.SCALE
 MAX_SIDE = 16384  # largest side, in pixels

@@ -23,8 +23,8 @@ from PIL import Image
 from scipy.special import j1
 
 from oasis.data import opencv
+from oasis.data.video import pixels
 from oasis.errors import UserError
-from oasis.video import pixels
 
 SCALE = 4
 Frame = Float32[ndarray, "h w 3"]
@@ -345,7 +345,7 @@ def _encode_mp4(
 
 
 def _convert_pixel_format(frame: VideoFrame, pixels: str) -> VideoFrame:
-    from oasis.video.colour import Colour, convert_pixel_format  # a slow import, so only after validation
+    from oasis.data.video.colour import Colour, convert_pixel_format  # a slow import, so only after validation
 
     return convert_pixel_format(frame, Colour(pixels="yuv420p", matrix=Colorspace.ITU601, full_range=False), pixels)
 

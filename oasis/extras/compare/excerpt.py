@@ -14,14 +14,14 @@ import numpy as np
 from jaxtyping import Float
 from numpy import ndarray
 
-from oasis import files
+from oasis.core import files
+from oasis.data.video import cuts, pixels
+from oasis.data.video.random_access import FRAMES, describe_video, read_frames
+from oasis.data.video.source import Source, frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.data.video.upright import Pixels
 from oasis.errors import UserError
-from oasis.video import cuts, pixels
-from oasis.video.random_access import FRAMES, describe_video, read_frames
-from oasis.video.source import Source, frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
-from oasis.video.upright import Pixels
 
 SIDES = (128, 224)
 """Height and width of the compared crop; small enough for the page to show the 4x output unscaled."""

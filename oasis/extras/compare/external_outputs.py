@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from oasis.core.runs.formatting import counted
+from oasis.data.video.random_access import FRAMES, describe_video, read_frames
+from oasis.data.video.source import Source, count_frames
+from oasis.data.video.upright import Pixels
 from oasis.errors import UserError
 from oasis.extras.compare.excerpt import SCALE, Excerpt, Region, holds_frames, liveliest, write_frames
 from oasis.extras.compare.registration import MAX_LAG, Placement, find_placement
 from oasis.extras.compare.upscalers import UpscaledExcerpt, output_path
-from oasis.runs.formatting import counted
-from oasis.video.random_access import FRAMES, describe_video, read_frames
-from oasis.video.source import Source, count_frames
-from oasis.video.upright import Pixels
 
 
 @dataclass(frozen=True, kw_only=True)

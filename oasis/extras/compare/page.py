@@ -8,18 +8,19 @@ from typing import Any
 import numpy as np
 from PIL import Image
 
-from oasis import files, runs
+from oasis.benchmark.leaderboard.cells import BoardTable, Column, Line, TableCell, three_digits
+from oasis.benchmark.leaderboard.site import FOLDER, STYLES
+from oasis.benchmark.upscale.job import format_time
+from oasis.core import files, runs
+from oasis.core.files.redaction import clean_command
+from oasis.core.pages.html import link_address, render_template
+from oasis.core.runs.formatting import format_duration
+from oasis.core.runs.store import Store
+from oasis.data.video.source import frame_arrays
 from oasis.data.weights import WEIGHTS
 from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
-from oasis.files.redaction import clean_command
-from oasis.report.board.cells import BoardTable, Column, Line, TableCell, three_digits
-from oasis.report.html import TEMPLATES, link_address, render_template
-from oasis.runs.formatting import format_duration
-from oasis.runs.store import Store
 from oasis.score import registry
-from oasis.upscale.job import format_time
-from oasis.video.source import frame_arrays
 
 DETAIL = (48, 64)
 """Height and width, in input pixels, of the detail crops that are shown side by side."""
@@ -55,7 +56,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
         moments.append({"dataset": source.path.name, "title": "", "name": label, "shots": shots})
     height, width = frames[0].shape[:2]
     page = render_template(
-        "comparison.html.j2",
+        "extras/compare/comparison.html.j2",
         film=source.path.name,
         answer=answer,
         shown=f"{len(frames)} frames from {times[0]} on, cropped to the {width}x{height} pixels with the most detail "
@@ -87,8 +88,8 @@ def _write_scripts_and_styles(site: Path) -> None:
     """Write the leaderboard's scripts and styles, plus the styles specific to this page."""
     site.mkdir(exist_ok=True)
     for name in ("board.js", "viewer.js"):
-        files.write_text(site / name, (TEMPLATES / name).read_text(encoding="utf-8"))
-    styles = ((TEMPLATES / f"{name}.css").read_text(encoding="utf-8") for name in ("style", "board", "comparison"))
+        files.write_text(site / name, (FOLDER / name).read_text(encoding="utf-8"))
+    styles = (path.read_text(encoding="utf-8") for path in (*STYLES, Path(__file__).with_name("comparison.css")))
     files.write_text(site / "style.css", "".join(styles))
 
 

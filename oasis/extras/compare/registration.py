@@ -9,12 +9,12 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from PIL import Image
 
+from oasis.data.video import pixels
+from oasis.data.video.random_access import FRAMES, read_frames
+from oasis.data.video.source import Source
 from oasis.errors import UserError
 from oasis.extras.compare.excerpt import Region
 from oasis.score.align.registration import register
-from oasis.video import pixels
-from oasis.video.random_access import FRAMES, read_frames
-from oasis.video.source import Source
 
 MAX_LAG = 8
 """Maximum frame offset of an output, in either direction."""

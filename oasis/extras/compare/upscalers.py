@@ -7,20 +7,20 @@ from typing import Any
 
 import torch
 
+from oasis.benchmark.leaderboard.cells import three_digits
+from oasis.benchmark.upscale.defaults import REASON, RECOMMENDED
+from oasis.benchmark.upscale.estimate import computed_share
+from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
+from oasis.core.pages.html import file_name
+from oasis.core.runs.timing.rounds import TOTAL, wall_clock
 from oasis.data import weights
+from oasis.data.video.source import describe_source
+from oasis.data.video.upright import Pixels
 from oasis.extras.compare.excerpt import CLIP, Excerpt
-from oasis.report.board.cells import three_digits
-from oasis.report.html import file_name
-from oasis.runs.timing.rounds import TOTAL, wall_clock
+from oasis.networks.upscaler import LoadedNetwork, Network
 from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
-from oasis.upscale.defaults import REASON, RECOMMENDED
-from oasis.upscale.estimate import computed_share
-from oasis.upscale.network import LoadedNetwork, Network
-from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.video.source import describe_source
-from oasis.video.upright import Pixels
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import pandas as pd
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.formatting import format_ranges
 from oasis.extras.recall import schedules
 from oasis.extras.recall.schedules import DENSE, Needs
 from oasis.routing import densities
-from oasis.runs.formatting import format_ranges
 
 STA_TILE = (6, 8, 8)
 """Tile size (frames, height, width) of Sliding Tile Attention, in SGLang and formerly in FastVideo."""

@@ -9,10 +9,10 @@ import torch
 from jaxtyping import Bool
 from torch import Tensor
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files.pth import read_pth
 from oasis.errors import UserError
 from oasis.extras.recall.blocks import Blocks
-from oasis.files.pth import read_pth
 from oasis.model import tensors
 
 HIDING = -1e3

@@ -16,8 +16,9 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
-from oasis import files
 from oasis.attention.positions.tokens import Tokens
+from oasis.core import files
+from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import UserError
 from oasis.extras.recall import budgets, kernels
 from oasis.extras.recall.blocks import Blocks, partition_into_blocks
@@ -26,9 +27,8 @@ from oasis.extras.recall.functions import UserFunction
 from oasis.extras.recall.saved_tensors import Layout, read_calls
 from oasis.extras.recall.summary import Summary, summary_without_page
 from oasis.heads import AttentionCall
-from oasis.heads.adapters import load
+from oasis.heads.models import load
 from oasis.networks.pipelines.loading import DiffusersOptions
-from oasis.runs.result_folders import replacing_results
 
 if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection

@@ -9,10 +9,10 @@ import pandas as pd
 from matplotlib.colors import Normalize
 from matplotlib.figure import Figure
 
+from oasis.core.pages import charts
+from oasis.core.pages.sections import write_section
 from oasis.extras.recall import budgets
 from oasis.extras.recall.summary import Summary, describe_kernel, summarize
-from oasis.report import charts
-from oasis.report.sections import write_section
 from oasis.score.intervals import Mean, mean_with_interval
 
 COMPARED = {

@@ -8,9 +8,9 @@ import numpy as np
 import pandas as pd
 from jaxtyping import Float, Int
 
+from oasis.core.runs.formatting import runs_of
 from oasis.errors import UserError
 from oasis.routing import densities
-from oasis.runs.formatting import runs_of
 
 SERVED = 0.9
 """Fraction of the heads in a layer or step whose need must be met; engines use one density for all."""

@@ -10,9 +10,9 @@ import numpy as np
 from jaxtyping import Shaped
 from numpy import ndarray
 
+from oasis.core.files import pickles
 from oasis.errors import UserError
 from oasis.extras.references.sketch import Content, Sketch
-from oasis.files import pickles
 
 SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 RANGE = "range of values"

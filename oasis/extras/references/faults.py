@@ -8,10 +8,10 @@ import numpy as np
 from jaxtyping import Float32, Shaped
 from numpy import ndarray
 
+from oasis.core.runs.formatting import counted
 from oasis.extras.references import regression, runs
 from oasis.extras.references.noise import Answer
 from oasis.extras.references.sketch import Sketch, sketch_frames
-from oasis.runs.formatting import counted
 
 Video = Shaped[ndarray, "t h w c"]
 Frame = Float32[ndarray, "h w c"]

@@ -11,7 +11,7 @@ from numpy import ndarray
 from PIL import Image, ImageDraw, ImageFont
 from PIL.PngImagePlugin import PngInfo
 
-from oasis import files
+from oasis.core import files
 from oasis.extras.references.localisation import ChangeLocation
 from oasis.extras.references.runs import SKETCH, read_content
 from oasis.extras.references.sketch import Sketch

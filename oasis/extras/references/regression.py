@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from jaxtyping import Float
 
+from oasis.core.runs.formatting import counted, list_names
 from oasis.errors import UserError
 from oasis.extras.references import metadata, noise, runs
 from oasis.extras.references.attention import Trace, first_difference, read_trace
@@ -22,7 +23,6 @@ from oasis.extras.references.distances import (
 from oasis.extras.references.localisation import ChangeLocation, describe_change, locate_change
 from oasis.extras.references.noise import Answer
 from oasis.extras.references.sketch import Sketch
-from oasis.runs.formatting import counted, list_names
 
 STATUSES: dict[Answer, int] = {"noise": 0, "changed": 1, "too few references": 2}
 """Exit codes, matching those of `oasis verify` for same, worse and cannot tell."""

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from oasis import files
+from oasis.core import files
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
 from oasis.extras.references import arrays, noise
 from oasis.extras.references.sketch import MAX_THUMBNAILS, SCALES, Content, Sketch, sketch_content
-from oasis.video.entries import visible_entries
 
 SKETCH = ".sketch.npz"
 """Suffix of files that hold a sketch instead of frames."""
@@ -131,7 +131,7 @@ def _is_run(path: Path, references: Path | None = None) -> bool:
         return False
     if _holds_arrays(path):
         return True
-    from oasis.video import containers  # imported lazily: arrays and sketches do not need PyAV
+    from oasis.data.video import containers  # imported lazily: arrays and sketches do not need PyAV
 
     return _is_image(path) or containers.is_video(path)
 
@@ -143,7 +143,7 @@ def _holds_arrays(path: Path) -> bool:
 def _is_image(path: Path) -> bool:
     if _holds_arrays(path):
         return False
-    from oasis.video import folders
+    from oasis.data.video import folders
 
     return folders.is_image(path)
 

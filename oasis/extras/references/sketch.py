@@ -14,9 +14,9 @@ import numpy as np
 from jaxtyping import Float, Float32, Shaped
 from numpy import ndarray
 
-from oasis import files
+from oasis.core import files
+from oasis.core.luma import BT601
 from oasis.errors import UserError
-from oasis.video.luma import BT601
 
 SCALES = 4
 """Sharpness is measured at full size, a half, a quarter and an eighth."""

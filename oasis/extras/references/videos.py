@@ -7,12 +7,12 @@ from av.video.frame import VideoFrame
 from jaxtyping import UInt8
 from numpy import ndarray
 
+from oasis.data.video import containers, folders
+from oasis.data.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
+from oasis.data.video.source import clip_info, open_and_decode
+from oasis.data.video.upright import sample_bits
 from oasis.errors import UserError, prefixed
 from oasis.extras.references.sketch import Content
-from oasis.video import containers, folders
-from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
-from oasis.video.source import clip_info, open_and_decode
-from oasis.video.upright import sample_bits
 
 _HDR = {16: "PQ", 18: "HLG"}
 """HDR transfer functions by H.273 code. The others display alike and are not tagged consistently."""
@@ -21,8 +21,8 @@ _HDR = {16: "PQ", 18: "HLG"}
 def content_of_clip(path: Path) -> Content:
     """Open a video, an image or a folder of images; frames are decoded lazily.
 
-    Raises the same errors as `oasis.video.source.frame_arrays`, but allows transparency unless the file stores alpha as
-    a second video stream (WebM, AVIF, HEIC).
+    Raises the same errors as `oasis.data.video.source.frame_arrays`, but allows transparency unless the file stores
+    alpha as a second video stream (WebM, AVIF, HEIC).
     """
     info = clip_info(path)
     first = next(open_and_decode(path))

@@ -13,11 +13,11 @@ import numpy as np
 from jaxtyping import Bool, Float32
 from numpy import ndarray
 
+from oasis.data.video import cuts, folders, pixels
+from oasis.data.video.source import Source, describe_source, with_missing_images
+from oasis.data.video.upright import Pixels
 from oasis.extras.repair.flashes import is_flash
 from oasis.extras.repair.quality import FrameQuality, measure_quality
-from oasis.video import cuts, folders, pixels
-from oasis.video.source import Source, describe_source, with_missing_images
-from oasis.video.upright import Pixels
 
 LONGEST_DEFECT = 8
 """Maximum number of consecutive bad frames; longer stretches are considered part of the content."""

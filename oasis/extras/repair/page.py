@@ -7,13 +7,13 @@ import itertools
 import numpy as np
 from PIL import Image
 
-from oasis import files
+from oasis.benchmark.upscale.job import format_time
+from oasis.core import files
+from oasis.core.pages.html import render_template
+from oasis.data.video import pixels
+from oasis.data.video.source import upright_frames
+from oasis.data.video.upright import Pixels
 from oasis.extras.repair.run import RepairJob
-from oasis.report.html import render_template
-from oasis.upscale.job import format_time
-from oasis.video import pixels
-from oasis.video.source import upright_frames
-from oasis.video.upright import Pixels
 
 MAX_EXAMPLES = 8
 """Maximum number of frames shown, sampled evenly from the bad ones."""
@@ -45,7 +45,11 @@ class RepairPage:
             for number, pair in self._examples.items()
         ]
         page = render_template(
-            "repair.html.j2", film=source.path.name, pictures=examples, bad=len(self.job.bad), count=len(source.times)
+            "extras/repair/repair.html.j2",
+            film=source.path.name,
+            pictures=examples,
+            bad=len(self.job.bad),
+            count=len(source.times),
         )
         files.write_text(self.job.page, page)
 

@@ -7,7 +7,8 @@ import numpy as np
 from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
 
-from oasis.video import luma, pixels
+from oasis.core import luma
+from oasis.data.video import pixels
 
 MAX_WIDTH = 640
 """Maximum width for measuring detail; wider frames are downscaled by an integer factor."""

@@ -13,17 +13,17 @@ from jaxtyping import Float, Float32
 from numpy import ndarray
 from torch import Tensor
 
+from oasis.benchmark.upscale.defaults import cheapest_tiling
 from oasis.data.opencv import OpenCVMissing
+from oasis.data.video import pixels
+from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
+from oasis.data.video.upright import Pixels
+from oasis.data.video.warp import sample_along_flow
 from oasis.extras.repair.detection import COLOURLESS, DAMAGED, MISSING, REPEATED, RUINED
 from oasis.extras.repair.quality import LUMA_WEIGHTS
 from oasis.model.feather import run_in_tiles
 from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import OPENCV_SIDE, dis_flow
-from oasis.upscale.defaults import cheapest_tiling
-from oasis.video import pixels
-from oasis.video.tensors import frames_to_tensor, from_network, to_network
-from oasis.video.upright import Pixels
-from oasis.video.warp import sample_along_flow
 
 Frame = Float[Tensor, "1 3 h w"]
 """A frame in [-1, 1]."""

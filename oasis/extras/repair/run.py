@@ -9,13 +9,13 @@ from typing import Any
 
 from av.video.frame import VideoFrame
 
+from oasis.benchmark.upscale.job import FinishedSegments, VideoJob
+from oasis.data.video import folders, lossless
+from oasis.data.video.source import decoded_frames, upright_frames
+from oasis.data.video.target import choose_target, encoder_frame_rate, write_segment
+from oasis.data.video.upright import Pixels, upright_pixels
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.checkpoint import LoadedWeights
-from oasis.upscale.job import FinishedSegments, VideoJob
-from oasis.video import folders, lossless
-from oasis.video.source import decoded_frames, upright_frames
-from oasis.video.target import choose_target, encoder_frame_rate, write_segment
-from oasis.video.upright import Pixels, upright_pixels
 
 FORMAT = 1
 RECORD = "repair.json"

@@ -1,6 +1,6 @@
 """`oasis profile`: measure where each attention head attends, and choose the local pattern that fits it.
 
-`pipeline` runs these steps, for a model with `measure`, and for a script with `oasis.scripts.head_profile`:
+`pipeline` runs these steps, for a model with `measure`, and for a script with `oasis.heads.scripts.profile`:
 
     plan      `plan` loads the model and clips, and validates the request; `startup` overlaps that with the imports
     measure   `measure` collects the statistics, while `recording` and `typical_heads` keep attention maps

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import records, tables
+from oasis.core.runs.formatting import ROUGH_SPREAD, describe_rounds, format_measured
 from oasis.errors import UserError
-from oasis.files import records, tables
 from oasis.routing import RoutingTable, candidates
-from oasis.runs.formatting import ROUGH_SPREAD, describe_rounds, format_measured
 from oasis.score.metrics.psnr import psnr_from_mse
 
 DENSE, ROUTED, RANDOM, SUMMARIES = "dense", "routed", "random", "summaries"

@@ -9,8 +9,8 @@ from jaxtyping import Float, UInt8
 from matplotlib.figure import Figure
 from scipy import ndimage
 
+from oasis.core.pages.plotting import PAGE_WIDTH, STYLE, new_figure
 from oasis.heads.profile.results import AttentionMaps
-from oasis.report.plotting import PAGE_WIDTH, STYLE, new_figure
 
 MAX_FRAMES = 7
 GAP = 2

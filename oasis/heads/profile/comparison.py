@@ -17,16 +17,16 @@ from torch import Tensor
 
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import KEPT_RECORDS
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.timing.rounds import MIN_ROUNDS, median_bounds, wall_clock
 from oasis.data import builtin, clips
-from oasis.heads.adapters import ModelAdapter
-from oasis.heads.adapters.dit import OasisAdapter, decode_latents, network_input
-from oasis.heads.adapters.upscalers import UpscalerAdapter
+from oasis.data.video.tensors import frames_to_tensor
+from oasis.heads.models import ModelAdapter
+from oasis.heads.models.dit import OasisAdapter, decode_latents, network_input
+from oasis.heads.models.upscalers import UpscalerAdapter
 from oasis.heads.profile.answer import RANDOM, ROUTED, routing_hash
 from oasis.heads.savings import DENSE, Forward, median_of, rounds_against_dense
 from oasis.routing import RoutingTable, routing_ratio
-from oasis.runs.precision import exact_float32
-from oasis.runs.timing.rounds import MIN_ROUNDS, median_bounds, wall_clock
-from oasis.video.tensors import frames_to_tensor
 
 BUILTIN_CLIPS = ("chelsea-over-flower", "astronaut-over-china")
 """The preferred clip of each split, which has colour and a moving object."""

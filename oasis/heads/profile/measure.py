@@ -18,17 +18,18 @@ from torch import Tensor
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs
 from oasis.attention.calls import CombinedObserver, Observer
 from oasis.attention.map_format import spread
-from oasis.explorer import storage
-from oasis.files.redaction import clean_command
+from oasis.core import files, runs
+from oasis.core.files.redaction import clean_command
+from oasis.core.runs.store import Store
 from oasis.heads import probe
-from oasis.heads.adapters import ModelAdapter
-from oasis.heads.adapters.dit import OasisAdapter
-from oasis.heads.adapters.pipelines import DiffusersAdapter
-from oasis.heads.adapters.upscalers import UpscalerAdapter
+from oasis.heads.explorer import storage
 from oasis.heads.importance import with_importance
+from oasis.heads.models import ModelAdapter
+from oasis.heads.models.dit import OasisAdapter
+from oasis.heads.models.pipelines import DiffusersAdapter
+from oasis.heads.models.upscalers import UpscalerAdapter
 from oasis.heads.profile import comparison, savings, summaries
 from oasis.heads.profile.pipeline import write_profile
 from oasis.heads.profile.plan import ProfilePlan, ProfileRequest, make_plans
@@ -37,7 +38,6 @@ from oasis.heads.profile.startup import RenderedClips
 from oasis.heads.profile.typical_heads import TypicalMaps
 from oasis.networks.published import dove
 from oasis.routing import RoutingTable, candidates, densities
-from oasis.runs.store import Store
 
 MAX_PARALLEL_WIDTH = 512
 """Maximum model width for profiling clips in parallel, one per thread; torch's own threads would mostly idle."""

@@ -13,16 +13,16 @@ from matplotlib.colors import ListedColormap, Normalize
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
-from oasis import files
+from oasis.core import files
+from oasis.core.pages import charts, plotting
+from oasis.core.pages.html import embedded_png
+from oasis.core.pages.sections import Section, write_section
 from oasis.errors import errors_as_warnings
-from oasis.explorer import storage
-from oasis.explorer.page import Explorer, layer_groups
+from oasis.heads.explorer import storage
+from oasis.heads.explorer.page import Explorer, layer_groups
 from oasis.heads.profile.answer import read_answer
 from oasis.heads.profile.attention_maps import draw_attention_maps
 from oasis.heads.profile.results import LOOKS, RUN_FILES, ProfiledRun, read_run
-from oasis.report import charts, plotting
-from oasis.report.html import embedded_png
-from oasis.report.sections import Section, write_section
 from oasis.routing import RoutingTable, routing_ratio
 from oasis.routing.heads import clip_names
 from oasis.routing.layers import main_grid

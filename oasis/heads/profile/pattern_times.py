@@ -10,8 +10,8 @@ from oasis.attention.calls import AttentionCall
 from oasis.attention.candidates import candidate_calls
 from oasis.attention.patterns import Pattern
 from oasis.attention.patterns.grid import Grid
+from oasis.core.runs.timing.rounds import device_clock, thread_clock
 from oasis.heads.savings import Forward, rounds_against_dense
-from oasis.runs.timing.rounds import device_clock, thread_clock
 
 TIMED_ROUNDS = 7
 LONG_SECONDS = 2.0

@@ -11,9 +11,10 @@ from typing import Any, Protocol
 import pandas as pd
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import errors_as_warnings
-from oasis.explorer import storage
+from oasis.heads.explorer import storage
 from oasis.heads.probe import HeadTables
 from oasis.heads.profile import answer
 from oasis.heads.profile.plan import ProfileRequest
@@ -21,7 +22,6 @@ from oasis.routing import RoutingTable, candidates, decide
 from oasis.routing.heads import read_heads
 from oasis.routing.needs import Needs
 from oasis.routing.rules import Choices, Rule, default_rule, parse_rule
-from oasis.runs.result_folders import replacing_results
 
 
 class Profiler(Protocol):

@@ -14,15 +14,16 @@ import torch
 from torch import Tensor
 
 import oasis
-from oasis import files, runs
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.statistics import QUERIES
+from oasis.core import files, runs
 from oasis.data import builtin, clips
 from oasis.data.clips import LoadedClip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.errors import UserError
-from oasis.heads.adapters import ModelAdapter, common_grid, load, upscalers
-from oasis.heads.adapters.dit import OasisAdapter
-from oasis.heads.adapters.upscalers import UpscalerAdapter
+from oasis.heads.models import ModelAdapter, common_grid, load, upscalers
+from oasis.heads.models.dit import OasisAdapter
+from oasis.heads.models.upscalers import UpscalerAdapter
 from oasis.heads.profile import summaries
 from oasis.heads.profile.recording import choose_clip
 from oasis.heads.profile.startup import RenderedClips
@@ -30,7 +31,6 @@ from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.routing import FRAME, Pattern
 from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
 from oasis.routing.rules import DEFAULT_BUDGET, STATISTICS, Choices, Rule, default_rule, parse_rule
-from oasis.video.tensors import frames_to_tensor
 
 
 @dataclass(frozen=True, kw_only=True)

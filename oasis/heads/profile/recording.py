@@ -13,10 +13,10 @@ from oasis.attention.map_format import Placement, spread
 from oasis.attention.maps import items_of
 from oasis.data.clips import LoadedClip
 from oasis.errors import UserError
-from oasis.explorer.storage import Recording
-from oasis.heads.adapters import ModelAdapter
-from oasis.heads.adapters.upscalers import UpscalerAdapter
-from oasis.heads.sampled_maps import image_of_frame, record_layer
+from oasis.heads.explorer.sampled_maps import image_of_frame, record_layer
+from oasis.heads.explorer.storage import Recording
+from oasis.heads.models import ModelAdapter
+from oasis.heads.models.upscalers import UpscalerAdapter
 from oasis.routing import Pattern
 
 MAX_ITEMS = 3

@@ -14,8 +14,8 @@ from numpy.typing import NDArray
 from oasis.attention.patterns import parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import uniform_kl
+from oasis.core.files import records, tables
 from oasis.errors import UserError
-from oasis.files import records, tables
 from oasis.routing import RoutingTable, identity_of
 from oasis.routing.heads import read_heads
 from oasis.routing.layers import has_names, parts_of

@@ -8,8 +8,8 @@ from jaxtyping import UInt8
 from torch import Tensor
 
 from oasis.errors import errors_as_warnings
-from oasis.heads.adapters import ModelAdapter
-from oasis.heads.adapters.dit import OasisAdapter
+from oasis.heads.models import ModelAdapter
+from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.savings import count_forwards
 from oasis.model.configs import OasisConfig
 from oasis.routing import RoutingTable

@@ -27,9 +27,11 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import check_summary_backend
 from oasis.attention.positions.records import keeping_positions
 from oasis.attention.positions.tokens import Contents
+from oasis.core.runs.gradients import NoGradient, memory_limit
+from oasis.core.runs.limits import available_memory
 from oasis.errors import UserError, one_line
-from oasis.heads.adapters import ModelAdapter
 from oasis.heads.importance import PASSES, estimate_importance, frozen
+from oasis.heads.models import ModelAdapter
 from oasis.heads.profile.output_change import OUTPUT_CHANGE, output_changes
 from oasis.heads.profile.pattern_times import relative_times
 from oasis.heads.savings import first_tensor
@@ -39,8 +41,6 @@ from oasis.routing.candidates import COLUMNS, Candidates, budget_of, candidate_p
 from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
 from oasis.routing.layers import joined_rows
 from oasis.routing.rules import Rule
-from oasis.runs.gradients import NoGradient, memory_limit
-from oasis.runs.limits import available_memory
 
 MAX_CLIPS = 4
 """`oasis profile` takes this many clips, evenly spaced; each costs about ten dense forward passes."""

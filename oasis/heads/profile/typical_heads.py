@@ -11,8 +11,8 @@ from PIL import Image
 from torch import Tensor
 
 from oasis.attention.patterns.grid import Grid
-from oasis.heads.adapters import ModelAdapter
 from oasis.heads.maps import QueryAttention
+from oasis.heads.models import ModelAdapter
 
 
 class TypicalMaps(QueryAttention):

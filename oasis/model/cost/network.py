@@ -20,13 +20,13 @@ from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import KERNELS, attended_pairs, executed_pairs, padded_pairs
+from oasis.core.runs.sections import report_sections_to
 from oasis.model.configs import OasisConfig
 from oasis.model.cost.operations import Operation, OperationCount, Phase, SumLevel
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import unshuffle
 from oasis.routing import Pattern, RoutingTable
-from oasis.runs.sections import report_sections_to
 
 SELF_ATTENTION = "self-attention scores and values"
 CROSS_ATTENTION = "cross-attention scores and values"

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, get_args
 
-from oasis.files.tables import Cost, CostKind, align_columns
+from oasis.core.files.tables import Cost, CostKind, align_columns
 
 Phase = Literal["unshuffle", "skip", "dit", "decoder", "bicubic", "setup"]
 

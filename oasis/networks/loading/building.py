@@ -14,11 +14,11 @@ import torch
 from torch import nn
 
 from oasis.attention.capture.fused import stand_in_finder
+from oasis.core.observer import cuda_calls
+from oasis.core.runs import user_code
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.loading import restrictions
-from oasis.probe import cuda_calls
-from oasis.runs import user_code
-from oasis.runs.seeding import seeded
 
 _MAX_REBUILT_PARAMETERS = 50_000_000
 """Parameters up to which a model is built twice to see whether its weights are random."""

@@ -10,8 +10,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.core.files.pth import read_archive, read_pth
 from oasis.errors import UserError, one_line
-from oasis.files.pth import read_archive, read_pth
 from oasis.model import tensors
 from oasis.networks.loading import averaged_weights
 from oasis.networks.loading.averaged_weights import State

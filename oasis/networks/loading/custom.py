@@ -14,21 +14,21 @@ from jaxtyping import Float
 from PIL import Image
 from torch import Tensor, nn
 
+from oasis.core.luma import BT601_LIMITED
+from oasis.core.observer import cuda_calls
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.user_code import SHARED_STATE, ImportScope
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks import probes
+from oasis.networks import cells, traits
 from oasis.networks.base import PublishedNetwork
-from oasis.networks.loading import align_corners, border, cells, gradient_checkpointing
+from oasis.networks.loading import align_corners, border, gradient_checkpointing
 from oasis.networks.spec import Convention
+from oasis.networks.stack.capabilities import Capabilities, SlidingWindow
+from oasis.networks.stack.chunking import sliding_windows
+from oasis.networks.stack.interface import twice
 from oasis.networks.state import preserved_state
-from oasis.probe import cuda_calls
-from oasis.runs.seeding import seeded
-from oasis.runs.user_code import SHARED_STATE, ImportScope
 from oasis.score.metric_conventions import RANGES
-from oasis.stack.capabilities import Capabilities, SlidingWindow
-from oasis.stack.chunking import sliding_windows
-from oasis.stack.interface import twice
-from oasis.video.luma import BT601_LIMITED
 
 CHUNK_FRAMES = 33
 """Frames that `oasis upscale` passes to a video model at a time, unless --tile says otherwise."""
@@ -96,7 +96,7 @@ class CustomNetwork(PublishedNetwork):
             is_user_code=True,
             sliding_window=SlidingWindow(self._windows, self.upscale_window) if context == "window" else None,
             upscale_lazily=None if context == "none" else self.upscale_lazily,
-            carries_state=lambda: bool(convention.cell) or probes.carries_state(self),
+            carries_state=lambda: bool(convention.cell) or traits.carries_state(self),
         )
 
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:

@@ -14,14 +14,14 @@ import torch
 from torch import Tensor
 
 from oasis.attention.capture.hooks import eager_mode
+from oasis.core.observer import cuda_calls
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.loading import align_corners, photo_trial
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.loading.trial import BROKEN_DB, Fit, Trial, trial_clip
 from oasis.networks.spec import Convention, format_layout
-from oasis.probe import cuda_calls
-from oasis.runs.precision import exact_float32
-from oasis.runs.seeding import seeded
 from oasis.score.metric_conventions import RANGES
 
 _STEPS = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 24, 32, 48, 64)

@@ -13,7 +13,7 @@ from typing import Any
 import torch.utils.checkpoint
 from torch import nn
 
-from oasis.probe.patching import patched
+from oasis.core.observer.patching import patched
 
 
 class _DirectCall:

@@ -17,7 +17,7 @@ import onnx.inliner
 from onnx import NodeProto, TensorProto, helper, numpy_helper
 from onnx.reference import ReferenceEvaluator
 
-from oasis.deploy import runtime
+from oasis.networks.deploy import runtime
 from oasis.networks.loading.onnx_operators import attributes_of, standardized
 
 Shape = tuple[int, ...]

@@ -14,11 +14,12 @@ import onnx
 import torch
 from torch import Tensor, nn
 
-from oasis import files, runs
-from oasis.deploy import runtime
-from oasis.deploy.deployment import OPENVINO
+from oasis.core import files, runs
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError, one_line
 from oasis.networks.base import OVERLAP
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.deployment import OPENVINO
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading import detection
 from oasis.networks.loading.custom import CustomNetwork
@@ -27,7 +28,6 @@ from oasis.networks.loading.onnx_reference import ReferenceSession, checked
 from oasis.networks.loading.sources import with_absolute_paths
 from oasis.networks.loading.trial import NoConventionError, trial_clip
 from oasis.networks.spec import Convention, ModelSpec, describe
-from oasis.runs.seeding import seeded
 from oasis.score.metric_conventions import RANGES
 
 CONVENTION_KEY = "oasis.convention"

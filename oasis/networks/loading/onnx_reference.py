@@ -15,8 +15,8 @@ from onnx import NodeProto, helper, numpy_helper
 from onnx.reference import ReferenceEvaluator
 from torch import Tensor
 
-from oasis.deploy.runtime import GraphError, Session
 from oasis.errors import one_line
+from oasis.networks.deploy.runtime import GraphError, Session
 from oasis.networks.loading.onnx_graph import evaluator_of, model_of
 from oasis.networks.loading.onnx_operators import attributes_of, upgraded
 
@@ -27,7 +27,7 @@ _INT8_FAILS = "they fail or saturate on this graph"
 
 
 class ReferenceSession:
-    """Runs a graph node by node; it is called like `oasis.deploy.runtime.Session`, and also computes in float32."""
+    """Runs a graph node by node; it is called like `deploy.runtime.Session`, and also computes in float32."""
 
     def __init__(self, model: bytes) -> None:
         self.model = model

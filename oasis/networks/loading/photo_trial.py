@@ -13,10 +13,10 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.spec import Convention
-from oasis.runs.seeding import seeded
 
 _PHOTOS = ("astronaut", "chelsea", "coffee", "ihc", "motorcycle", "rocket")
 _PLACES = ((0.5, 0.5), (0.25, 0.3), (0.75, 0.7), (0.4, 0.8))

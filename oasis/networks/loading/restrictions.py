@@ -11,8 +11,8 @@ from typing import Any
 
 from torch import nn
 
+from oasis.core.runs.user_code import is_library_file
 from oasis.errors import UserError
-from oasis.runs.user_code import is_library_file
 
 _HARMLESS_METHODS = (nn.Module.eval, nn.Module.float, nn.Module.half, nn.Module.cpu)
 

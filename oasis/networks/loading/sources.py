@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Literal, TypeAlias
 
 from oasis import networks
+from oasis.core.runs import user_code
 from oasis.errors import UserError
 from oasis.model import spandrel
 from oasis.model.configs import LEGACY_MODELS, MODELS
 from oasis.networks.spec import ModelSpec
-from oasis.runs import user_code
 
 Kind: TypeAlias = Literal["published", "spandrel", "onnx", "oasis", "reduced", "diffusers", "code"]
 DIFFUSERS_PREFIX = "diffusers:"

@@ -14,13 +14,14 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from oasis.core.observer import cuda_calls
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.user_code import describe_error, is_library_file
 from oasis.errors import UserError
-from oasis.networks.loading import border, cells, custom
+from oasis.networks import cells
+from oasis.networks.loading import border, custom
 from oasis.networks.loading.custom import CustomNetwork, FunctionModule
 from oasis.networks.spec import LAYOUTS, Convention, format_layout
-from oasis.probe import cuda_calls
-from oasis.runs.seeding import seeded
-from oasis.runs.user_code import describe_error, is_library_file
 from oasis.score.metric_conventions import RANGES
 from oasis.score.metrics.psnr import psnr_from_mse
 

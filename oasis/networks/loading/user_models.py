@@ -10,8 +10,11 @@ from typing import Any
 import torch
 from torch import nn
 
-from oasis import files, networks, runs
+from oasis import networks
 from oasis.attention.capture.weights import sha256_of_state
+from oasis.core import files, runs
+from oasis.core.runs import user_code
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks.base import PublishedNetwork
@@ -24,8 +27,6 @@ from oasis.networks.loading.onnx_weights import load_onnx_weights
 from oasis.networks.loading.sources import with_absolute_paths
 from oasis.networks.spec import Convention, ModelSpec, describe
 from oasis.networks.state import copy_module
-from oasis.runs import user_code
-from oasis.runs.seeding import seeded
 
 
 def load_user_code(

@@ -13,10 +13,10 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import records
+from oasis.core.files.records import Field
 from oasis.errors import UserError, prefixed
-from oasis.files import records
-from oasis.files.records import Field
 from oasis.model import tensors
 from oasis.model.text_encoder import errors_only, load_text_encoder
 from oasis.networks.pipelines.families import Family, find_family

@@ -16,11 +16,11 @@ from einops import rearrange
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.data.video.warp import sample_along_flow
 from oasis.model.feather import tile_spans
 from oasis.model.memory import is_plain_inference
 from oasis.networks.base import SCALE, Recurrent, conv3x3
 from oasis.networks.spilling import FeatureStore
-from oasis.video.warp import sample_along_flow
 
 WIDTH = 64
 BLOCKS = 30

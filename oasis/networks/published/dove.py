@@ -14,14 +14,14 @@ from einops import rearrange
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import files
+from oasis.core import files
+from oasis.core.runs.sections import section
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SCALE, PublishedNetwork
 from oasis.networks.pipelines.cogvideox import CogVideoX
 from oasis.networks.pipelines.loading import DTYPES, DiffusersOptions, find_snapshot, load_pipeline, read_config
-from oasis.runs.sections import section
-from oasis.stack.capabilities import Capabilities
+from oasis.networks.stack.capabilities import Capabilities
 
 LARGEST_TILE = (97, 192, 336)
 """Frames, rows and columns of the input; the authors advise less than 1360x768 pixels of output and 100 frames."""

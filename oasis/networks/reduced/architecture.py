@@ -10,19 +10,20 @@ from typing import Any
 from safetensors.torch import save_file
 from torch import nn
 
-from oasis import files, networks
+from oasis import networks
+from oasis.core import files
+from oasis.core.runs.user_code import split_reference
 from oasis.data.weights import WEIGHTS
-from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.configs import LEGACY_MODELS, MODELS
 from oasis.model.loading import load_model, trained_routing
+from oasis.networks.deploy.dispatch import remove_graphs
 from oasis.networks.inference import root_of
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.reduced.stored_code import load_code, save_code
 from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable
-from oasis.runs.user_code import split_reference
 
 Loader = Callable[[ModelSpec], LoadedModel]
 ARCHITECTURE = "original.safetensors"

@@ -1,4 +1,4 @@
-"""Dynamic int8 on the CPU kernels of oneDNN, for reduced models of format 1; new ones use `oasis.deploy.quantization`.
+"""Dynamic int8 on the CPU kernels of oneDNN, for reduced models of format 1; new ones use `deploy.quantization`.
 
 Weights stay in float32 in the module and its state dict, and are packed on first use. Where there is no kernel, and
 for gradients, `simulate_conv2d` computes the same values in floating point.
@@ -15,7 +15,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.utils.weak import WeakIdKeyDictionary
 
-from oasis.deploy.dispatch import checksum
+from oasis.networks.deploy.dispatch import checksum
 
 MAX_WEIGHT = 63
 """Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""

@@ -28,15 +28,15 @@ from torch.nn.utils.spectral_norm import SpectralNorm, SpectralNormLoadStateDict
 from torch.nn.utils.weight_norm import WeightNorm
 
 from oasis.attention.capture.hooks import eager_mode
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.merging import merge
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.reduced.stand_ins import make_stand_ins, replace_modules
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.state import copy_module
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.seeding import seeded
-from oasis.stack.capabilities import capabilities_of
 
 Folds = dict[str, dict[str, Any]]
 _PROBE_SIDE = 16

@@ -6,10 +6,10 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from oasis.deploy.deployment import Graph
-from oasis.deploy.parts import Part
-from oasis.deploy.runtime import Session
 from oasis.networks.base import SingleImage
+from oasis.networks.deploy.deployment import Graph
+from oasis.networks.deploy.parts import Part
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import root_of
 
 MODEL_FILE, FLOAT_FILE, PARTS_FOLDER = "model.onnx", "model-float.onnx", "parts"

@@ -12,9 +12,9 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from oasis.core.runs.seeding import seeded
 from oasis.networks.reduced.plain_layers import WithoutActivation
 from oasis.networks.state import copy_module
-from oasis.runs.seeding import seeded
 
 _CONVOLUTIONS = (nn.Conv1d, nn.Conv2d, nn.Conv3d)
 _GROWTH = 12

@@ -15,14 +15,14 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import nn
 
-from oasis import files
-from oasis.deploy import runtime
-from oasis.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
-from oasis.deploy.parts import Part
+from oasis.core import files
 from oasis.errors import UserError, one_line
-from oasis.keyframes.settings import KeyFrameSettings
 from oasis.model.oasis import Oasis
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
+from oasis.networks.deploy.parts import Part
 from oasis.networks.key_frames import use_key_frames
+from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.reduced import dynamic_int8
 from oasis.networks.reduced.architecture import Loader, load_architecture, save_architecture, save_weights

@@ -21,8 +21,9 @@ from typing import Any
 
 from torch import nn
 
-from oasis import files
 from oasis.attention.capture.fused import stand_in_finder
+from oasis.core import files
+from oasis.core.runs import user_code
 from oasis.errors import UserError
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.building import UserCode
@@ -30,7 +31,6 @@ from oasis.networks.loading.restrictions import NotAnArchitectureError
 from oasis.networks.loading.user_models import load_user_code
 from oasis.networks.reduced import consent
 from oasis.networks.spec import ModelSpec
-from oasis.runs import user_code
 
 CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"
 _IMPORTABLE = (".py", ".pyc", ".so")

@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.utils.weak import WeakIdRef
 
 from ...attention.tensors import tensors_in
-from ...versions.pytorch import autocast_dtype, caches_casts, is_composite
+from ...core.versions.pytorch import autocast_dtype, caches_casts, is_composite
 
 _LOWER, _RESULT, _WIDEST, _FLOAT32 = "lower precision", "result in float32", "widest", "float32"
 _OPERATORS = {

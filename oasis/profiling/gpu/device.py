@@ -13,8 +13,8 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from ...attention.tensors import tensors_in
+from ...core.versions.pytorch import fuses_attention_of_shared_heads, fuses_attention_of_three_axes, lasting_storage
 from ...errors import UserError
-from ...versions.pytorch import fuses_attention_of_shared_heads, fuses_attention_of_three_axes, lasting_storage
 from ..recording.device import NeedsValues
 from ..recording.known_values import MAX_ELEMENTS
 from ..recording.lines import running_line

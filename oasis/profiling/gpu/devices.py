@@ -5,8 +5,8 @@ import re
 from dataclasses import MISSING, fields
 from pathlib import Path
 
+from oasis.core.files.records import Field, parse_file
 from oasis.errors import UserError
-from oasis.files.records import Field, parse_file
 from oasis.profiling.gpu.data_sheet import Gpu
 
 CARDS = {path.stem: path for path in sorted(Path(__file__).with_name("cards").glob("*.yaml"))}

@@ -1,6 +1,7 @@
 """What a script gets where it reads a value that the simulated GPU has not computed.
 
-It gets zeros first. `oasis.scripts.value_trials` then runs it with other values, to see whether they decide its work.
+It gets zeros first. `oasis.profiling.scripts.value_trials` then runs it with other values, to see whether they
+decide its work.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ import torch
 from torch import Tensor
 
 from ...attention.observing import IS_OBSERVING
-from ...probe.cuda_calls import Redirection, is_cuda
-from ...versions.pytorch import swap_contents
+from ...core.observer.cuda_calls import Redirection, is_cuda
+from ...core.versions.pytorch import swap_contents
 from ..recording.meta_device import FROM_DATA, holds_meta
 from ..recording.modes import METADATA
 from ..recording.recorder import Recorder

@@ -11,10 +11,10 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from ...probe import cuda_answers
-from ...probe.cuda_answers import is_asked_by_program
-from ...probe.patching import patched
-from ...versions.pytorch import swap_contents
+from ...core.observer import cuda_answers
+from ...core.observer.cuda_answers import is_asked_by_program
+from ...core.observer.patching import patched
+from ...core.versions.pytorch import swap_contents
 from ..recording.meta_device import needs_values
 from ..recording.recorder import Recorder
 from ..trace.records import ASKED_ABOUT_GPU, COMPILED

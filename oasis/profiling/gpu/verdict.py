@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from oasis.files import tables
+from oasis.core.files import tables
 from oasis.profiling import kinds
 from oasis.profiling.gpu import estimate
 from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of

@@ -5,11 +5,11 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
+from oasis.core.runs.formatting import list_names
 from oasis.profiling.idle import spans as kinds
 from oasis.profiling.idle.spans import Span, Usages
 from oasis.profiling.trace.records import Holder
 from oasis.profiling.trace.steps import Run
-from oasis.runs.formatting import list_names
 
 MAX_NAMES = 2
 """How many holders or layers a finding names."""

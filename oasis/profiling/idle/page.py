@@ -9,16 +9,16 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 
 import oasis
-from oasis import files
+from oasis.core import files
+from oasis.core.files import cells
+from oasis.core.pages import plotting
+from oasis.core.pages.html import render_template
 from oasis.errors import errors_as_warnings
-from oasis.files import cells
 from oasis.profiling.idle.findings import Finding, IdleMemory
 from oasis.profiling.idle.peak import PeakRow, format_bytes, short_line
 from oasis.profiling.idle.spans import KINDS
 from oasis.profiling.idle.text import REMEDY_HEADINGS, ExactRedundancy
 from oasis.profiling.trace.records import Line
-from oasis.report import plotting
-from oasis.report.html import render_template
 
 TABLE, PEAK_TABLE, FIGURE = "memory.csv", "peak.csv", "memory.png"
 COLUMNS = (
@@ -47,7 +47,7 @@ def write_page(redundancy: ExactRedundancy, folder: Path, page: str = "index.htm
     with errors_as_warnings(FIGURE):
         files.write_bytes(folder / FIGURE, plotting.render_figure(draw_memory(memory), "png"))
     text = render_template(
-        "memory.html.j2",
+        "profiling/idle/memory.html.j2",
         result=redundancy,
         headings=REMEDY_HEADINGS,
         size=format_bytes,

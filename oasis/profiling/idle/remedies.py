@@ -5,12 +5,12 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from oasis.core.runs.formatting import list_names
 from oasis.profiling.gpu.estimate import WORKSPACE
 from oasis.profiling.idle.peak import ARRAYS, IMAGES, TENSORS, WEIGHTS, Peak, PeakRow, format_bytes, short_line
 from oasis.profiling.idle.spans import Usages
 from oasis.profiling.trace.records import ATTENTION, GPU, Line
 from oasis.profiling.trace.steps import Run, Step, Storage
-from oasis.runs.formatting import list_names
 
 SCORES, PILE, WAITING, ACTIVATIONS = "attention scores", "piles up", "waits for a late read", "activations"
 SMALLEST_SHARE = 0.1

@@ -9,15 +9,15 @@ from pathlib import Path
 import matplotlib
 from matplotlib.figure import Figure
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import cells, tables
+from oasis.core.pages import plotting
+from oasis.core.pages.html import render_template
 from oasis.errors import errors_as_warnings
-from oasis.files import cells, tables
 from oasis.profiling.gpu.data_sheet import RESERVED_BYTES, Gpu
 from oasis.profiling.gpu.verdict import on_range, warnings_on
 from oasis.profiling.idle.peak import Peak, format_bytes
 from oasis.profiling.idle.text import ExactRedundancy
-from oasis.report import plotting
-from oasis.report.html import render_template
 
 TABLE, FIGURE = "settings.csv", "settings.png"
 SIZE_COLUMNS = ("frames", "height", "width")
@@ -195,7 +195,7 @@ def write_page(comparison: Comparison, folder: Path) -> None:
     """Write the page and its figure."""
     with errors_as_warnings(FIGURE):
         plotting.save_figure(draw_settings(comparison), folder / FIGURE)
-    text = render_template("settings.html.j2", result=comparison, figure=FIGURE, table=TABLE)
+    text = render_template("profiling/idle/settings.html.j2", result=comparison, figure=FIGURE, table=TABLE)
     files.write_text(folder / "index.html", text)
 
 

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from oasis.files import tables
+from oasis.core.files import tables
+from oasis.core.runs.formatting import counted
 from oasis.profiling.gpu.estimate import Scope
 from oasis.profiling.gpu.support import AMPERE
 from oasis.profiling.gpu.verdict import Forecast, on_range, warnings_on
@@ -15,7 +16,6 @@ from oasis.profiling.idle.peak import Peak, PeakRow, format_bytes, short_line
 from oasis.profiling.idle.work import SMALLEST_SHARE, Share, Work, find_work
 from oasis.profiling.trace.model import Trace
 from oasis.profiling.trace.records import Line
-from oasis.runs.formatting import counted
 
 SHOWN_ROWS = 5
 """How many holders of the peak a terminal shows."""

@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from ...versions.pytorch import allows_tf32
+from ...core.versions.pytorch import allows_tf32
 from ..trace.records import CPU, CUDNN, EFFICIENT, FLASH, GPU, MATH, PLACEHOLDER, TF32
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from ...versions.pytorch import WeakIdKeyDictionary
+from ...core.versions.pytorch import WeakIdKeyDictionary
 from ..kinds import is_norm
 from ..names import joined, lineage
 from ..trace import records

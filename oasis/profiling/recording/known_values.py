@@ -16,8 +16,8 @@ from torch import Tensor
 from torch.utils._pytree import tree_map_only
 
 from ...attention.tensors import tensors_in
-from ...versions import zip_strict
-from ...versions.pytorch import nbytes
+from ...core.versions import zip_strict
+from ...core.versions.pytorch import nbytes
 from .storages import is_wrapper, storage_of
 
 MAX_ELEMENTS = 4096

@@ -9,7 +9,7 @@ import sysconfig
 from pathlib import PurePath
 from types import FrameType
 
-from ...probe.patching import KERNEL_TRAMPOLINE
+from ...core.observer.patching import KERNEL_TRAMPOLINE
 from ..trace.records import Line
 
 _BETWEEN = (
@@ -19,7 +19,7 @@ _BETWEEN = (
     "copy.",
     "_oasis.",
     "oasis.profiling.",
-    "oasis.probe.",
+    "oasis.core.observer.",
     "oasis.attention.capture.",
 )
 """The Python modules between a line of the model and its operator."""

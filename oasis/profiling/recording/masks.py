@@ -10,7 +10,7 @@ from torch import Tensor
 from ...attention.capture.fused.calls import KernelCall
 from ...attention.kernels.masked import MASKED
 from ...attention.tensors import is_capturing
-from ...versions.pytorch import is_fake
+from ...core.versions.pytorch import is_fake
 from ..kinds import AttentionKind
 from ..trace.records import ATTENTION, Journal, Mask
 

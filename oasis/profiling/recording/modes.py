@@ -21,9 +21,9 @@ from ...attention.capture.fused.interception import operator_call, unread_kernel
 from ...attention.capture.interception import without_override
 from ...attention.observing import IS_OBSERVING
 from ...attention.tensors import tensors_in
+from ...core.observer.patching import patched
+from ...core.versions.pytorch import is_composite
 from ...errors import UserError
-from ...probe.patching import patched
-from ...versions.pytorch import is_composite
 from .. import formulas
 from ..trace.records import ATTENTION, CPU, EFFICIENT, EXPORT, FLASH, LITERAL, OUTSIDE
 from .arguments import UNKNOWN_ARGUMENTS, Arguments, layout_of

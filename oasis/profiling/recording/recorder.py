@@ -21,9 +21,9 @@ from torch.nn.modules import module as module_hooks
 from ...attention.observing import IS_OBSERVING
 from ...attention.positions.state import reachable_tensors
 from ...attention.tensors import CAST_FROM
+from ...core.observer.patching import patched
+from ...core.versions.pytorch import ALWAYS_CALL, HAS_FAST_PATH_SWITCH, RELEASE, WeakIdKeyDictionary
 from ...errors import UserError
-from ...probe.patching import patched
-from ...versions.pytorch import ALWAYS_CALL, HAS_FAST_PATH_SWITCH, RELEASE, WeakIdKeyDictionary
 from .. import formulas
 from ..trace import records
 from ..trace.records import GPU, NONE, OTHER_THREAD, OUTSIDE, PARAMETER, PLACEHOLDER, Operator

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from ...versions.pytorch import lasting_storage, nbytes
+from ...core.versions.pytorch import lasting_storage, nbytes
 from ..trace.records import CHECKPOINT, CPU, GPU, HOST, NONE, OUTSIDE, Allocate, Free, Journal
 from .device import Device
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from ...probe.patching import patched
+from ...core.observer.patching import patched
 from .recorder import Recorder
 
 InThread = Callable[[], contextlib.AbstractContextManager[Any]]

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy as _is_lazy
 
-from ...versions.pytorch import WeakIdKeyDictionary
+from ...core.versions.pytorch import WeakIdKeyDictionary
 from ..trace import records
 
 PACKED = "packed weights"

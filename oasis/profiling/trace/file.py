@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError, one_line
 from oasis.profiling.trace import legacy, records
 from oasis.profiling.trace.collector import paused_collector

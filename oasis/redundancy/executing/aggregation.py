@@ -6,11 +6,11 @@ from typing import Any
 
 import pandas as pd
 
+from oasis.core.runs.timing.comparison import median_with_interval
 from oasis.redundancy import self_distance
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within, pooled_psnr
 from oasis.redundancy.ranking.axis import IMPORTANCE, Variant
-from oasis.runs.timing.comparison import median_with_interval
 from oasis.score.intervals import mean_with_interval
 
 TIMES = ("time_ratio", "time_ratio_lossless")

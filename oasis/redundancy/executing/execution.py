@@ -8,7 +8,10 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from oasis.deploy.quantization import Int8Parameters
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.timing.rounds import TOTAL, wall_clock
+from oasis.networks.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality
@@ -19,9 +22,6 @@ from oasis.redundancy.ranking import static_int8
 from oasis.redundancy.ranking.axes import apply_steps
 from oasis.redundancy.ranking.axes.regions import Composite
 from oasis.redundancy.ranking.axis import Variant
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.seeding import seeded
-from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 Result = dict[str, Any]
 """`flops_ratio`, and `clips`: the scores on each clip. A variant that failed has an `error` instead."""

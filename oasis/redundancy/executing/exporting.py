@@ -13,19 +13,19 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy import export
-from oasis.deploy.deployment import OPENVINO, Deployment
-from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
-from oasis.deploy.parts import Part, export_parts, find_parts
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError, one_line
 from oasis.model.spandrel import SpandrelNetwork
+from oasis.networks.deploy import export
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
+from oasis.networks.deploy.export import ExportError, agrees, check_graph, export_graph
+from oasis.networks.deploy.parts import Part, export_parts, find_parts
 from oasis.networks.inference import convention_of, forward_clip, root_of
 from oasis.networks.key_frames import unsuitable_reason
 from oasis.networks.reduced.graphs import frame_graph, part_graph
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling.recording.recorder import is_external
 from oasis.redundancy.inputs.original_model import ALREADY_ONNX, OriginalModel
-from oasis.runs.seeding import seeded
-from oasis.stack.capabilities import capabilities_of
 
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
 """Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.

@@ -15,13 +15,22 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy import runtime
-from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
-from oasis.deploy.export import ExportError
+from oasis.core.runs import failures
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.timing import comparison
+from oasis.core.runs.timing.comparison import Seconds, ratios_of
+from oasis.core.runs.user_code import describe_error
+from oasis.data.video.regions import WORTHWHILE
+from oasis.data.video.tensors import to_network
 from oasis.errors import UserError
-from oasis.keyframes.overhead import transfer_call
-from oasis.keyframes.selection import MAX_INTERVAL
-from oasis.keyframes.settings import KeyFrameSettings
+from oasis.networks.deploy import runtime
+from oasis.networks.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
+from oasis.networks.deploy.export import ExportError
+from oasis.networks.keyframes.overhead import transfer_call
+from oasis.networks.keyframes.selection import MAX_INTERVAL
+from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.stack.capabilities import Model, capabilities_of
 from oasis.redundancy.cache import Cache
 from oasis.redundancy.executing import execution, exporting
 from oasis.redundancy.executing.exporting import ExportPlan
@@ -29,15 +38,6 @@ from oasis.redundancy.inputs.original_model import OriginalModel, has_convolutio
 from oasis.redundancy.inputs.samples import Frames
 from oasis.redundancy.options import Workload
 from oasis.redundancy.ranking.axis import Variant
-from oasis.runs import failures
-from oasis.runs.seeding import seeded
-from oasis.runs.timing import comparison
-from oasis.runs.timing.comparison import Seconds, ratios_of
-from oasis.runs.user_code import describe_error
-from oasis.stack.build import upscale_frames
-from oasis.stack.capabilities import Model, capabilities_of
-from oasis.video.regions import WORTHWHILE
-from oasis.video.tensors import to_network
 
 HOPELESS = 5
 """A variant of one axis that takes this many times as long as the baseline is timed only if the budget allows."""

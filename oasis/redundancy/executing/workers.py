@@ -7,9 +7,13 @@ from typing import Any
 
 import torch
 
-from oasis.deploy.deployment import Deployment
-from oasis.deploy.dispatch import remove_graphs
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
+from oasis.core.runs.limits import release_memory
+from oasis.core.runs.precision import exact_float32
 from oasis.networks import loader
+from oasis.networks.deploy.deployment import Deployment
+from oasis.networks.deploy.dispatch import remove_graphs
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.reduced.folding import apply_folds
 from oasis.networks.spec import ModelSpec
@@ -17,10 +21,6 @@ from oasis.redundancy.executing.execution import Batch, Result, run_batch
 from oasis.redundancy.inputs.original_model import OriginalModel, use_default_dtype
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
-from oasis.runs.limits import release_memory
-from oasis.runs.precision import exact_float32
 
 _networks: dict[str, OriginalModel] = {}
 """A worker's copy, by the key of the analysis."""

@@ -14,8 +14,8 @@ import torch
 from PIL import Image, ImageDraw, ImageFilter, ImageFont, ImageOps
 
 from oasis.data import builtin
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.redundancy.inputs.samples import Cropping, Frames, Sample, read_samples
-from oasis.video.tensors import frames_to_tensor
 
 SMOOTH_CLIPS = {
     "train": ("astronaut-zoom", "coffee-turn", "china-pan"),

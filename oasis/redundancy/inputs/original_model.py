@@ -11,18 +11,18 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.data.clips import hash_pixels
-from oasis.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
-from oasis.deploy.export import agrees
-from oasis.deploy.quantization import Int8Parameters
 from oasis.errors import UserError
+from oasis.networks.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
+from oasis.networks.deploy.export import agrees
+from oasis.networks.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip, is_frame_wise, root_of
 from oasis.networks.state import copy_module
+from oasis.networks.upscaler import default_dtype
 from oasis.profiling.flops import count_flops
 from oasis.profiling.trace.counts import FlopCount
 from oasis.redundancy.inputs.refit import InputStatistics
 from oasis.redundancy.inputs.samples import Sample
 from oasis.redundancy.options import Options
-from oasis.upscale.network import default_dtype
 
 ALREADY_ONNX = "it is an ONNX file already; name its PyTorch source to prune or quantise it"
 _TRACE_SIDE = 32

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy.calibration import TRANSPOSED, sample_patches
+from oasis.networks.deploy.calibration import TRANSPOSED, sample_patches
 from oasis.networks.reduced.layers import channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200

@@ -15,9 +15,9 @@ from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from oasis.data import builtin, clips
+from oasis.data.video.tensors import frames_to_tensor, to_network
 from oasis.errors import UserError
 from oasis.redundancy.options import MIN_SIDE, TooSmall
-from oasis.video.tensors import frames_to_tensor, to_network
 
 Clips: TypeAlias = str | Path | Tensor | np.ndarray | Sequence[Any] | Mapping[str, Any]
 """A path, the name of the built-in clips, one clip as an array, or a list or dictionary of clips."""

@@ -13,11 +13,11 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import clip_info
 from oasis.errors import UserError
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.inputs.samples import MIN_CONTRAST, Clips, Cropping, Frames, Sample, is_textured
-from oasis.video.reading import frame_tensors
-from oasis.video.source import clip_info
 
 FRAMES = 20
 """Consecutive frames of a scene. Footage with fewer frames in all is not divided."""

@@ -11,9 +11,9 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from torch import nn
 
+from oasis.core.runs.gradients import Effects
 from oasis.networks.reduced.steps import Step, is_static_int8
 from oasis.redundancy.inputs.original_model import OriginalModel
-from oasis.runs.gradients import Effects
 
 Execution = Literal["real", "untimed", "hooked", "simulated", "upper bound"]
 """How a variant runs.

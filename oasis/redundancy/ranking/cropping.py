@@ -6,9 +6,9 @@ from typing import TypeVar
 
 from torch import Tensor
 
+from oasis.core.runs import failures
+from oasis.core.runs.gradients import OverLimit
 from oasis.redundancy.options import MIN_SIDE
-from oasis.runs import failures
-from oasis.runs.gradients import OverLimit
 
 MAX_SAVED_BYTES = 2**30
 """Activations that one backward pass on a CPU may save; the hooks and the allocator need about as much again."""

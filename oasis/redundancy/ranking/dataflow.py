@@ -17,7 +17,7 @@ from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
 from oasis.attention.tensors import tensors_in
-from oasis.deploy.parts import arguments_by_key
+from oasis.networks.deploy.parts import arguments_by_key
 from oasis.networks.reduced import layers
 
 Path = tuple[int | str, ...]

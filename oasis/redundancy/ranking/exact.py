@@ -9,6 +9,8 @@ from typing import Any, NamedTuple
 import torch
 
 from oasis.attention.capture.hooks import eager_mode
+from oasis.core.runs import failures
+from oasis.core.runs.formatting import list_names
 from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import merging
@@ -19,8 +21,6 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.dataflow import Usage, trace_usage
 from oasis.redundancy.ranking.op_graph import OperatorGraph
 from oasis.redundancy.ranking.removable_modules import describe_zeros, filter_by_bisection
-from oasis.runs import failures
-from oasis.runs.formatting import list_names
 
 MAX_NAMED = 6
 _LINEAR = frozenset(

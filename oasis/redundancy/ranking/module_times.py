@@ -11,13 +11,13 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from oasis.deploy.runtime import kernel_seconds
+from oasis.core.runs.timing.rounds import TOTAL, wall_clock
+from oasis.networks.deploy.runtime import kernel_seconds
 from oasis.networks.inference import forward_clip
 from oasis.profiling import breakdown
 from oasis.profiling.kinds import NO_KERNELS
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axis import Removal
-from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 PASSES = 3
 

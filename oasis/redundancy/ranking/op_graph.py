@@ -8,6 +8,7 @@ from typing import Any
 from torch import Tensor, nn
 
 from oasis.attention.tensors import tensors_in
+from oasis.core.runs.seeding import seeded
 from oasis.networks.inference import root_of
 from oasis.profiling.flops import record_call
 from oasis.profiling.recording.device import Device
@@ -15,7 +16,6 @@ from oasis.profiling.recording.meta_device import is_view
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace import dataflow
 from oasis.profiling.trace.steps import ModuleCall
-from oasis.runs.seeding import seeded
 
 
 class _Poisoning(Device):

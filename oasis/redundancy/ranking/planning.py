@@ -10,6 +10,9 @@ from jaxtyping import Float
 from torch import Tensor
 from tqdm import tqdm
 
+from oasis.core.runs import failures as noted_failures
+from oasis.core.runs.gradients import Effects, NoGradient, backpropagate_noise, memory_limit
+from oasis.core.runs.seeding import seeded
 from oasis.errors import one_line
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
@@ -19,9 +22,6 @@ from oasis.redundancy.ranking.axes import AXES, apply_steps
 from oasis.redundancy.ranking.axis import Axis, NotApplicable, Plan
 from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
 from oasis.redundancy.ranking.temporal import Profile
-from oasis.runs import failures as noted_failures
-from oasis.runs.gradients import Effects, NoGradient, backpropagate_noise, memory_limit
-from oasis.runs.seeding import seeded
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""

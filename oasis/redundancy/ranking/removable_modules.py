@@ -15,8 +15,9 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from oasis.deploy.calibration import TRANSPOSED
+from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError
+from oasis.networks.deploy.calibration import TRANSPOSED
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.stand_ins import (
@@ -32,7 +33,6 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.refit import InputStatistics
 from oasis.redundancy.ranking.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
 from oasis.redundancy.ranking.op_graph import OperatorGraph
-from oasis.runs.precision import exact_float32
 
 _WHOLE_BLOCK = 0.95
 """A branch with this share of the FLOPs of the block around it is the same unit as that block."""

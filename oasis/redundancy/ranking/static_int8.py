@@ -8,10 +8,10 @@ from weakref import WeakKeyDictionary
 import torch
 from torch import Tensor, nn
 
-from oasis.deploy import quantization
-from oasis.deploy.calibration import Pass, collect_statistics
-from oasis.deploy.denoising import NoiseFilter, filters_of
-from oasis.deploy.quantization import Int8Forward, Int8Parameters
+from oasis.networks.deploy import quantization
+from oasis.networks.deploy.calibration import Pass, collect_statistics
+from oasis.networks.deploy.denoising import NoiseFilter, filters_of
+from oasis.networks.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy import quality
 from oasis.redundancy.inputs import generated_clips

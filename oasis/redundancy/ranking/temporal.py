@@ -16,17 +16,17 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from oasis.deploy.deployment import Deployment
+from oasis.core.runs.gradients import backpropagate_noise, memory_limit
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.seeding import seeded
 from oasis.errors import UserError
+from oasis.networks.deploy.deployment import Deployment
 from oasis.networks.inference import forward_clip, is_frame_wise
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.redundancy import quality
 from oasis.redundancy.inputs.original_model import untimed_deployment
 from oasis.redundancy.inputs.samples import Clips, Cropping, Sample, read_samples
 from oasis.redundancy.ranking.cropping import MAX_SAVED_BYTES, on_largest_crop
-from oasis.runs.gradients import backpropagate_noise, memory_limit
-from oasis.runs.precision import exact_float32
-from oasis.runs.seeding import seeded
-from oasis.stack.capabilities import capabilities_of
 
 Profile = Sequence[Mapping[str, Any]]
 """Rows with the keys in `COLUMNS`, as JSON values."""

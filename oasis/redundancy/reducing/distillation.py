@@ -6,10 +6,10 @@ import torch
 from torch import Tensor, nn
 from tqdm import tqdm
 
+from oasis.core.runs.gradients import NoGradient
+from oasis.core.runs.seeding import seeded
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.inputs.original_model import OriginalModel
-from oasis.runs.gradients import NoGradient
-from oasis.runs.seeding import seeded
 
 LEARNING_RATE = 2e-3
 """As a share of each tensor's root mean square, because published networks scale their layers very differently."""

@@ -15,16 +15,16 @@ from safetensors.torch import load_file, save_file
 from torch.utils._python_dispatch import _disable_current_modes
 
 import oasis
-from oasis.deploy.dispatch import GraphFallbackWarning
+from oasis.core.runs.failures import noting_out_of_memory
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.seeding import seeded
+from oasis.core.runs.user_code import describe_error
+from oasis.data.video.tensors import from_network, to_network
+from oasis.networks.deploy.dispatch import GraphFallbackWarning
+from oasis.networks.stack.build import upscale_frames
+from oasis.networks.stack.capabilities import capabilities_of
+from oasis.networks.upscaler import load_network
 from oasis.redundancy.inputs.samples import Frames
-from oasis.runs.failures import noting_out_of_memory
-from oasis.runs.precision import exact_float32
-from oasis.runs.seeding import seeded
-from oasis.runs.user_code import describe_error
-from oasis.stack.build import upscale_frames
-from oasis.stack.capabilities import capabilities_of
-from oasis.upscale.network import load_network
-from oasis.video.tensors import from_network, to_network
 
 
 class Upscaled(NamedTuple):

@@ -15,10 +15,12 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from oasis.core.runs.user_code import describe_error
+from oasis.data.video.tensors import from_network, to_network
 from oasis.errors import UserError
-from oasis.keyframes.selection import MIN_SIDE
-from oasis.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.networks import key_frames
+from oasis.networks.keyframes.selection import MIN_SIDE
+from oasis.networks.keyframes.settings import SELF_FITTING, KeyFrameSettings
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.executing.aggregation import mean_scores
@@ -34,8 +36,6 @@ from oasis.redundancy.reducing.fresh_process import Upscaled
 from oasis.redundancy.reducing.reduction import ACCEPTED, Candidate, Reducer, describe_rejection
 from oasis.redundancy.reducing.search import UNCHANGED, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT
-from oasis.runs.user_code import describe_error
-from oasis.video.tensors import from_network, to_network
 
 NAME = "key frames"
 LEVELS = (1.0, 0.5, 0.2)

@@ -20,7 +20,11 @@ from safetensors.torch import load_model, save_model
 from torch import nn
 from tqdm import tqdm
 
-from oasis.deploy.deployment import EAGER, OPENVINO, Deployment
+from oasis.core.runs.gradients import NoGradient
+from oasis.core.runs.limits import release_memory
+from oasis.core.runs.timing.comparison import MAX_TIME_RATIO
+from oasis.core.runs.user_code import describe_error
+from oasis.networks.deploy.deployment import EAGER, OPENVINO, Deployment
 from oasis.networks.inference import forward_clip
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.flops import count_flops
@@ -42,10 +46,6 @@ from oasis.redundancy.reducing.distillation import distil
 from oasis.redundancy.reducing.saving import SavedFolder, Saver, probe_of
 from oasis.redundancy.reducing.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
 from oasis.redundancy.reducing.verification import HELD_OUT, Verification, Verifier
-from oasis.runs.gradients import NoGradient
-from oasis.runs.limits import release_memory
-from oasis.runs.timing.comparison import MAX_TIME_RATIO
-from oasis.runs.user_code import describe_error
 
 TARGET, ACCEPTED = 0.8, 0.9
 """Shares of the tolerance: what the search aims for, and what verification accepts. The rest is for unseen frames."""

@@ -9,10 +9,11 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from oasis import files
-from oasis.deploy.export import FLOAT_ERROR, ExportError, check_graph
-from oasis.deploy.runtime import Session
+from oasis.core import files
+from oasis.core.runs.failures import is_out_of_memory
 from oasis.errors import UserError
+from oasis.networks.deploy.export import FLOAT_ERROR, ExportError, check_graph
+from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import forward_clip
 from oasis.networks.loader import LoadedModel
 from oasis.networks.reduced import recipe
@@ -26,7 +27,6 @@ from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking import static_int8
 from oasis.redundancy.ranking.axis import Variant
 from oasis.redundancy.reducing.fresh_process import without_fallback
-from oasis.runs.failures import is_out_of_memory
 
 INT8_ERROR = 2.0
 """An int8 graph may be this many times as far from the float module as the module's own int8 simulation is.

@@ -17,8 +17,9 @@ from functools import cached_property
 import torch
 from torch import nn
 
-from oasis import runs
-from oasis.deploy.quantization import always_gains
+from oasis.core import runs
+from oasis.core.runs.user_code import describe_error
+from oasis.networks.deploy.quantization import always_gains
 from oasis.networks.key_frames import unsuitable_reason
 from oasis.networks.reduced.steps import HALF_TYPES, Step
 from oasis.redundancy import quality
@@ -34,7 +35,6 @@ from oasis.redundancy.ranking.axes import AXES
 from oasis.redundancy.ranking.axes.precision import STATIC_INT8
 from oasis.redundancy.ranking.axis import Plan, Removal, Variant, merge_units
 from oasis.redundancy.ranking.module_times import priced_by_time
-from oasis.runs.user_code import describe_error
 
 PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
 """Shares of the model's time that combinations try to remove."""

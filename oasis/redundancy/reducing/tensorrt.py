@@ -8,9 +8,9 @@ from pathlib import Path
 
 from torch import nn
 
-from oasis import files
-from oasis.deploy.deployment import OPENVINO, Deployment
+from oasis.core import files
 from oasis.errors import UserError, one_line
+from oasis.networks.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.graphs import FLOAT_FILE, frame_graph
 from oasis.redundancy.executing import exporting

@@ -9,8 +9,8 @@ import torch
 import torch.nn.functional as F
 from PIL import Image
 
+from oasis.core.luma import BT601_LIMITED
 from oasis.redundancy.inputs.samples import Frames, Sample
-from oasis.video.luma import BT601_LIMITED
 
 TILE, CROP = 32, 96
 """Sides in output pixels: of the tiles that are scored, and of the crops that show them."""

@@ -11,9 +11,11 @@ from typing import Any
 from safetensors.torch import load_file, save_file
 from tqdm import tqdm
 
-from oasis import runs
-from oasis.deploy.deployment import Deployment
+from oasis.core import runs
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.user_code import describe_error
 from oasis.errors import UserError, one_line
+from oasis.networks.deploy.deployment import Deployment
 from oasis.networks.inference import is_frame_wise
 from oasis.redundancy import quality
 from oasis.redundancy.cache import Cache
@@ -26,8 +28,6 @@ from oasis.redundancy.inputs.scenes import REGION, Scenes
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reducing import fresh_process, tiles
 from oasis.redundancy.reducing.fresh_process import Upscaled
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.user_code import describe_error
 
 FRAMES = 20
 """Consecutive frames of each clip."""

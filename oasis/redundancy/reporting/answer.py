@@ -9,7 +9,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from oasis.deploy.deployment import EAGER
+from oasis.core.runs.formatting import counted
+from oasis.core.runs.timing.comparison import ratios_of, verdict
+from oasis.networks.deploy.deployment import EAGER
 from oasis.networks.reduced.graphs import MODEL_FILE
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.executing.timing import describe_noise
@@ -17,8 +19,6 @@ from oasis.redundancy.inputs.original_model import ALREADY_ONNX
 from oasis.redundancy.outcome import Outcome
 from oasis.redundancy.reducing.key_frames import computed_share
 from oasis.redundancy.reducing.reduction import Candidate, Reducer
-from oasis.runs.formatting import counted
-from oasis.runs.timing.comparison import ratios_of, verdict
 
 HEADLINE_WIDTH = 107
 """With its label, a finding fills at most 120 columns of a terminal."""

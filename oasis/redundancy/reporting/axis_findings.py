@@ -6,12 +6,12 @@ from typing import Any
 
 import pandas as pd
 
+from oasis.core.runs.formatting import counted
 from oasis.redundancy.executing.aggregation import quality_metric, strongest_within_tolerance
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.ranking import temporal
 from oasis.redundancy.ranking.axes.blocks import BRANCH
 from oasis.redundancy.ranking.axis import IMPORTANCE, Plan
-from oasis.runs.formatting import counted
 
 _FORMATS = {"psnr_change": ("+.2f", "dB"), "psnr_to_original": (".1f", "dB to the original")}
 

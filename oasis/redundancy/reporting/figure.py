@@ -12,6 +12,7 @@ from matplotlib.figure import Figure, SubFigure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import EngFormatter, MaxNLocator, PercentFormatter
 
+from oasis.core.pages import plotting
 from oasis.redundancy.executing.aggregation import quality_metric
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.options import Tolerance
@@ -21,7 +22,6 @@ from oasis.redundancy.ranking.temporal import Profile
 from oasis.redundancy.reducing.key_frames import NAME as KEY_FRAMES
 from oasis.redundancy.reporting import panels
 from oasis.redundancy.reporting.panels import COLOURS
-from oasis.report import plotting
 
 CONTROLS: dict[str, tuple[Any, str]] = {
     "random": ("--", "random selection"),

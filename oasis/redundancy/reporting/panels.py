@@ -10,12 +10,12 @@ from matplotlib.colors import LogNorm
 from matplotlib.figure import SubFigure
 from matplotlib.ticker import FuncFormatter, MaxNLocator, PercentFormatter, SymmetricalLogLocator
 
+from oasis.core.pages import plotting
 from oasis.redundancy.executing.aggregation import quality_metric
 from oasis.redundancy.executing.breakdown import REMOVABLE
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.ranking import temporal
 from oasis.redundancy.ranking.axes.blocks import BRANCH
-from oasis.report import plotting
 
 COLOURS = {
     "channels": plotting.COLORS[0],

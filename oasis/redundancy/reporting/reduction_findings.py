@@ -6,8 +6,10 @@ from typing import Any
 
 import pandas as pd
 
-from oasis.deploy import export, runtime
-from oasis.deploy.deployment import EAGER, OPENVINO
+from oasis.core.runs.formatting import counted, list_names
+from oasis.core.runs.timing.comparison import median_with_interval, ratios_of
+from oasis.networks.deploy import export, runtime
+from oasis.networks.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.recipe import RECIPE
 from oasis.networks.reduced.steps import is_static_int8
@@ -21,8 +23,6 @@ from oasis.redundancy.reducing.key_frames import KeyFrameOutcome
 from oasis.redundancy.reducing.reduction import Candidate, Reducer
 from oasis.redundancy.reducing.verification import DRAWN, HELD_OUT, SMOOTH, Verification, rows_of
 from oasis.redundancy.reporting.axis_findings import describe_quality, describe_row
-from oasis.runs.formatting import counted, list_names
-from oasis.runs.timing.comparison import median_with_interval, ratios_of
 
 MAX_NAMED_LAYERS = 4
 

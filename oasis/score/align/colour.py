@@ -6,7 +6,7 @@ import numpy as np
 from jaxtyping import Float
 from numpy import ndarray
 
-from oasis.video.luma import BT601, BT709
+from oasis.core.luma import BT601, BT709
 
 SWAPPED = "red and blue swapped"
 MATRIX_MISTAKES = {"BT.601 decoded as BT.709": (601, 709), "BT.709 decoded as BT.601": (709, 601)}

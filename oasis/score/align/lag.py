@@ -11,10 +11,10 @@ from jaxtyping import Float, Float32, Int, UInt8
 from numpy import ndarray
 from scipy.ndimage import gaussian_filter
 
+from oasis.data.video import pixels
 from oasis.errors import UserError
 from oasis.score.align.policy import ClipSize
 from oasis.score.align.registration import Placement
-from oasis.video import pixels
 
 _THUMBNAIL_COLUMNS = 64
 _COLOUR_CELLS = 4  # along each side of a thumbnail's cell

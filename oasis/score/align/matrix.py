@@ -10,9 +10,9 @@ from pathlib import Path
 
 from av.video.reformatter import Colorspace
 
+from oasis.data.video.source import Info, clip_info
 from oasis.score.align.colour import MATRIX_MISTAKES, ColourFit
 from oasis.score.align.policy import Matrix
-from oasis.video.source import Info, clip_info
 
 DISPUTED = 709
 """The matrix that is assumed for the videos on which programs disagree."""

@@ -9,8 +9,8 @@ import numpy as np
 from jaxtyping import UInt8
 from numpy import ndarray
 
+from oasis.data.video import pixels
 from oasis.errors import UserError
-from oasis.video import pixels
 
 GRAMMAR = (
     "none, or any of these separated by ';': common  resize[:width=,height=]  crop:left=,top=,width=,height=  "

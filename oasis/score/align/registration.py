@@ -10,7 +10,7 @@ from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
 from scipy.ndimage import sobel
 
-from oasis.video import pixels
+from oasis.data.video import pixels
 
 MIN_SIDE_FOR_DRIFT = 192
 """Minimum side length for measuring in three regions; a shorter side has a single region, and no drift."""

@@ -19,17 +19,17 @@ from numpy import ndarray
 from numpy.typing import NDArray
 from tqdm import tqdm
 
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
+from oasis.core.runs.user_code import describe_bug
 from oasis.data import opencv
+from oasis.data.video import pixels
 from oasis.errors import UserError, one_line
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
-from oasis.runs.user_code import describe_bug
 from oasis.score import clip
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, NoScore, Setting
 from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.request import ClipJob, Plan
-from oasis.video import pixels
 
 BORDERS = (0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 16, 20, 24, 32)
 """Pixels cropped from each side; scripts use the scale, twice the scale, or a round number."""

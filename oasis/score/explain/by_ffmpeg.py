@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from oasis.data.video import ffmpeg
 from oasis.score.explain.reported import ReportedValue
 from oasis.score.request import Plan
-from oasis.video import ffmpeg
 
 PARTS = {"psnr": ("average", "y"), "ssim": ("All", "Y")}
 """What the filters print for all planes, and for luma."""

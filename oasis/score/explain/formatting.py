@@ -6,8 +6,8 @@ import textwrap
 from collections.abc import Iterator, Sequence
 
 import oasis
-from oasis.files import tables
-from oasis.runs.formatting import counted
+from oasis.core.files import tables
+from oasis.core.runs.formatting import counted
 from oasis.score import registry
 from oasis.score.explain import by_ffmpeg, matching
 from oasis.score.explain.matching import Candidate, Finding

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from oasis.data.degrade import recipes
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 from oasis.score import registry, workload
 from oasis.score.explain import all_protocols, by_ffmpeg, matching
@@ -16,7 +17,6 @@ from oasis.score.explain.matching import Candidate, Finding, Reading
 from oasis.score.explain.reported import ReportedValue
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
-from oasis.video.source import frame_arrays
 
 POLICIES = ("common", "as-is", "crop:left=0,top=0", "resize")
 """Alignment policies to try for outputs that do not match their ground truth."""

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
 from oasis.score import registry
 
 MEANS = re.compile(r"(average|avg\.?|mean|all|overall|total)( .*)?", re.IGNORECASE)

@@ -8,8 +8,8 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from oasis.core.runs import formatting
 from oasis.errors import UserError
-from oasis.runs import formatting
 from oasis.score.comparability import shorten_list
 from oasis.score.explain.reported import MEANS, is_metric, parse_value, read_cells
 

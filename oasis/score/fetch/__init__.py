@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import weights_folder
 from oasis.data import cards, fingerprints, layout, weights
 from oasis.data.cards.dataset import DatasetCard
 from oasis.data.check import check_dataset_copy
 from oasis.data.weights import WEIGHTS, Weight
 from oasis.errors import UserError
-from oasis.files import weights_folder
 from oasis.score import failed_checks, passed_checks, registry
 from oasis.score.fetch import sources
 from oasis.score.fetch.packages import unpack

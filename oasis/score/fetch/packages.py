@@ -16,10 +16,10 @@ import numpy as np
 from einops import rearrange
 from safetensors.numpy import save
 
-from oasis import files
+from oasis.core import files
+from oasis.core.files import pickles
 from oasis.data.weights import Packaged
 from oasis.errors import UserError
-from oasis.files import pickles
 from oasis.score.fetch.transfer import Unreachable
 
 _RECONSTRUCT = np.empty(0).__reduce__()[0]

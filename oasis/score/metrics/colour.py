@@ -8,8 +8,8 @@ from jaxtyping import Float, UInt8
 from numpy import ndarray
 from skimage.color import rgb2lab
 
+from oasis.data.video import pixels
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, known
-from oasis.video import pixels
 
 CELLS_PER_SIDE = 8
 CHUNK_FRAMES = 8

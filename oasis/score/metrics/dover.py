@@ -23,9 +23,9 @@ from jaxtyping import Float32, Int, UInt8
 from numpy import ndarray
 from torch import Tensor
 
+from oasis.core.runs import allocator
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.runs import allocator
 from oasis.score.metrics import dover_network, perceptual
 from oasis.score.metrics.meter import Frame, Result, Setting, exact_inference
 

@@ -19,7 +19,7 @@ import torch
 import xxhash
 from numpy import ndarray
 
-from oasis.results.code_version import hash_of_package
+from oasis.core.provenance.code_version import hash_of_package
 
 VARIABLE = "OASIS_FEATURES"
 BYTES_PER_PIXEL = 500

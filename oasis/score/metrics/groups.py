@@ -12,12 +12,12 @@ from jaxtyping import UInt8
 from numpy import ndarray
 from PIL import Image
 
+from oasis.core.runs import allocator
 from oasis.data import weights
-from oasis.runs import allocator
+from oasis.data.video.source import frame_arrays
 from oasis.score import failed_checks, passed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
 from oasis.score.registry import Example
-from oasis.video.source import frame_arrays
 
 
 class MeterGroup(NamedTuple):

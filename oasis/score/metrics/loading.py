@@ -15,8 +15,8 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
+from oasis.core.files.pth import read_pth
 from oasis.errors import UserError
-from oasis.files.pth import read_pth
 from oasis.score.metrics import torchscript
 
 

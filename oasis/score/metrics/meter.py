@@ -20,13 +20,14 @@ from numpy import ndarray
 from numpy.typing import NDArray
 from torch import Tensor
 
+from oasis.core import luma
+from oasis.core.files.tables import Status
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.core.runs.precision import disable_tf32, exact_float32
+from oasis.data.video import pixels
 from oasis.errors import UserError, one_line
-from oasis.files.tables import Status
-from oasis.runs.failures import is_out_of_memory
-from oasis.runs.precision import disable_tf32, exact_float32
 from oasis.score import undefined_frames
 from oasis.score.registry import split_frames, split_name
-from oasis.video import luma, pixels
 
 TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]
 NO_USABLE_PAIR = "has no usable pair of frames"

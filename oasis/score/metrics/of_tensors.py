@@ -10,10 +10,10 @@ from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
+from oasis.data.video.tensors import from_network
 from oasis.data.weights import MissingWeights
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
-from oasis.video.tensors import from_network
 
 
 def psnr_y(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"]) -> float:

@@ -20,9 +20,11 @@ from jaxtyping import Float, UInt8
 from numpy import ndarray
 from torch import Tensor, nn
 
+from oasis.core.luma import BT601_LIMITED
+from oasis.core.runs import allocator
 from oasis.data import weights
+from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
-from oasis.runs import allocator
 from oasis.score import registry
 from oasis.score.metrics import costs, cpu_networks, niqe
 from oasis.score.metrics.cpu_networks import with_cached_gt
@@ -35,8 +37,6 @@ from oasis.score.metrics.loading import (
     without_trunk_downloads,
 )
 from oasis.score.metrics.meter import Frame, Framewise, Setting, exact_inference, known, measure_clip, scored_region
-from oasis.video.luma import BT601_LIMITED
-from oasis.video.source import frame_arrays
 
 COMPARED_FRAMES = 4
 """Number of evenly spaced frames that `distances_between_files` compares."""

@@ -13,12 +13,12 @@ from numpy import ndarray
 from numpy.typing import NDArray
 from torch import Tensor
 
+from oasis.core.luma import BT601, BT601_LIMITED
+from oasis.data.video import pixels
 from oasis.errors import UserError
 from oasis.score.metrics.meter import Frame, Framewise, Result, Setting, known, scored_region
 from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS, pool_psnr, psnr_from_mse
 from oasis.score.registry import split_name
-from oasis.video import pixels
-from oasis.video.luma import BT601, BT601_LIMITED
 
 DOVE_LUMA = np.array([0.257, 0.504, 0.098])
 """Weights of R, G and B in DOVE's rgb_to_y (zhengchen1999/DOVE@ad649cc)."""

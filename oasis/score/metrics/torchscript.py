@@ -10,7 +10,7 @@ from typing import Any
 
 from torch import Tensor
 
-from oasis.files import pth
+from oasis.core.files import pth
 
 
 def is_torchscript(path: Path) -> bool:

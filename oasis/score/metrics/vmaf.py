@@ -11,9 +11,10 @@ import numpy as np
 from jaxtyping import UInt8
 from numpy import ndarray
 
+from oasis.core import luma
+from oasis.data.video import ffmpeg
 from oasis.errors import UserError
 from oasis.score.metrics.meter import Frame, Result, Setting, known
-from oasis.video import ffmpeg, luma
 
 MODEL = "vmaf_v0.6.1"
 NAME = "vmaf@v0.6.1"

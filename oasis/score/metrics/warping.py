@@ -13,10 +13,10 @@ from numpy import ndarray
 from torch import Tensor
 from torch.nn import functional
 
+from oasis.data.video.warp import sample_along_flow
 from oasis.score.metrics import feature_cache, flow
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.score.registry import split_frames
-from oasis.video.warp import sample_along_flow
 
 
 class VisibleMotion(NamedTuple):

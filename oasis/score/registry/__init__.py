@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
+from oasis.core.files import records
 from oasis.errors import UserError
-from oasis.files import records
 
 Better = Literal["higher", "lower", "zero", "one"]
 Needs = Literal["reference", "nothing", "true flow", "input"]

@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-from oasis import files
+from oasis.core import files
 from oasis.model import tensors
 from oasis.model.checkpoint import official_vae_name, translate_dit_name
 from oasis.model.configs import TIMESTEPS, OasisConfig

@@ -9,7 +9,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from oasis import files
+from oasis.core import files
 from oasis.errors import UserError
 
 SAVE_SECONDS = 60.0

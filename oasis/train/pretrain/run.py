@@ -7,12 +7,12 @@ from statistics import fmean
 
 import torch
 
-from oasis import files
-from oasis.files.backups import keeping_replaced
+from oasis.core import files
+from oasis.core.files.backups import keeping_replaced
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.store import Store
 from oasis.model import tensors
 from oasis.model.configs import WAN_SMALL
-from oasis.runs.arguments import check_arguments
-from oasis.runs.store import Store
 from oasis.train.dataset import ClipCrops
 from oasis.train.pretrain import autoencoder, flow, layouts
 from oasis.train.videos import hashes_of_videos, read_videos

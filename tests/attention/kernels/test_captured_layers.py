@@ -14,7 +14,7 @@ from oasis.attention.kernels import attend
 from oasis.attention.kernels.ordered import attend_in_window_order
 from oasis.attention.patterns import Pattern, parse_pattern
 from oasis.attention.patterns.grid import Grid
-from oasis.heads.routing.kernel import routed_attention
+from oasis.heads.routed.kernel import routed_attention
 from oasis.model import cuda_graphs
 from oasis.routing import RoutingTable
 

@@ -18,7 +18,7 @@ from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import GLOBAL, parse_pattern, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, executed_pairs, uniform_kl
-from oasis.files.records import Field
+from oasis.core.files.records import Field
 from oasis.model import cost
 from oasis.model.configs import TINY
 from oasis.model.loading import build

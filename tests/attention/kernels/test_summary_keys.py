@@ -15,9 +15,9 @@ from oasis.attention.kernels.masked import MASKED, summarised
 from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs, executed_pairs
+from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError
 from oasis.profiling.flops import count_flops
-from oasis.runs.precision import exact_float32
 
 ON_GPU = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs CUDA")]
 GRID = Grid(3, 7, 9)

@@ -27,15 +27,15 @@ from oasis.attention.kernels.triton import launch, plan
 from oasis.attention.patterns import GLOBAL, Pattern, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.tiles import tiled_pairs
+from oasis.benchmark.upscale.job import FinishedSegments
 from oasis.cli import main
+from oasis.core.runs.timing.results import TimingSetting
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import from_network, to_network
 from oasis.errors import UserError
 from oasis.model.sequence_parallel import set_attention_backend
 from oasis.networks.loader import LoadedModel
 from oasis.routing import RoutingTable
-from oasis.runs.timing.results import TimingSetting
-from oasis.upscale.job import FinishedSegments
-from oasis.video.target import write_clip
-from oasis.video.tensors import from_network, to_network
 
 GRID = Grid(2, 7, 9)
 SUMMARY = parse_pattern("window-4x5+summary6")

@@ -22,7 +22,7 @@ def refuse_other_hosts(event: str, arguments: tuple[Any, ...]) -> None:
 def install_stand_ins(folder: Path) -> None:
     import torch
 
-    from oasis import files
+    from oasis.core import files
     from oasis.data.weights import WEIGHTS
     from oasis.score import registry
     from oasis.score.metrics import dover_network

@@ -8,7 +8,7 @@ from oasis.data import cards
 from oasis.data.clips import HashingFrames
 from oasis.data.degrade import stages
 from oasis.data.degrade.recipes import FIXED
-from oasis.video.source import frame_arrays
+from oasis.data.video.source import frame_arrays
 
 CENTRES = {"bi-double": 1.5, "bi-uint8": 1.5, "bd-mmagic": 1.5, "bd-pfnl": 0.0}
 SHRINK = {name: FIXED[name] for name in CENTRES}

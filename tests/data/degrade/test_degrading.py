@@ -12,9 +12,9 @@ from PIL import Image
 from oasis.cli import main
 from oasis.data.clips import hash_pixels
 from oasis.data.degrade import recipes
-from oasis.video.reading import frame_tensors, read_clip
-from oasis.video.source import clip_info, frame_arrays
-from oasis.video.target import write_clip
+from oasis.data.video.reading import frame_tensors, read_clip
+from oasis.data.video.source import clip_info, frame_arrays
+from oasis.data.video.target import write_clip
 
 
 def pixels(frames=3, height=24, width=32, seed=0):

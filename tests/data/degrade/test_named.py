@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
 
+from oasis.core.runs import dist
 from oasis.data.degrade import recipes, second_order, stages
 from oasis.data.degrade.recipes import NAMES
 from oasis.data.degrade.second_order import VARIANTS, PipelineForm
-from oasis.runs import dist
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

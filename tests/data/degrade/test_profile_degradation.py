@@ -11,7 +11,7 @@ import pytest
 import torch
 from messages import assert_mentions
 
-from oasis.video.target import write_clip
+from oasis.data.video.target import write_clip
 
 SCRIPT = Path(__file__).parents[3] / "benchmarks/profilers/profile_degradation.py"
 

@@ -37,12 +37,12 @@ def change(module: ModuleType, **values: object) -> None:
         setattr(module, name, value)
 
 
-@shrinks("oasis.runs.limits")
+@shrinks("oasis.core.runs.limits")
 def one_core(limits: Any) -> None:
     change(limits, available_cpus=lambda: 1)
 
 
-@shrinks("oasis.runs.allocator")
+@shrinks("oasis.core.runs.allocator")
 def heap_kept(allocator: Any) -> None:
     change(allocator, release_freed_memory=lambda: None)
 
@@ -75,7 +75,7 @@ def cut_weights(loading: Any) -> None:
     change(loading, _ASSETS=Path(os.environ["SMALL_MODELS"]))
 
 
-@shrinks("oasis.studies.resampling")
+@shrinks("oasis.heads.studies.resampling")
 def few_resamples(resampling: Any) -> None:
     change(resampling, RESAMPLES=100)
 
@@ -96,7 +96,7 @@ def small_test_sets(dataset: Any) -> None:
     change(dataset, read_card=read_small_card)
 
 
-@shrinks("oasis.studies.stability.conditions")
+@shrinks("oasis.heads.studies.stability.conditions")
 def few_conditions(conditions: Any) -> None:
     def shrink(all_conditions: tuple[Any, ...]) -> tuple[Any, ...]:
         return tuple(dataclasses.replace(item, frames=5, crop=(16, 24)) for item in all_conditions[:3])
@@ -105,7 +105,7 @@ def few_conditions(conditions: Any) -> None:
     change(conditions, CONDITIONS=shrink(conditions.CONDITIONS), TRAINING=training)
 
 
-@shrinks("oasis.studies.harm.measure")
+@shrinks("oasis.heads.studies.harm.measure")
 def few_pairs(harm: Any) -> None:
     check = harm.HarmRequest.__post_init__
 
@@ -116,7 +116,7 @@ def few_pairs(harm: Any) -> None:
     change(harm.HarmRequest, __post_init__=check_and_shrink)
 
 
-@shrinks("oasis.studies.frontier.measure")
+@shrinks("oasis.heads.studies.frontier.measure")
 def few_budgets(frontier: Any) -> None:
     check = frontier.FrontierRequest.__post_init__
 
@@ -127,7 +127,7 @@ def few_budgets(frontier: Any) -> None:
     change(frontier.FrontierRequest, __post_init__=check_and_shrink)
 
 
-@shrinks("oasis.runs.code_hashes")
+@shrinks("oasis.core.runs.code_hashes")
 def sources_parsed_once(sources: Any) -> None:
     """Share the hashes of source files between commands; each would take a second to compute them."""
     parse = sources._parse
@@ -164,7 +164,7 @@ def shared_between_commands(name: str, compute: Callable[[str], Any]) -> Callabl
     return look_up
 
 
-@shrinks("oasis.studies.similarity.statistics")
+@shrinks("oasis.heads.studies.similarity.statistics")
 def few_permutations(similarity: Any) -> None:
     change(similarity, RESAMPLES=5, PERMUTATIONS=20)
 
@@ -184,7 +184,7 @@ def few_generated_pixels(generated_clips: Any) -> None:
     change(generated_clips, MIN_SMOOTH_SIZE=(24, 32), MAX_CARDS=1)
 
 
-@shrinks("oasis.runs.timing.comparison")
+@shrinks("oasis.core.runs.timing.comparison")
 def few_timings(comparison: Any) -> None:
     change(comparison, LOOKS=(6,))
 
@@ -199,7 +199,7 @@ def one_level(axis: Any) -> None:
     change(axis, ranked_batches=with_one_level)
 
 
-@shrinks("oasis.runs.timing.rounds")
+@shrinks("oasis.core.runs.timing.rounds")
 def few_rounds(rounds: Any) -> None:
     def stop_early(until: Any) -> None:
         vars(until).update(seconds=0.01, min_rounds=2)
@@ -207,7 +207,7 @@ def few_rounds(rounds: Any) -> None:
     change(rounds.StoppingRule, __post_init__=stop_early)
 
 
-@shrinks("oasis.upscale.precision")
+@shrinks("oasis.benchmark.upscale.precision")
 def small_trial_of_bfloat16(precision: Any) -> None:
     change(precision, TRIAL_SIZE=(3, 32, 32))
 
@@ -287,7 +287,7 @@ def clips_for_ms_ssim(publish: Any) -> None:
     change(publish, held_out_pairs=large_enough)
 
 
-@shrinks("oasis.report.plotting")
+@shrinks("oasis.core.pages.plotting")
 def no_layout(plotting: Any) -> None:
     change(plotting, fix_layout=lambda figure: None)
 

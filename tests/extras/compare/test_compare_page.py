@@ -12,12 +12,12 @@ from mini_models import moving
 from oasis import cli
 from oasis.cli import compare
 from oasis.cli.values import parse_time
+from oasis.data.video import ffmpeg
+from oasis.data.video.random_access import FRAMES, describe_video, frame_at, read_frames
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
 from oasis.extras.compare import excerpt
-from oasis.video import ffmpeg
-from oasis.video.random_access import FRAMES, describe_video, frame_at, read_frames
-from oasis.video.reading import frame_tensors
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
 
 
 @pytest.fixture(scope="module")

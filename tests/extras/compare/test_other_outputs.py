@@ -10,11 +10,11 @@ from PIL import Image
 
 from oasis import cli
 from oasis.data import builtin
+from oasis.data.video.random_access import describe_video
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.extras.compare import excerpt, external_outputs
-from oasis.video.random_access import describe_video
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 

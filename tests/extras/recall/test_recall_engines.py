@@ -10,8 +10,8 @@ import pandas as pd
 import pytest
 import torch
 
+from oasis.core.runs.formatting import format_ranges
 from oasis.extras.recall import budgets, masks, schedules
-from oasis.runs.formatting import format_ranges
 
 
 def needs(steps: int = 20) -> pd.DataFrame:

@@ -11,8 +11,8 @@ from torch import Tensor, nn
 
 from oasis import heads
 from oasis.cli import main
+from oasis.core.pages import plotting
 from oasis.extras.recall import measure
-from oasis.report import plotting
 
 KERNELS = """
 import torch

@@ -13,10 +13,10 @@ from numpy import ndarray
 from PIL import Image
 
 from oasis import cli
+from oasis.data.video.source import frame_arrays
 from oasis.extras.references import regression, runs
 from oasis.extras.references.checker import References
 from oasis.extras.references.sketch import sketch_frames
-from oasis.video.source import frame_arrays
 
 
 def finding_of(references: Sequence[Any], new: Any) -> regression.Finding:

@@ -8,11 +8,11 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.data import builtin
+from oasis.data.video import pixels
 from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_frames
 from oasis.extras.repair.flashes import is_flash
 from oasis.extras.repair.quality import measure_quality
 from oasis.extras.repair.run import plan_stretches
-from oasis.video import pixels
 
 pytestmark = pytest.mark.slow
 Frames = UInt8[ndarray, "t h w 3"]

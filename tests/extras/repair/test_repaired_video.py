@@ -14,14 +14,14 @@ from mini_models import checkpoint, moving
 from PIL import Image
 
 from oasis.cli import main
+from oasis.data.video import decoding, ffmpeg, pixels
+from oasis.data.video.source import clip_info
+from oasis.data.video.target import write_clip
 from oasis.extras.repair import run
 from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
-from oasis.video import decoding, ffmpeg, pixels
-from oasis.video.source import clip_info
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 BAD = [11, 12]

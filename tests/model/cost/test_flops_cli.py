@@ -6,7 +6,7 @@ import pytest
 
 from oasis.attention.patterns import GLOBAL
 from oasis.cli import main
-from oasis.files import tables
+from oasis.core.files import tables
 from oasis.model import cost
 from oasis.model.configs import TINY, WAN_1_3B
 from oasis.model.cost.operations import SumLevel, cost_rows, sums_by_level

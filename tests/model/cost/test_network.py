@@ -36,8 +36,8 @@ from oasis.model.cost.operations import Operation, SumLevel, cost_rows, sums_by_
 from oasis.model.loading import build
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.tiling import Tiling
+from oasis.networks.upscaling import upscale
 from oasis.routing import FRAME, Pattern, RoutingTable
-from oasis.upscale.frames import upscale
 
 FAST_VAE = VAEConfig(kind="fast", channels=16, width=8, blocks=2)
 SIZES = [(1, 8, 8), (5, 16, 8), (10, 10, 14)]

@@ -6,8 +6,8 @@ from typing import Any
 
 import yaml
 
-from oasis.files import tables
-from oasis.files.tables import Score, Timing
+from oasis.core.files import tables
+from oasis.core.files.tables import Score, Timing
 
 CLIPS = tuple(f"{number:03d}" for number in range(8))
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from hostile import load, write_frames, write_reports
 
-from oasis.report.board.rows import Rows
-from oasis.report.board.site import write_site
+from oasis.benchmark.leaderboard.rows import Rows
+from oasis.benchmark.leaderboard.site import write_site
 
 
 @pytest.fixture(scope="session")

@@ -8,10 +8,10 @@ import numpy as np
 import pandas as pd
 from PIL import Image
 
-from oasis.files import tables
-from oasis.files.tables import Routing, Score, Timing
-from oasis.report.board import datasets as cards
-from oasis.report.board import rows as board
+from oasis.benchmark.leaderboard import datasets as cards
+from oasis.benchmark.leaderboard import rows as board
+from oasis.core.files import tables
+from oasis.core.files.tables import Routing, Score, Timing
 from oasis.score import registry
 
 ROOT = Path(__file__).parents[3]

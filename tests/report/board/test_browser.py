@@ -12,7 +12,7 @@ import pytest
 from hostile import load
 from PIL import Image
 
-from oasis.report.board.site import write_site
+from oasis.benchmark.leaderboard.site import write_site
 from oasis.score import registry
 
 pytestmark = pytest.mark.slow

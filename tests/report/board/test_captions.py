@@ -8,12 +8,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import assert_mentions
 
-from oasis.files import tables
-from oasis.report import leaderboard, paper_table
-from oasis.report.board import captions, rows
-from oasis.report.board.cells import SIGNS, BoardTable, Column, Line, TableCell
-from oasis.report.board.columns import NO_REFERENCE
-from oasis.report.text_table import text_board
+from oasis.benchmark.leaderboard import captions, paper_table, rows, writing
+from oasis.benchmark.leaderboard.cells import SIGNS, BoardTable, Column, Line, TableCell
+from oasis.benchmark.leaderboard.columns import NO_REFERENCE
+from oasis.benchmark.leaderboard.text_table import text_board
+from oasis.core.files import tables
 from oasis.score import registry, undefined_frames
 
 UNDEFINED = {"reason": undefined_frames.describe("ssim@y", {3: "it is black"}, 3), "frames": 2}
@@ -53,7 +52,7 @@ def test_a_method_with_unscored_frames_leads_nowhere_and_every_format_says_why(t
     assert leaders(table) == {"middle"}
     assert table.caption[0].startswith("Top") and board_rows.CLIPS[0] in table.caption[0]
     texts = [write([table]) for write in (paper_table.as_text, paper_table.as_markdown, paper_table.as_latex)]
-    for text in (*texts, leaderboard.markdown(loaded), leaderboard.latex(loaded)):
+    for text in (*texts, writing.markdown(loaded), writing.latex(loaded)):
         assert text.index("black") < text.index("Caveat")
 
 
@@ -78,7 +77,7 @@ def test_no_warning_is_left_out_of_the_caption(tmp_path, folder):
 @pytest.mark.parametrize("busy", [False, True])
 def test_a_legend_explains_exactly_the_marks_that_appear(tmp_path, folder, busy):
     loaded = load(tmp_path, folder, {}, {"seconds": 1.0, "busy": busy})
-    page = leaderboard.markdown(loaded)
+    page = writing.markdown(loaded)
     cells = "".join(line for line in page.splitlines() if line.startswith("|"))
     assert ("‡" in cells) == busy
     assert [sign for sign in SIGNS if SIGNS[sign] in page] == [sign for sign in SIGNS if sign in cells]

@@ -10,15 +10,14 @@ from dataclasses import asdict
 import board_rows
 import pytest
 
-from oasis.files import tables
-from oasis.files.cells import unescape_cell
-from oasis.report import leaderboard, paper_table, table_csv
-from oasis.report.board import datasets, rows
-from oasis.report.board.cells import SIGNS
-from oasis.report.board.site import write_site
-from oasis.report.escaping import escape_latex, escape_markdown
-from oasis.report.reported_rows import ReportedRow
-from oasis.report.text_table import text_board
+from oasis.benchmark.leaderboard import datasets, paper_table, rows, table_csv, writing
+from oasis.benchmark.leaderboard.cells import SIGNS
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow
+from oasis.benchmark.leaderboard.site import write_site
+from oasis.benchmark.leaderboard.text_table import text_board
+from oasis.core.files import tables
+from oasis.core.files.cells import unescape_cell
+from oasis.core.pages.escaping import escape_latex, escape_markdown
 from oasis.score import registry
 
 SUFFIXED = ("psnr@y-crop4", "psnr@y-pooled", "niqe@basicsr-3f", "ssim@y-skip2", "boundary@chunk-5", "niqe@own-blind")
@@ -89,14 +88,14 @@ def test_every_requested_cell_has_the_same_value_in_every_format(tmp_path, seed)
     markdown = main_table(paper_table.as_markdown(boards).splitlines(), markdown_cells, escape_markdown)
     latex = main_table(paper_table.as_latex(boards).splitlines(), latex_cells, str)
     values = list(csv.DictReader(io.StringIO(table_csv.as_csv(loaded, boards))))
-    summary = csv.DictReader(io.StringIO(leaderboard._values_csv(loaded)))
+    summary = csv.DictReader(io.StringIO(writing._values_csv(loaded)))
     summary = {(row["dataset"], row["measure"], row["method"]): row for row in summary}
     write_site(loaded, tmp_path / "site", tmp_path / "frames", tmp_path / "site")
     page = (tmp_path / "site" / "index.html").read_text()
     assert "<b>_" not in page
     screens = {}
     for board, section in zip(
-        leaderboard.measured_tables(loaded), leaderboard.markdown(loaded).split("\n## ")[1:], strict=False
+        writing.measured_tables(loaded), writing.markdown(loaded).split("\n## ")[1:], strict=False
     ):
         header, _, *body = (markdown_cells(line) for line in section.splitlines() if line.startswith("|"))
         screens[board.name, "leaderboard"] = by_method(header, body)

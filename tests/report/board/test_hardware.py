@@ -3,8 +3,8 @@
 import board_rows
 import pytest
 
-from oasis.report.board import figures, rows
-from oasis.report.board.measured import scored_datasets
+from oasis.benchmark.leaderboard import figures, rows
+from oasis.benchmark.leaderboard.measured import scored_datasets
 
 
 def timed_on(folder, hardware, busy=False):

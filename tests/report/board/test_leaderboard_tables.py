@@ -16,16 +16,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from matplotlib.text import Text
 
+from oasis.benchmark.leaderboard import figures, paper_table, rows, statistics, tables
+from oasis.benchmark.leaderboard import writing as leaderboard
+from oasis.benchmark.leaderboard.cells import three_digits
+from oasis.benchmark.leaderboard.columns import dataset_metrics
+from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.benchmark.leaderboard.published import published_beside_ours, published_tables
+from oasis.benchmark.leaderboard.reported_rows import ReportedRow
+from oasis.benchmark.leaderboard.writing import rounded_text, write_tables
+from oasis.core.files.tables import Timing, write_rows
+from oasis.core.pages import escaping
 from oasis.data import cards
-from oasis.files.tables import Timing, write_rows
-from oasis.report import escaping, leaderboard, paper_table
-from oasis.report.board import figures, rows, statistics, tables
-from oasis.report.board.cells import three_digits
-from oasis.report.board.columns import dataset_metrics
-from oasis.report.board.measured import measured_tables
-from oasis.report.board.published import published_beside_ours, published_tables
-from oasis.report.leaderboard import rounded_text, write_tables
-from oasis.report.reported_rows import ReportedRow
 from oasis.score import registry
 
 NASTY = "<script>|x"
@@ -325,7 +326,7 @@ def test_the_fullest_complete_table_comes_first_then_the_core_datasets_and_fragm
     assert re.findall(r"\n## (\w+)", page) == ["Vid4", "Vid4", "REDS4"]
     assert f"({leaderboard.FRAGMENTS})" in page
     assert re.findall(r"\n## (\w+)", written(tmp_path)[leaderboard.FRAGMENTS]) == ["REDS4", "SPMCS"]
-    notes = leaderboard.markdown(loaded, "leaderboard-notes.md.j2")
+    notes = leaderboard.markdown(loaded, "benchmark/leaderboard/templates/leaderboard-notes.md.j2")
     assert notes.count("47 %") == 1  # agreement with viewers is stated once
 
 
@@ -361,7 +362,7 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
         ("REDS4", ["quality-time"]),
         ("Video", ["quality-time-2"]),
     ]
-    notes = leaderboard.markdown(loaded, "leaderboard-notes.md.j2")
+    notes = leaderboard.markdown(loaded, "benchmark/leaderboard/templates/leaderboard-notes.md.j2")
     assert "another run" in notes and notes.count("80x48 input frame") == 1
 
 
@@ -409,7 +410,7 @@ def test_a_column_that_several_tables_lack_is_explained_once(tmp_path: Path) -> 
         lacking = board_rows.score(dataset=dataset, measure="musiq@pyiqa", status="unavailable", reason=reason)
         board_rows.scores(tmp_path, f"{dataset}.csv", [board_rows.score(dataset=dataset), lacking])
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
-    assert leaderboard.markdown(loaded, "leaderboard-notes.md.j2").count("MUSIQ") == 1
+    assert leaderboard.markdown(loaded, "benchmark/leaderboard/templates/leaderboard-notes.md.j2").count("MUSIQ") == 1
 
 
 @pytest.mark.parametrize(("metric", "unit"), [("niqe@basicsr", "frame"), ("ewarp@dis-output-full-occ-x1000", "pair")])

@@ -8,9 +8,8 @@ import pandas as pd
 import pytest
 from matplotlib.text import Text
 
+from oasis.benchmark.leaderboard import oasis_paper, paper_table, rows
 from oasis.cli import main
-from oasis.report import paper, paper_table
-from oasis.report.board import rows
 
 REPORTS = Path(__file__).parents[3] / "reports"
 NUMBERS = (("DOVER", "true", 0.7, 0.2), ("LPIPS", "false", 0.2, 0.3))
@@ -35,8 +34,8 @@ SLIPS_OF_THE_PAPER = {
 def test_the_papers_values_get_the_papers_marks_and_a_labelled_teaser() -> None:
     results = REPORTS / "results"
     reported = rows._read_published_values(results)
-    scores = reported[reported["protocol"] == paper.PROTOCOL].sort_values("line")
-    (table,) = paper_table.printed_tables(paper.reported_tables(scores))
+    scores = reported[reported["protocol"] == oasis_paper.PROTOCOL].sort_values("line")
+    (table,) = paper_table.printed_tables(oasis_paper.reported_tables(scores))
     marks = {}
     for index, column in enumerate(table.columns):
         cells = list(enumerate(table.cells_of(index), start=1))
@@ -45,7 +44,7 @@ def test_the_papers_values_get_the_papers_marks_and_a_labelled_teaser() -> None:
     expected = dict(zip(marks, " ".join(MARKS_OF_THE_PAPER.values()).split(), strict=True))
     assert marks == expected | SLIPS_OF_THE_PAPER
     efficiency = pd.read_csv(results / rows.EFFICIENCY)
-    (axes,) = paper.draw_teaser(scores, efficiency[efficiency["source"].str.startswith(paper.TEASER)]).axes
+    (axes,) = oasis_paper.draw_teaser(scores, efficiency[efficiency["source"].str.startswith(oasis_paper.TEASER)]).axes
     boxes = [Text.get_window_extent(label) for label in axes.texts]
     assert len(boxes) == 7 and not any(one.overlaps(other) for one, other in itertools.combinations(boxes, 2))
 
@@ -59,7 +58,7 @@ def test_the_report_draws_them_and_notices_a_changed_number(tmp_path: Path, caps
         for name, value in zip(("OASIS", "<b>"), values, strict=True)
     ]
     board_rows.reported(folder, *lines)
-    runtimes = [f"{name},1.5,{seconds},,,,{paper.TEASER}" for name, seconds in (("OASIS", 4), ("<b>", 25))]
+    runtimes = [f"{name},1.5,{seconds},,,,{oasis_paper.TEASER}" for name, seconds in (("OASIS", 4), ("<b>", 25))]
     head = "method,params_b,runtime_s,hardware,frames,resolution,source"
     (folder / "results" / rows.EFFICIENCY).write_text("\n".join([head, *runtimes, ""]), encoding="utf-8")
     assert main(["report", "--folder", str(folder)]) == 0

@@ -8,9 +8,9 @@ import board_rows
 import pandas as pd
 import pytest
 
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.readme import outdated_readme
 from oasis.cli import main
-from oasis.report.board import rows
-from oasis.report.readme import outdated_readme
 
 ROOT = Path(__file__).parents[3]
 README = "Before.\n\n<!-- generated: own-set:psnr -->\nold\n<!-- end -->\n\nAfter.\n"

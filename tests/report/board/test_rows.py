@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import assert_mentions
 
+from oasis.benchmark.leaderboard import rows
+from oasis.benchmark.leaderboard.published import published_tables
+from oasis.benchmark.leaderboard.writing import write_tables
+from oasis.core.files import tables
 from oasis.errors import UserError
-from oasis.files import tables
-from oasis.report.board import rows
-from oasis.report.board.published import published_tables
-from oasis.report.leaderboard import write_tables
 
 
 def load(root: Path) -> rows.Rows:

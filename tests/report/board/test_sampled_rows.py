@@ -5,11 +5,11 @@ from dataclasses import asdict
 
 import board_rows
 
-from oasis.files import tables
-from oasis.report.board import figures, rows
-from oasis.report.board.estimates import NOT_SAMPLED
-from oasis.report.board.measured import measured_tables
-from oasis.report.readme import outdated_readme
+from oasis.benchmark.leaderboard import figures, rows
+from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
+from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.benchmark.leaderboard.readme import outdated_readme
+from oasis.core.files import tables
 
 
 def write_estimates(root, method, psnr, clips, rise=0.0, metric="psnr@y"):

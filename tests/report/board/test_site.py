@@ -12,13 +12,13 @@ from hostile import METHODS, load, write_frames
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oasis import files
-from oasis.files.tables import Fidelity, write_rows
-from oasis.report.board.measured import measured_tables
-from oasis.report.board.published import published_tables
-from oasis.report.board.rows import load as load_rows
-from oasis.report.board.site import write_site
-from oasis.report.html import file_names
+from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.benchmark.leaderboard.published import published_tables
+from oasis.benchmark.leaderboard.rows import load as load_rows
+from oasis.benchmark.leaderboard.site import write_site
+from oasis.core import files
+from oasis.core.files.tables import Fidelity, write_rows
+from oasis.core.pages.html import file_names
 
 NAMES = st.lists(st.text(max_size=100) | st.sampled_from(["a", "A", "..", "a/b", "a\\b", "REPORTED", "", "a-3b9c"]))
 ROOT = Path(__file__).parents[3]

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy import stats
 
-from oasis.report.board import rows, statistics
+from oasis.benchmark.leaderboard import rows, statistics
 
 pytestmark = pytest.mark.slow
 VALUES = st.lists(st.floats(20, 40).map(lambda one: round(one, 1)), min_size=3, max_size=3)

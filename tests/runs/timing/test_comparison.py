@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 from scipy.stats import binom
 
-from oasis.runs.timing import comparison
-from oasis.runs.timing.rounds import median_bounds
+from oasis.core.runs.timing import comparison
+from oasis.core.runs.timing.rounds import median_bounds
 
 
 def simulate(ratio, noise, generator):

@@ -3,8 +3,8 @@ import threading
 import pytest
 import torch
 
-from oasis.runs.timing import machine
-from oasis.runs.timing.machine import MachineState, kernel_names, was_throttled
+from oasis.core.runs.timing import machine
+from oasis.core.runs.timing.machine import MachineState, kernel_names, was_throttled
 
 
 def test_throttling_is_seen_not_seen_or_unknown() -> None:

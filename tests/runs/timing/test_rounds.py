@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis.runs.timing.rounds import TOTAL, Measurement, StoppingRule, measure, median_spread
+from oasis.core.runs.timing.rounds import TOTAL, Measurement, StoppingRule, measure, median_spread
 
 
 class Played:

@@ -11,10 +11,10 @@ from PIL import Image
 
 from oasis import networks
 from oasis.data import builtin
+from oasis.data.video.source import frame_arrays
 from oasis.score.align import check, inspection
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import NONE, parse_policy
-from oasis.video.source import frame_arrays
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

@@ -109,7 +109,7 @@ def test_doves_luma_is_scored_as_by_pyiqa() -> None:
 
 def test_vsrevals_way_through_video_is_that_of_ffmpeg(tmp_path: Path) -> None:
     """As vsreval 0.1.0 makes and reads its lossless video: imageio's ffmpeg writes yuv444p, OpenCV reads it."""
-    from oasis.video.ffmpeg import ffmpeg_with_pipe
+    from oasis.data.video.ffmpeg import ffmpeg_with_pipe
 
     frames = pair(9, height=96, width=100)
     height, width, _ = frames[0].rgb.shape

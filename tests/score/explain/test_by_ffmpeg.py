@@ -9,8 +9,8 @@ import pytest
 from imageio_ffmpeg import get_ffmpeg_exe
 
 from oasis.cli import main
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 
 
 @pytest.mark.slow

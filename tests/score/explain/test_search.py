@@ -12,10 +12,14 @@ from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from oasis.cli import main
+from oasis.core.files import records
+from oasis.core.runs import dist
+from oasis.core.runs.executor import LostJob
 from oasis.data import builtin, opencv
-from oasis.files import records
-from oasis.runs import dist
-from oasis.runs.executor import LostJob
+from oasis.data.video.ffmpeg import ffmpeg_with_pipe
+from oasis.data.video.source import frame_arrays
+from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.score.clip import ClipScores
 from oasis.score.explain.all_protocols import try_clips
 from oasis.score.explain.matching import Finding, Reading, search, value_of
@@ -23,10 +27,6 @@ from oasis.score.explain.protocol_search import describe_input, find_protocol
 from oasis.score.explain.reported import parse_value
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ScoreRequest, plan
-from oasis.video.ffmpeg import ffmpeg_with_pipe
-from oasis.video.source import frame_arrays
-from oasis.video.target import write_clip
-from oasis.video.tensors import frames_to_tensor
 
 pytestmark = pytest.mark.slow
 Clip = tuple[np.ndarray, np.ndarray]

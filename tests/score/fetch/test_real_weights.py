@@ -15,11 +15,11 @@ from PIL import Image
 
 from oasis.cli import main
 from oasis.data import weights
+from oasis.data.video.target import write_clip
 from oasis.errors import UserError
 from oasis.score import fetch, registry
 from oasis.score.metrics import dover, groups, loading, perceptual
 from oasis.score.metrics.meter import Setting, measure_frames
-from oasis.video.target import write_clip
 
 pytestmark = pytest.mark.slow
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)

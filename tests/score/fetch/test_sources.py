@@ -25,8 +25,8 @@ from local_server import TOY, Server
 from messages import assert_mentions, raises_about
 from safetensors.numpy import load_file
 
-from oasis import files
 from oasis.cli import main
+from oasis.core import files
 from oasis.data import weights
 from oasis.data.weights import Packaged, PublishedTensors
 from oasis.score import fetch

@@ -15,8 +15,8 @@ from oasis.cli import main
 from oasis.data import cards, fingerprints, layout
 from oasis.data.clips import hash_pixels
 from oasis.data.degrade import recipes
+from oasis.data.video.reading import frame_tensors
 from oasis.score import fetch
-from oasis.video.reading import frame_tensors
 
 CLIPS = {"calendar": 3, "city": 2}
 

@@ -22,10 +22,10 @@ from safetensors.torch import save_file
 from torch import Tensor, nn
 
 from oasis.data import weights
+from oasis.data.video.reading import frame_tensors
 from oasis.score.metrics import cpu_networks, feature_cache, loading, perceptual
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
 from oasis.score.registry import METRICS
-from oasis.video.reading import frame_tensors
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

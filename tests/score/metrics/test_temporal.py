@@ -12,8 +12,8 @@ from messages import raises_about
 from safetensors.numpy import load_file
 from scipy import ndimage
 
+from oasis.core.files.pth import read_pth
 from oasis.data import builtin
-from oasis.files.pth import read_pth
 from oasis.score.metrics import flow, perceptual, temporal
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, scored_region
 

@@ -36,7 +36,7 @@ def install(folder: Path, monkeypatch: pytest.MonkeyPatch, *, value: str = "floa
     script = PROGRAM.replace("VALUE", value).replace("LAST", last)
     (folder / "ffmpeg").write_text(script)
     (folder / "ffmpeg").chmod(0o755)
-    monkeypatch.setattr("oasis.video.ffmpeg.program", lambda: str(folder / "ffmpeg"))
+    monkeypatch.setattr("oasis.data.video.ffmpeg.program", lambda: str(folder / "ffmpeg"))
 
 
 def meter(height: int = 48, width: int = 50) -> Meter:

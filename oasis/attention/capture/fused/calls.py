@@ -13,9 +13,9 @@ import torch.nn.functional as F
 from torch import Tensor
 from torch.overrides import handle_torch_function
 
+from ....core.versions import pairwise, zip_strict
+from ....core.versions.pytorch import scaled_dot_product_attention
 from ....errors import UserError
-from ....versions import pairwise, zip_strict
-from ....versions.pytorch import scaled_dot_product_attention
 from ...tensors import Float, join_blocks
 from .masks import Extent, Mask, Rows, ScoreMod, count_pairs, masks_of, score_mods_of
 

@@ -12,7 +12,7 @@ import torch.nn.functional as F
 from einops import rearrange
 from torch import Tensor
 
-from ....versions import pairwise
+from ....core.versions import pairwise
 
 
 class LowerTriangularMask:

@@ -20,9 +20,9 @@ from typing import Any
 import torch
 from torch._ops import OpOverload, OpOverloadPacket
 
-from ....probe.patching import KERNEL_TRAMPOLINE
-from ....versions import PACKAGE
-from ....versions.pytorch import set_stance
+from ....core.observer.patching import KERNEL_TRAMPOLINE
+from ....core.versions import PACKAGE
+from ....core.versions.pytorch import set_stance
 from . import PACKAGES
 from .calls import KernelCall
 from .stand_ins import attend_plainly

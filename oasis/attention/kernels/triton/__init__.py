@@ -17,8 +17,8 @@ import torch
 from torch import Tensor
 from torch.torch_version import TorchVersion
 
+from ....core.versions.pytorch import is_autocast_enabled
 from ....errors import UserError, one_line
-from ....versions.pytorch import is_autocast_enabled
 from ...patterns import GLOBAL, Pattern
 from ...patterns.grid import Grid
 from ..biased import Bias, attend_with_bias

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor
 
-from ....versions.pytorch import outside_cuda_graphs
+from ....core.versions.pytorch import outside_cuda_graphs
 from ...patterns import parse_pattern
 from ...patterns.grid import Grid
 from . import run_kernels

@@ -15,7 +15,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from ....versions import zip_strict
+from ....core.versions import zip_strict
 from ...patterns import Pattern
 from ...patterns.axes import pattern_axes
 from ...patterns.grid import Grid

@@ -7,6 +7,7 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from oasis.core.runs.gradients import cell_sums, tap
 from oasis.networks.inference import root_of
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.steps import Step, describe_stand_ins
@@ -23,7 +24,6 @@ from oasis.redundancy.ranking.axis import (
 )
 from oasis.redundancy.ranking.dataflow import returned_values
 from oasis.redundancy.ranking.removable_modules import find_removable, fit_stand_ins, refit_readers
-from oasis.runs.gradients import cell_sums, tap
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
 """Shares of the units to change, and whether the controls also run at each."""

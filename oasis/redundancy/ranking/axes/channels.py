@@ -12,6 +12,8 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from oasis.core.runs.gradients import cell_sums, tap
+from oasis.core.runs.precision import exact_float32
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.steps import Step, remove_channels
@@ -30,8 +32,6 @@ from oasis.redundancy.ranking.axis import (
 from oasis.redundancy.ranking.channel_order import elimination_order
 from oasis.redundancy.ranking.coupling import Group, Member, trace_coupling
 from oasis.redundancy.ranking.removable_modules import filter_by_bisection
-from oasis.runs.gradients import cell_sums, tap
-from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}
 """Shares of the units to change, and whether the controls also run at each."""

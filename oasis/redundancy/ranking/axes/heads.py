@@ -15,10 +15,11 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.positions.records import keep_positions
 from oasis.errors import UserError
 from oasis.heads import AttentionCall, change, watch
-from oasis.heads.adapters.dit import as_probe
 from oasis.heads.importance import PASSES, ImportanceProbe, Site, flops_saved_per_head
+from oasis.heads.models.dit import as_probe
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.steps import Step, restrict_heads
+from oasis.networks.stack.capabilities import capabilities_of
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking.axis import (
     IMPORTANCE,
@@ -30,7 +31,6 @@ from oasis.redundancy.ranking.axis import (
     ranked_batches,
 )
 from oasis.routing import Pattern
-from oasis.stack.capabilities import capabilities_of
 
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
 """Shares of the units to change, and whether the controls also run at each."""

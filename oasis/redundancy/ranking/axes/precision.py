@@ -9,12 +9,12 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from oasis.deploy import quantization
+from oasis.core.runs.gradients import cell_sums, tap
+from oasis.networks.deploy import quantization
 from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_static_int8, set_precision
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.ranking import static_int8
 from oasis.redundancy.ranking.axis import IMPORTANCE, Axis, Plan, Removal, Variant, ranked_batches
-from oasis.runs.gradients import cell_sums, tap
 
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
 """Shares of the units to change, and whether the controls also run at each."""

@@ -1,0 +1,213 @@
+"""Results copied from other papers, to be shown in a benchmark's table with their digits unchanged."""
+
+import re
+import warnings
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from oasis.benchmark.leaderboard import datasets
+from oasis.benchmark.leaderboard.cells import (
+    COSTS,
+    NOT_SIGNIFICANT,
+    REPORTED,
+    BoardTable,
+    Column,
+    ColumnWithCells,
+    Line,
+    TableCell,
+    with_ranks,
+)
+from oasis.benchmark.leaderboard.columns import family, position
+from oasis.core.files import records
+from oasis.errors import UserError
+from oasis.score import registry
+
+KIND = "reported"
+_NOT_COMPARABLE = "published results are not comparable"
+"""Marks the stored caveats on a dataset whose files are not the published ones."""
+COST_COLUMNS = {"params_m": COSTS["parameters"][0], "flops_g": COSTS["flops"][0]}
+"""The columns of a file that are not metrics. There is no runtime, which is not comparable between machines."""
+_TEXT_COLUMNS = ("method", "dataset", "source")
+_NO_VALUE = ("", "-", "--", "\N{EN DASH}", "\N{EM DASH}", "n/a", "na", "#n/a")
+_NUMBER = re.compile(r"\+?([-\N{MINUS SIGN}]?(?:\d+[.,]?\d*|[.,]\d+)(?:[eE][+-]?\d\d?)?)(?:\s*dB)?")
+_POWERS = {"k": 3, "m": 6, "g": 9, "b": 9, "t": 12, "p": 15}
+_PREFIXED = re.compile(r"(.*\d)\s*([kmgbtp])(?:\s*flops?)?", re.IGNORECASE)
+_ALIASES = {
+    **dict.fromkeys(("e*warp", "e*_warp", "e_warp"), "ewarp@dove-released-half-occ-x1000"),
+    "clip-iqa": "clipiqa",
+    "tof": "tof@tecogan",
+    "tlp": "tlp@tecogan",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReportedRow:
+    """One method on one dataset; `values` has the numbers as they were typed, by column name."""
+
+    method: str
+    dataset: str
+    source: str
+    values: Mapping[str, str]
+
+    def belongs_to(self, dataset: str) -> bool:
+        """Return whether it is for a dataset of the benchmark, such as "reds4-bi"; no name matches all."""
+        card = datasets.card_of(dataset)
+        names = (dataset.removesuffix(datasets.PROVISIONAL), datasets.dataset_name(dataset), card.title if card else "")
+        return not self.dataset or datasets.canonical_name(self.dataset).casefold() in map(str.casefold, names)
+
+
+def read_reported(path: Path) -> list[ReportedRow]:
+    """Read a CSV file with the columns method, dataset, source (both optional) and one column per metric.
+
+    Args:
+        path: The file, as a spreadsheet saves it. Metric columns are named as in `oasis metrics`; `params_m` and
+            `flops_g` are also accepted, with numbers such as 6.3M or 752G too. Other columns of text, notes and totals
+            are left out with a warning.
+
+    Returns:
+        Its rows, in order.
+
+    Raises:
+        UserError: If a column of numbers is unknown or repeated, a row is too long, or a value is not a number.
+    """
+    sheet = records.read_sheet(path, lambda text: _is_known(column_name(text)))
+    header, lines = [column_name(text) for text in sheet.header], dict(sheet.rows)
+    known = {name: index for index, name in enumerate(header) if _is_known(name)}
+    quantities = [_cost_column(name) or name for name in header if name in known]
+    if "method" not in known or len(set(quantities)) < len(quantities):
+        raise UserError(f"{path}: the header is {','.join(header)!r}; expected one like 'method,dataset,psnr,ssim'")
+    ignored = []
+    for index, name in enumerate(header):
+        texts = [line[index].strip() for line in lines.values() if line[index].strip().lower() not in _NO_VALUE]
+        if name not in known and texts:
+            if all(map(_NUMBER.fullmatch, texts)) and index > known["method"]:  # a misspelt metric, not row numbers
+                names = ", ".join((*_TEXT_COLUMNS, *COST_COLUMNS))
+                raise UserError(f"{path}: unknown column {name!r}; use {names}, or a name from `oasis metrics`")
+            ignored.append(f"column {name or index + 1!r}")
+    cells = {number: {name: line[index].strip() for name, index in known.items()} for number, line in lines.items()}
+    rows = {number: _row(f"{path}, line {number}", row, sheet.separator) for number, row in cells.items()}
+    if ignored := ignored + [f"line {number}" for number, row in rows.items() if not row.values]:
+        warnings.warn(f"{path}: left out {', '.join(ignored)}, which hold no method's results", stacklevel=2)
+    return [row for row in rows.values() if row.values]
+
+
+def column_name(text: str) -> str:
+    """Return "psnr" for "PSNR (dB) ↑", and "params_m" for "Params (M)"."""
+    name = "_".join(re.sub(r"[(\[]db[)\]]|[↑↓()\[\]]", " ", text.lower()).split())
+    name = re.sub(r"^#?_?param(?:eter)?s?\.?(?=_|$)", "params", name)
+    name = re.sub(r"^#?_?([mgt]?)flops$", lambda match: f"flops_{match[1]}".rstrip("_"), name)
+    return _ALIASES.get(name, name)
+
+
+def _cost_column(name: str) -> str | None:
+    """Return the key in `COST_COLUMNS` for a column in any unit, such as "params" or "flops_t"; None for others."""
+    quantity, _, prefix = name.partition("_")
+    return {"params": "params_m", "flops": "flops_g"}.get(quantity) if prefix in ("", *_POWERS) else None
+
+
+def _is_known(name: str) -> bool:
+    try:
+        return name in _TEXT_COLUMNS or bool(_column_for(name))
+    except ValueError:
+        return False
+
+
+def _column_for(name: str) -> Column:
+    if cost := _cost_column(name):
+        return COST_COLUMNS[cost]
+    (metric,) = map(registry.find, registry.parse_names(name))
+    title, key = (metric.label, name) if name == family(metric.name) else (metric.title, metric.name)
+    return Column(title, key, metric.better, "reported values only, by the protocol of their source", metric)
+
+
+def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
+    method, dataset, source = (" ".join(cells.pop(name, "").split()) for name in _TEXT_COLUMNS)
+    values = {}
+    for name, text in cells.items():
+        if text.lower() not in _NO_VALUE:
+            cell = f"{location}: {name} is {text!r}"
+            cost = _cost_column(name)
+            values[cost or name] = _read_cost(cell, text, name, cost, separator) if cost else _read_number(cell, text)
+    if values and not method:
+        raise UserError(f"{location}: the method has no name; give one in every row")
+    is_summary = method.lower() in ("total", "sum", "average", "mean")
+    return ReportedRow(method=method, dataset=dataset, source=source, values={} if is_summary else values)
+
+
+def _read_number(cell: str, text: str) -> str:
+    number = _NUMBER.fullmatch(text)
+    if not number:
+        raise UserError(f"{cell}; expected a number such as 1031.42, or an empty cell")
+    digits = number[1].replace(",", ".").replace("\N{MINUS SIGN}", "-")
+    return format(Decimal(digits), "f") if "e" in digits.lower() else digits
+
+
+def _read_cost(cell: str, text: str, column: str, target: str, separator: str) -> str:
+    """Convert a cost to the unit of the column `target`. A prefix in the cell overrides that of its `column`."""
+    prefixed = _PREFIXED.fullmatch(text)
+    number, prefix = prefixed.groups() if prefixed else (text, column.partition("_")[2])
+    if re.fullmatch(r"[1-9]\d{0,2}(,\d{3})+\.\d+", number):
+        number = number.replace(",", "")
+    if separator != ";" and re.fullmatch(r"[1-9]\d{0,2},\d{3}", number):
+        raise UserError(f"{cell}, whose comma is ambiguous; expected a number such as 1031.42, or an empty cell")
+    digits = _read_number(cell, number)
+    if not prefix:
+        raise UserError(f"{cell}, which has no unit; write it like 6.3M or 752G, or name the column {target}")
+    shift = _POWERS[prefix.lower()] - _POWERS[target[-1]]
+    return format(Decimal(digits).scaleb(shift), "f") if shift else digits
+
+
+def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
+    """Return a table that begins with the reported rows of its dataset, which are marked and ranked.
+
+    They compete with the measured methods, unless those were scored on other data than papers use. A value whose metric
+    or protocol was not measured gets a column of its own.
+    """
+    matching = [row for row in rows if row.belongs_to(table.name)]
+    if not matching:
+        return table
+    if table.name.endswith(datasets.ESTIMATES):
+        return replace(table, caveats=(*table.caveats, "Reported results are shown only beside exact scores"))
+    reported = {number: Line("", f"{row.method}{REPORTED}", "", KIND) for number, row in enumerate(matching)}
+    measured, columns = table.lines_by_key(), table.columns_with_cells()
+    for number, row in enumerate(matching):
+        for name, text in row.values.items():
+            column, cells = _matching_column(_column_for(name), columns, measured)
+            cells[number] = _cell(column, text)
+    is_apart = table.is_partial or any(_NOT_COMPARABLE in caveat for caveat in table.caveats)
+    sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
+    note = f"{REPORTED} Reported {f'in {sources}' if sources else 'by others'}, and not measured here"
+    if is_apart:
+        note += ". These values are ranked separately, because the methods here were scored on other data"
+    caveats = (*table.warnings, note, *table.caveats[len(table.warnings) :])
+    for column, cells in columns:
+        cells |= _ranked_again({key: cell for key, cell in cells.items() if key in reported or not is_apart}, column)
+    columns.sort(key=lambda pair: position(pair[0].key))
+    return replace(table, caveats=caveats, ranks_reported_apart=is_apart).filled_with(reported | measured, columns)
+
+
+def _cell(column: Column, text: str) -> TableCell:
+    unit = COSTS[column.key][1] if column.key in COSTS else 1
+    return TableCell(text.replace("-", "\N{MINUS SIGN}"), "", float(text) * unit, is_ranked=column.key not in COSTS)
+
+
+def _ranked_again(cells: dict[Any, TableCell], column: Column) -> dict[Any, TableCell]:
+    """Return the cells of a column with new ranks. A cell that no longer leads loses the mark of its lead."""
+    ranked = with_ranks(cells, column.measure) if column.measure else cells
+    return {
+        key: cell if cell.best else cell._replace(sign=cell.sign.replace(NOT_SIGNIFICANT, ""))
+        for key, cell in ranked.items()
+    }
+
+
+def _matching_column(wanted: Column, columns: list[ColumnWithCells], measured: Iterable[Any]) -> ColumnWithCells:
+    """Return the column for a quantity of the file. A missing one is appended, empty for the `measured` methods."""
+    for column, cells in columns:
+        skips_frames = column.measure is not None and registry.selects_frames(column.key)
+        if wanted.key == column.key or (wanted.key == family(column.key) and not skips_frames):
+            return column, cells
+    columns.append((wanted, dict.fromkeys(measured, TableCell())))
+    return columns[-1]

@@ -1,0 +1,133 @@
+"""The values of a benchmark as CSV: at full precision, and beside that as the tables print them."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import pandas as pd
+
+from oasis.benchmark.leaderboard import costs, datasets
+from oasis.benchmark.leaderboard.cells import COSTS, NOT_SIGNIFICANT, TEST, UNDECIDED, BoardTable, Line, TableCell
+from oasis.benchmark.leaderboard.conditions import Conditions
+from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
+from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.benchmark.leaderboard.rows import Rows
+from oasis.core.files import cells
+
+CSV_COLUMNS = (
+    *("set", "input", "method", "measure", "protocol", "value"),
+    *("clips", "clips_of", "frames", "status", "reason", "sampling_error"),
+)
+TIME_COLUMNS = ("model_seconds_per_frame", "file_to_file_seconds_per_frame", "model_time_is_warm")
+"""They follow `CSV_COLUMNS` if the modules of a script were timed."""
+MEMORY_COLUMNS = ("peak_memory_bytes", "peak_memory_clip")
+"""They come next if the peak memory of any method was counted."""
+COST_COLUMNS = {"parameters": "params_m", "flops": "flops_g", "time": "runtime_s_per_frame", "memory": "memory_mib"}
+PRINTED_COLUMNS = (
+    "dataset_title",
+    "method_title",
+    "metric_title",
+    "text",
+    "mark",
+    "significant",
+    "test",
+    *COST_COLUMNS.values(),
+)
+"""The last columns of table.csv and of leaderboard.csv."""
+PrintedKey = tuple[str, str, str, str]
+"""The dataset, metric, method and kind of a score."""
+
+
+def printed_fields(tables: Sequence[BoardTable]) -> dict[PrintedKey, dict[str, Any]]:
+    """Return the `PRINTED_COLUMNS` of every score in some tables."""
+    fields = {}
+    for table in tables:
+        for line in table.lines:
+            shared = {"dataset_title": datasets.title(table.name), "method_title": line.title, **_costs(table, line)}
+            for column, cell in zip(table.columns, line.cells, strict=True):
+                text = cell.text.replace("\N{MINUS SIGN}", "-")
+                own = {"metric_title": column.name, "text": text, **_rank(cell)}
+                fields[table.name, column.key, line.method, line.kind] = shared | own
+    return fields
+
+
+def _costs(table: BoardTable, line: Line) -> dict[str, str]:
+    pairs = zip(table.columns, line.cells, strict=True)
+    return {COST_COLUMNS[column.key]: cell.text for column, cell in pairs if column.key in COSTS}
+
+
+def _rank(cell: TableCell) -> dict[str, Any]:
+    if cell.best:
+        return {"mark": "best", "significant": not {NOT_SIGNIFICANT, UNDECIDED} & set(cell.sign), "test": TEST}
+    return {"mark": "second"} if cell.second else {}
+
+
+def csv_columns(rows: Rows) -> tuple[str, ...]:
+    """Return the columns of `value_rows`."""
+    conditions = [rows.conditions[file] for file in rows.scores["file"].unique()]
+    times = TIME_COLUMNS if any(stated.is_script for stated in conditions) else ()
+    memory = MEMORY_COLUMNS if any(stated.peak_bytes for stated in conditions) else ()
+    return (*CSV_COLUMNS, *times, *memory, *PRINTED_COLUMNS)
+
+
+def value_rows(rows: Rows, tables: Sequence[BoardTable] = ()) -> list[dict[str, Any]]:
+    """Return a row of `csv_columns` for every dataset, method and metric, at full precision.
+
+    `status` is "ok", "estimate", "incomplete" (only some clips have a value), or else the status of the clips.
+    Only an estimate can have a `sampling_error`. The marks are those of `tables`, by default of the leaderboard.
+    """
+    expected = rows.scores.groupby("dataset", observed=True)["clip"].nunique()
+    groups = rows.scores.groupby(["dataset", "method", "measure"], observed=True)
+    columns = csv_columns(rows)
+    memory_clips = {dataset: costs.memory_clip(rows, str(dataset)) for dataset in expected.index}
+    printed = printed_fields(tables or measured_tables(rows))
+    values = []
+    for (dataset, method, metric), part in groups:
+        row = _value_row(part, int(expected[dataset]))
+        if mean := rows.estimates.get((dataset, metric, method)):
+            reason = row["reason"].replace(NOT_SAMPLED, f"some clips are {NOT_SAMPLED}")
+            row |= {"value": mean.value, "status": "estimate", "sampling_error": mean.bound.error}
+            row["reason"] = "; ".join(filter(None, (mean.bound.reason, reason)))
+        row |= _stated_costs(rows.conditions[part["file"].iloc[0]], str(dataset), memory_clips[dataset])
+        row |= printed.get((str(dataset), str(metric), str(method), part["kind"].iloc[0]), {})
+        values.append({name: row.get(name) for name in columns})
+    return values
+
+
+def _stated_costs(stated: Conditions, dataset: str, memory_clip: str) -> dict[str, Any]:
+    """Return the `TIME_COLUMNS` and `MEMORY_COLUMNS`. A model that computed only a sample has no file-to-file time."""
+    is_sampled = dataset.endswith(datasets.ESTIMATES) and stated.model_seconds is not None and not stated.is_script
+    is_warm = None if stated.model_seconds is None else stated.is_warm
+    peak = stated.peak_bytes.get(memory_clip)
+    values = stated.model_seconds, None if is_sampled else stated.seconds, is_warm, peak, memory_clip if peak else None
+    return dict(zip((*TIME_COLUMNS, *MEMORY_COLUMNS), values, strict=True))
+
+
+def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
+    """Return the row of one method and metric on a dataset of `expected` benchmarked clips."""
+    first = scores.iloc[0]
+    scored = scores[scores["status"] == "ok"]
+    failed = scores[scores["status"] != "ok"]
+    notes = [f"{clip}: {reason}" for clip, reason in zip(scored["clip"], scored["reason"], strict=True) if reason]
+    metric, _, protocol = first["measure"].partition("@")
+    if len(scored) == expected:
+        status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
+    else:
+        status = "incomplete" if len(scored) else first["status"]
+    return {
+        "set": datasets.dataset_name(first["dataset"]),
+        "input": datasets.input_name(first["dataset"]),
+        "method": first["method"],
+        "measure": metric,
+        "protocol": protocol,
+        "value": float(scored["value"].mean()) if len(scored) == expected else None,
+        "clips": len(scored),
+        "clips_of": datasets.clip_count(first["dataset"]) or expected,
+        "frames": int(scored["frames"].sum()),
+        "status": status,
+        "reason": next(iter(failed["reason"]), "; ".join(notes)),
+    }
+
+
+def as_csv(rows: Rows, tables: Sequence[BoardTable] = ()) -> str:
+    """Return `value_rows` as CSV."""
+    return cells.csv_of_rows(csv_columns(rows), (list(row.values()) for row in value_rows(rows, tables)))

@@ -1,0 +1,35 @@
+"""The keys and records of earlier versions, which stored results under the names of methods."""
+
+import contextlib
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from oasis.core import runs
+from oasis.core.files.tables import Score
+from oasis.core.runs.store import Store
+
+CODE_PART = "the code of OASIS"
+"""The part of a model's identity in which earlier commits had a hash of some folders of OASIS."""
+
+
+def has_size_and_time(path: str, state: str) -> bool:
+    """Return whether a file has the size and modification time by which earlier versions knew a large file."""
+    with contextlib.suppress(OSError):
+        status = os.stat(path)
+        return state == f"{status.st_size} {status.st_mtime_ns}"
+    return False
+
+
+def made_by(identity: str | None, scores: Sequence[Score], align: str) -> str:
+    """Return the hash that a file of these scores has if the method with this legacy identity made them."""
+    metrics = list(dict.fromkeys(score.measure for score in scores))
+    return runs.hash_of_values(method=identity, measures=metrics, align=align)
+
+
+def output_record(folder: Path, stem: str) -> dict[str, Any]:
+    """Return the record of a clip in a method's folder of outputs, with the frame from which it drifts."""
+    records = Store(folder / "checked")
+    drift = records.get(f"{stem}.drift") or {}
+    return {"drift": drift.get("frame")} | (records.get(stem) or {})

@@ -1,0 +1,1 @@
+"""`oasis upscale`: restore files of any length and size in bounded memory, in segments that survive a restart."""

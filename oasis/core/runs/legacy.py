@@ -1,0 +1,25 @@
+"""Find the settings of a run where version 0.1.0 stored them."""
+
+from pathlib import Path
+
+from oasis.core.files.ownership import first_lines
+
+SETTINGS_FILES = ("study.json", "request.json", "bench.json")
+"""The files in which version 0.1.0 stored the settings of a run."""
+SETTINGS_BESIDE_FOLDERS = {"chunks": "request.json", "frontier-chunks": "frontier.json"}
+"""The same for folders of chunks, by name; 0.1.0 put their settings beside them."""
+
+
+def find_settings_file(path: Path) -> Path:
+    """Return the settings file of the folder that contains `path`: that run.json, or a legacy file.
+
+    A legacy file next to the folder takes precedence, because a version that did not know such files may have written
+    its own settings over the results of another run.
+    """
+    folder = path.parent
+    beside = folder.parent / SETTINGS_BESIDE_FOLDERS.get(folder.name, "")
+    legacy = [beside] if '"weights_sha256"' in first_lines(beside, 50) else []  # else the file is the user's
+    if legacy and not folder.exists():  # the results that it describes have been removed
+        beside.replace(f"{beside}.old")
+    candidates = (*legacy, path, *(folder / name for name in SETTINGS_FILES))
+    return next((candidate for candidate in candidates if candidate.is_file()), path)

@@ -1,5 +1,0 @@
-"""The head explorer: a page that shows the attention of every head, and opens from disk without a server.
-
-`oasis.heads.sampled_maps` records the maps, `storage` defines their format, `thinning` fits them into one file, and
-`page` combines them with the head statistics. The script is in templates/.
-"""

@@ -1,0 +1,94 @@
+"""Upscale frames in overlapping tiles, which get smaller if memory runs out."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+import torch
+from torch import Tensor
+
+from oasis.core.runs.failures import is_out_of_memory
+from oasis.errors import UserError
+from oasis.model import cuda_graphs
+from oasis.model.feather import run_in_tiles
+from oasis.model.tiling import Tiling
+from oasis.networks.stack.capabilities import Model, capabilities_of
+from oasis.networks.stack.interface import Frame, Output, Stream, as_clip, clips_of
+
+_Result = TypeVar("_Result")
+
+
+def in_tiles(inner: Stream, model: Model, tiling: Tiling, log: Callable[[str], object] | None = None) -> Stream:
+    """Call `inner` for each tile, and blend the overlaps linearly.
+
+    With `log`, a lack of memory is reported there, and this and all later calls use smaller tiles.
+    """
+    capabilities = capabilities_of(model)
+
+    def upscale_tile(clip: Sequence[Frame], tile: Tensor) -> Iterator[Tensor]:
+        crops = tile[0].unbind(1)
+        if capabilities.sliding_window:
+            frames = [replace(clip[0], pixels=crops[capabilities.window[0]], window=crops)]
+        else:
+            frames = [replace(frame, pixels=crop) for frame, crop in zip(clip, crops, strict=True)]
+        return (output.pixels[None, :, None] for output in inner(frames))
+
+    def upscale(clip: Sequence[Frame], tiling: Tiling) -> list[Output]:
+        height, width = clip[0].pixels.shape[1:]
+        if height <= tiling.height and width <= tiling.width:
+            return list(inner(clip))
+        lq = torch.stack(list(clip[0].window), dim=1)[None] if capabilities.sliding_window else as_clip(clip)
+        size = (tiling.height, tiling.width)
+        blended = run_in_tiles(partial(upscale_tile, clip), lq, size, tiling.overlap, capabilities.scale, len(clip))
+        return list(map(Output, clip, blended[0].unbind(1)))
+
+    def retrying(clip: Sequence[Frame]) -> list[Output]:
+        nonlocal tiling
+        if log is None:
+            return upscale(clip, tiling)
+        failed_at = f"out of memory at frame {clip[0].number}"
+        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at, log)
+        return outputs
+
+    def stream(frames: Iterable[Frame]) -> Iterator[Output]:
+        for clip in clips_of(frames, one_by_one=capabilities.gives_single_frames):
+            yield from retrying(clip)
+
+    return stream
+
+
+def retry_in_smaller_tiles(
+    attempt: Callable[[Tiling], _Result],
+    tiling: Tiling,
+    model: Model,
+    failed_at: str,
+    log: Callable[[str], object],
+    *,
+    can_tile: bool = True,
+) -> tuple[_Result, Tiling]:
+    """Call `attempt` with a tiling, and with smaller ones while memory runs out; return its result and the tiling.
+
+    `failed_at` names the clip and the frame for messages, which go to `log`. Raises UserError if there is no smaller
+    tiling, or at the first failure without `can_tile`.
+    """
+    while True:
+        try:
+            return attempt(tiling), tiling
+        except (MemoryError, RuntimeError) as error:
+            if not is_out_of_memory(error):
+                raise
+        # Outside the except block, where the error no longer keeps tensors alive.
+        failure = f"{failed_at} with tiles of {tiling}"
+        smaller_tiling = tiling.halved() if can_tile else None
+        if smaller_tiling is None:
+            raise UserError(
+                f"{failure}, and the tiles cannot be made smaller automatically; try fewer frames, such as --tile "
+                "9x16x16"
+            )
+        log(f"{failure}; retrying with tiles of {smaller_tiling}")
+        tiling = smaller_tiling
+        if isinstance(model, torch.nn.Module):
+            cuda_graphs.release_graphs(model)
+        if torch.cuda.is_available():
+            torch.cuda.empty_cache()

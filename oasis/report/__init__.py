@@ -1,1 +1,0 @@
-"""Tables, plots and HTML pages, generated from result files without torch."""

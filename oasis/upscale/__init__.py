@@ -1,1 +1,0 @@
-"""Upscale clips of any length and size in bounded memory, in temporal chunks and spatial tiles."""
