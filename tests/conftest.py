@@ -14,14 +14,12 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
-import caches
 import durations
 import pytest
-from _pytest.runner import runtestprotocol
 from hypothesis import HealthCheck, settings
-from warm_python import LIBRARIES, OASIS, YOUNG_OBJECTS, reserve_stack, started_server
+from warm_python import LIBRARIES, OASIS, started_server
 
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -51,13 +49,10 @@ settings.register_profile("search", max_examples=200, deadline=None, suppress_he
 settings.register_profile("steady", settings.get_profile("search"), max_examples=15, derandomize=True, database=None)
 settings.load_profile("steady")
 
-DOCUMENTS = "tests/documents/"
-"""The files of this folder share a server, and so one process runs them all."""
 SERVERS = pytest.StashKey[dict[str, str]]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    reserve_stack(runtestprotocol)
     path = os.environ.pop("OASIS_TEST_DURATIONS", None)  # the workers of `-n 2` must not inherit it
     if path:
         config.pluginmanager.register(durations.Recorder(Path(path)))
@@ -97,31 +92,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     """
     from xdist.scheduler import LoadFileScheduling
 
-    stored = durations.load()
-
-    class Scheduling(LoadFileScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            return DOCUMENTS if nodeid.startswith(DOCUMENTS) else super()._split_scope(nodeid)
-
-        @functools.cached_property
-        def seconds_of_files(self) -> collections.Counter:
-            seconds = collections.Counter()
-            for function in set(map(durations.function_of, self.collection)):
-                seconds[self._split_scope(function)] += stored.get(function, 0)
-            return seconds
-
-        def _assign_work_unit(self, node: Any) -> None:
-            # The longest files start first, or at the end one process waits for the other.
-            for scope in sorted(self.workqueue, key=self.seconds_of_files.__getitem__, reverse=True):
-                self.workqueue.move_to_end(scope)
-            super()._assign_work_unit(node)
-
-    return Scheduling(config, log)
+    config.option.loadscopereorder = False  # as `--no-loadscope-reorder`, which keeps the longest files first
+    return LoadFileScheduling(config, log)
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Mark all but every n-th slow case of a `sampled(n)` test as exhaustive."""
+    """Mark all but every n-th slow case of a `sampled(n)` test as exhaustive, and start with the longest files."""
+    stored, seconds = durations.load(), collections.Counter()
+    for function in {durations.function_of(item.nodeid) for item in items}:
+        seconds[function.partition("::")[0]] += stored.get(function, 0)
+    items.sort(key=lambda item: -seconds[item.nodeid.partition("::")[0]])
     counts = collections.Counter()
     for item in items:
         if (sampled := item.get_closest_marker("sampled")) and item.get_closest_marker("slow"):
@@ -139,14 +120,14 @@ def pytest_collection() -> Iterator[object]:
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(YOUNG_OBJECTS)
         gc.enable()
 
 
 def seed_torch() -> None:
     """Make random weights independent of the tests that ran before in this process."""
-    if torch := sys.modules.get("torch"):
-        torch.default_generator.manual_seed(0)
+    import torch
+
+    torch.default_generator.manual_seed(0)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -162,31 +143,9 @@ def seeded_test() -> None:
 @pytest.fixture(autouse=True)
 def frozen_heap() -> None:
     """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
-    gc.collect()
+    if gc.get_freeze_count():
+        gc.collect()
     gc.freeze()
-
-
-@pytest.fixture(scope="session", autouse=True)
-def heap_kept() -> Iterator[None]:
-    """Keep the heap frozen, and its freed memory in this process. Tests of resident memory start other processes."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(gc, "unfreeze", lambda: None)  # `oasis bench` ends with it
-        patch.setattr("oasis.core.runs.allocator.release_freed_memory", lambda: None)
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def module_searches() -> Iterator[list[caches.SysWithFewerModules]]:
-    """Install all of caches.py, and yield what stands in for `sys` in the searches through all modules."""
-    with pytest.MonkeyPatch.context() as patch:
-        caches.install(patch)
-        yield caches.search_fewer_modules(patch)
-
-
-@pytest.fixture(autouse=True)
-def earlier_modules_searched_once(module_searches: list[caches.SysWithFewerModules]) -> None:
-    for search in module_searches:
-        search.leave_out_others()
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -194,18 +153,6 @@ def normal_priority() -> None:
     """Undo the real-time priority that the AV1 encoder gives to a process of root; it starves the other worker."""
     if hasattr(os, "sched_setscheduler"):
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-
-
-@pytest.fixture(scope="session", autouse=True)
-def opencv_or_skip() -> Iterator[None]:
-    """Skip what asks for OpenCV where it cannot be loaded, as on servers without libGL.so.1."""
-    with pytest.MonkeyPatch.context() as patch:
-        try:
-            import cv2  # noqa: F401
-        except ImportError as error:
-            reason = f"OpenCV cannot be loaded: {error}"
-            patch.setattr("oasis.data.opencv.load_opencv", lambda: pytest.skip(reason))
-        yield
 
 
 @pytest.fixture(scope="session")
@@ -276,28 +223,6 @@ def warm_script_python(pytestconfig: pytest.Config) -> str:
     return start_warm_python(pytestconfig, "warm_script_python")
 
 
-@pytest.fixture(scope="session", autouse=True)
-def warm_isolated_calls(pytestconfig: pytest.Config) -> Iterator[None]:
-    """Start the server of the benchmark's isolated calls with `warm_python`; each call would import for seconds.
-
-    The tests of `tox -e bench`, of macOS and on the stand-in GPU start it as users do.
-    """
-    isolation = sys.modules.get("oasis.benchmark.methods.isolation")
-
-    def start_warm(client: Any) -> None:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(sys, "executable", start_warm_python(pytestconfig, "warm_python"))
-            start(client)
-
-    with pytest.MonkeyPatch.context() as patch:
-        if isolation and "standin_gpu" not in sys.modules:
-            start = isolation._Client._start
-            patch.setattr(isolation._Client, "_start", start_warm)
-        yield
-    if isolation:
-        isolation._client.close()  # before the interpreter that it was forked from
-
-
 def start_processes_with(python: str, patch: pytest.MonkeyPatch) -> None:
     patch.setattr(sys, "executable", python)
     patch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(python))
@@ -317,18 +242,8 @@ def warm_module(warm_python: str) -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="module")
-def ray_without_monitors() -> Iterator[None]:
-    """Start Ray without the processes for autoscaling, logs and the dashboard, each of which imports for seconds."""
-    pytest.importorskip("ray")
-    with pytest.MonkeyPatch.context() as patch:
-        for name in ("start_monitor", "start_log_monitor", "start_api_server"):
-            patch.setattr(f"ray._private.node.Node.{name}", lambda *_, **__: None)
-        yield
-
-
 @pytest.fixture
-def warm_ray_workers(ray_without_monitors: None, warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def warm_ray_workers(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Start Ray's workers with `warm_python`. Its other processes do not start with it."""
     ray = pytest.importorskip("ray")
     monkeypatch.setattr(ray, "init", functools.partial(ray.init, runtime_env={"py_executable": warm_python}))
@@ -378,20 +293,6 @@ def file_size_limit() -> Callable[[int], contextlib.AbstractContextManager[None]
                 resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
     return limited
-
-
-@pytest.fixture(scope="module")
-def cards_parsed_once() -> Iterator[None]:
-    """Cache the package's dataset cards, which every benchmark lists and reads several times."""
-    from oasis.data import cards
-
-    read, folder, names = cards.read_card, cards._cards_folder(), cards.card_names()
-    cached = functools.cache(read)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cards, "_cards_folder", lambda: folder)
-        patch.setattr(cards, "card_names", names.copy)
-        patch.setattr(cards, "read_card", lambda path: cached(path) if path.parent == folder else read(path))
-        yield
 
 
 @pytest.fixture(scope="module")
@@ -453,19 +354,29 @@ def quick() -> Iterator[None]:
         yield
 
 
+def missing(program: str) -> NoReturn:
+    """Skip a test that needs a program, or fail it in CI, which installs them all."""
+    (pytest.fail if os.environ.get("OASIS_TEST_STRICT") else pytest.skip)(f"{program} is not installed")
+
+
+@pytest.fixture(scope="session")
+def latex() -> None:
+    """Require `pdflatex`, and Poppler to read its pages."""
+    for program in ("pdflatex", "pdffonts"):
+        if not shutil.which(program):
+            missing(program)
+
+
 BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 
 
 @pytest.fixture(scope="session")
 def browser() -> Iterator[object]:
-    """Return a running Chromium; skip where there is none, or no playwright."""
-    sync = pytest.importorskip(
-        "playwright.sync_api", reason="playwright is not installed: the page is not tested in a browser"
-    )
-    path = next(filter(None, map(shutil.which, BROWSERS)), None)
-    if path is None:
-        pytest.skip(f"none of {', '.join(BROWSERS)} is installed: the page is not tested in a browser")
-    with sync.sync_playwright() as driver:
+    """Return a running Chromium."""
+    from playwright import sync_api
+
+    path = next(filter(None, map(shutil.which, BROWSERS)), None) or missing(f"one of {', '.join(BROWSERS)}")
+    with sync_api.sync_playwright() as driver:
         # A container may have no user namespaces, and an emulated GPU is slower than none.
         options = ["--no-sandbox", "--disable-gpu", "--disable-software-rasterizer"]
         running = driver.chromium.launch(executable_path=path, args=options)

@@ -6,17 +6,12 @@ from oasis.score.align.inspection import Inspection
 from oasis.score.align.lag import Sketch
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def small_traced_clip() -> Iterator[None]:
     """Let fvcore trace the OASIS models on fewer tokens; it executes their attention."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("oasis.benchmark.costs.method_profiling.SMALL", (5, 16, 24))
         yield
-
-
-@pytest.fixture(scope="module", autouse=True)
-def cached_cards(cards_parsed_once: None) -> None:
-    """Parse the dataset cards once in every file here."""
 
 
 @pytest.fixture(scope="module")

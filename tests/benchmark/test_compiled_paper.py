@@ -19,7 +19,7 @@ from oasis.cli import main
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.usefixtures("no_alignment_check"),
-    pytest.mark.skipif(not (shutil.which("pdflatex") and shutil.which("pdffonts")), reason="needs LaTeX and Poppler"),
+    pytest.mark.usefixtures("latex"),
 ]
 NAMES = (
     *("RealBasicVSR", "Upscale-A-Video", "MGLD-VSR", "VEnhancer", "STAR", "SeedVR2", 'R&D "100%" #1 $x^2$ {a}~b'),

@@ -146,14 +146,13 @@ def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("latex")
 def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
     text = Path("runs/bench/table.tex").read_text(encoding="utf-8")
     assert all(word in text for word in (r"\toprule", r"\textbf{", r"\underline{", r"A \& B"))
     printed = [line for line in text.splitlines() if not line.startswith("%")]
     assert not any("runs" in line or "fetch" in line for line in printed)
     assert_mentions(text, "LPIPS missing fetch")
-    if not shutil.which("pdflatex"):
-        pytest.skip("there is no pdflatex")
     paper = r"\documentclass[twocolumn]{article}\usepackage{booktabs,graphicx}\begin{document}\input{runs/bench/table}"
     Path("paper.tex").write_text(paper + r"\typeout{after the table}\end{document}")
     for source in ("runs/bench/leaderboard.tex", "runs/bench/table.tex", "paper.tex"):

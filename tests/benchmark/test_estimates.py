@@ -193,6 +193,7 @@ def test_an_interrupted_sample_resumes_with_equal_scores_also_if_outputs_are_del
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("latex")
 def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_error(capsys):
     names = "abcdefghij"
     write_clips(names)
@@ -214,8 +215,7 @@ def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_err
     for name in ("table.md", "leaderboard.md", "index.html", "table.tex", "leaderboard.tex"):
         sign = r"$\pm$" if name.endswith("tex") else "±"
         assert f"{value} {sign} " in Path("runs/bench", name).read_text(encoding="utf-8")
-    if shutil.which("pdflatex"):
-        subprocess.run(["pdflatex", "-halt-on-error", "runs/bench/table.tex"], check=True, capture_output=True)
+    subprocess.run(["pdflatex", "-halt-on-error", "runs/bench/table.tex"], check=True, capture_output=True)
     files = ["runs/bench/methods/image.yaml", "runs/bench/results/estimates/image-clips.csv"]
     assert main(["report", "--folder", "runs/bench", "--check", *files]) == 2
     assert "estimates from a sample" in capsys.readouterr().err

@@ -1,6 +1,5 @@
 """The table and the figures that a benchmark writes for a paper."""
 
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -99,7 +98,7 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("pdflatex"), reason="needs pdflatex")
+@pytest.mark.usefixtures("latex")
 def test_a_paper_can_refer_to_the_table_and_include_the_figures(result):
     figures = "".join(rf"\includegraphics[width=5cm]{{{path}}}" for path in result.figures)
     Path("paper.tex").write_text(

@@ -12,7 +12,7 @@ import traceback
 import types
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[1]))
+sys.path.append(str(Path(__file__).parents[1] / "support"))
 
 from user_files import Material, material_of
 

@@ -1,7 +1,8 @@
+import copy
+import functools
 import weakref
 
 import pytest
-from caches import cached_copies
 
 from oasis.data import builtin
 from oasis.networks.deploy.dispatch import GraphCall
@@ -12,13 +13,20 @@ from oasis.redundancy.ranking import module_times
 from oasis.redundancy.reducing import reduction, verification
 from oasis.score.metrics import of_tensors
 
+
+def cached_copies(function):
+    """Return a cached function whose callers may change what they get."""
+    cached = functools.lru_cache(maxsize=64)(function)
+    return functools.wraps(function)(lambda *arguments, **options: copy.deepcopy(cached(*arguments, **options)))
+
+
 DRAWINGS = {
     name: cached_copies(getattr(generated_clips, name)) for name in ("_cel", "_screen", "_shapes_clip", "_test_card")
 }
 RENDER_CLIP = cached_copies(builtin.render_clip)
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="module")
 def clips_made_once():
     """Cache the clips that every analysis generates."""
     with pytest.MonkeyPatch.context() as patch:

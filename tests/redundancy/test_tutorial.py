@@ -9,7 +9,7 @@ NOTEBOOK = Path(__file__).parents[2] / "docs" / "tutorial.ipynb"
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("counted_time", "warm_processes", "cards_parsed_once")
+@pytest.mark.usefixtures("counted_time", "warm_processes", "clips_made_once")
 def test_the_tutorial_ends_with_a_figure_a_smaller_model_and_a_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("oasis.benchmark.costs.timing.SIZE", (2, 24, 32))

@@ -24,7 +24,6 @@ def kill_one_worker(victims: list[int], over: threading.Event) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("ray_without_monitors")  # warm workers would not be children of this process
 def test_two_ray_workers_one_killed_write_the_same_bytes(pairs: Path, tmp_path: Path) -> None:
     import ray
 

@@ -1,5 +1,6 @@
 """Dataset cards, which describe test sets. They are loaded by name or from a user's file."""
 
+import functools
 import sysconfig
 import textwrap
 from dataclasses import fields, is_dataclass, replace
@@ -13,6 +14,10 @@ PROTOCOLS_OF_INPUTS = {
     "dove": {"profile": "dove", "psnr": "RGB", "ssim": "full-range Y", "crop_border": "0", "frames": "all"}
 }
 """Inputs that are scored with their own protocol on every dataset; `profile` names one of `oasis metrics`."""
+
+
+_read_packaged_card = functools.cache(read_card)
+"""A benchmark looks its cards up for each clip and table."""
 
 
 def card_names() -> list[str]:
@@ -32,7 +37,7 @@ def load(name_or_path: str | Path) -> DatasetCard:
     lowered, available = name_or_path.lower(), card_names()
     if lowered in available:
         path = _cards_folder() / f"{lowered}.yaml"
-        card = read_card(path)
+        card = _read_packaged_card(path)
         if card.name != path.stem:
             raise UserError(f"{path}: field 'name' is {card.name!r}; it must match the file name, {path.stem!r}")
         return card
