@@ -82,7 +82,7 @@ def test_a_profiler_replaces_no_file_of_a_user(
     monkeypatch.setattr(sys, "argv", [name, *arguments])
     monkeypatch.setattr(sys, "path", [*sys.path])
     with pytest.raises(SystemExit) as ended:
-        runpy.run_path(str(ROOT / "benchmarks" / f"{name}.py"), run_name="__main__")
+        runpy.run_path(str(next(ROOT.glob(f"benchmarks/*/{name}.py"))), run_name="__main__")
     assert ended.value.code == 2 and re.search(r"error: notes\.csv:? .*already", capsys.readouterr().err)
     assert (workspace / "notes.csv").read_text() == NOTES
 

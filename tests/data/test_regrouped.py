@@ -1,7 +1,7 @@
 """Datasets as people unpack and regroup them: the content decides what they are, and their own input is found."""
 
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -16,13 +16,6 @@ REDS4 = ("000", "011", "015", "020")
 VID4 = ("calendar", "city", "foliage", "walk")
 UDM10 = ("archpeople", "archwall", "auditorium", "band", "caffe", "camera")
 VIMEO = ("00001/0266", "00001/0268", "00002/0004")
-
-
-@pytest.fixture(autouse=True, scope="module")
-def cards_are_read_once() -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cards, "read_card", functools.cache(cards.read_card))
-        yield
 
 
 @functools.cache

@@ -2,8 +2,8 @@
 
 Source: Wan-Video/Wan2.1 at 9737cba, `WanModel` and `WanVAE_` in float32 on a CPU. Weights and inputs are random, and
 seeded by their official names, so a tensor that we map to the wrong name also changes the output.
-wan_recorded.safetensors holds 256 values of each output. `python tests/support/wan_recorded.py ../shared/golden` writes it
-again from the full reference outputs.
+wan_recorded.safetensors holds 256 values of each output. `python tests/support/wan_recorded.py ../shared/golden`
+writes it again from the full reference outputs.
 """
 
 import json
