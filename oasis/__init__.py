@@ -24,8 +24,7 @@ For an unedited script, put `oasis flops --` or `oasis profile --` before its co
 0  psnr@y  43.43   dB
 """
 
-# Names are imported when they are asked for, because torch takes seconds. Type checkers find them in __init__.pyi:
-# imports here would count among the sources of every cached result (`runs.hash_sources`).
+# Names are imported when they are asked for, because torch takes seconds. Type checkers find them in __init__.pyi.
 from __future__ import annotations
 
 from importlib import import_module

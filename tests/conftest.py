@@ -49,6 +49,8 @@ settings.register_profile("search", max_examples=200, deadline=None, suppress_he
 settings.register_profile("steady", settings.get_profile("search"), max_examples=15, derandomize=True, database=None)
 settings.load_profile("steady")
 
+MAX_COLLECTED = 500_000
+"""More objects than this mean that the last test has unfrozen the heap, as `oasis bench` does."""
 SERVERS = pytest.StashKey[dict[str, str]]()
 
 
@@ -143,7 +145,7 @@ def seeded_test() -> None:
 @pytest.fixture(autouse=True)
 def frozen_heap() -> None:
     """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
-    if gc.get_freeze_count():
+    if len(gc.get_objects()) < MAX_COLLECTED:
         gc.collect()
     gc.freeze()
 

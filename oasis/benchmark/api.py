@@ -1,17 +1,14 @@
 """`oasis.bench`: the benchmark as one Python call."""
 
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TypeAlias
-
-from tqdm import tqdm
 
 from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs.arguments import check_arguments
 from oasis.core.runs.dist import Engine
 from oasis.errors import UserError
@@ -140,7 +137,7 @@ def bench(
         reported=_existing(reported),
         figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),
     )
-    return Bench(request, folder, folder / "work", workers, partial(tqdm.write, file=sys.stderr)).run()
+    return Bench(request, folder, folder / "work", workers, logger.info).run()
 
 
 def _by_method(option: str | Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:

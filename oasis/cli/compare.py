@@ -3,7 +3,6 @@
 import argparse
 import os
 import shlex
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -14,6 +13,7 @@ from oasis.cli.values import PUBLISHED_NETWORKS, parse_time
 from oasis.core import files
 from oasis.core.files import existing_path
 from oasis.core.files.manifest import keeping_edits
+from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.formatting import format_duration
 from oasis.data import weights
@@ -228,4 +228,4 @@ def _upscale_excerpts(
 
 
 def _print_note(text: str) -> None:
-    print(text, file=sys.stderr)
+    logger.info(text)

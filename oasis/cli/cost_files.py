@@ -2,12 +2,12 @@
 
 import argparse
 import re
-import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.errors import UserError, errors_as_warnings
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class CostFiles:
             from oasis.profiling.trace import file
 
             file.save_trace(recorded, self.saved_trace)
-            print(f"wrote {self.saved_trace}; pass it as --model to ask further questions", file=sys.stderr)
+            logger.info(f"wrote {self.saved_trace}; pass it as --model to ask further questions")
         if not (self.plot and (costs.total.seconds or costs.total.estimated_seconds)):
             return
         from oasis.profiling.figure import save_figure
@@ -59,7 +59,7 @@ class CostFiles:
 
         with errors_as_warnings(self.plot.name):
             save_figure(costs, self.plot)
-            print(f"wrote {self.plot}", file=sys.stderr)
+            logger.info(f"wrote {self.plot}")
         if self.trace:
             save_trace(events, self.trace)
-            print(f"wrote {self.trace}; open it at https://ui.perfetto.dev", file=sys.stderr)
+            logger.info(f"wrote {self.trace}; open it at https://ui.perfetto.dev")

@@ -1,7 +1,6 @@
 """The command `oasis flops`."""
 
 import argparse
-import sys
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -11,12 +10,13 @@ from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.cli import scripts, traces
 from oasis.cli.cost_files import CostFiles
-from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec, print_assumed
+from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
 from oasis.cli.options import BACKEND_HELP, DEVICE_OPTION, check_result_file
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_model_or_script, parse_sizes
 from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.progress import logger
 from oasis.errors import UserError
 from oasis.model.configs import BACKENDS, MODELS, PRESETS, OasisConfig
 from oasis.model.tiling import Tiling
@@ -139,7 +139,7 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     if args.csv:
         files.check_overwrite([args.csv], may_replace=is_profile_file)
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
-    print_assumed(loaded.assumed)
+    loaded.log_assumed()
     outputs = CostFiles(args, loaded.name)
     clip = _clip_of_data(args) if args.data else None
     size = size if clip is None else (clip.shape[2], clip.shape[3], clip.shape[4])
@@ -268,7 +268,7 @@ def _routing_notes(args: argparse.Namespace) -> list[str]:
 def _model_to_time(args: argparse.Namespace, device: str) -> str:
     """Say what is timed on a CPU, and return the name to load. An untrained preset gets random weights."""
     if device == "cpu":
-        print(f"timing {args.model} at {args.size} on the CPU; if that is slow, pass a smaller --size", file=sys.stderr)
+        logger.info(f"timing {args.model} at {args.size} on the CPU; if that is slow, pass a smaller --size")
     has_no_weights = args.model in PRESETS and args.model not in MODELS
     return f"random-{args.model}" if has_no_weights else args.model
 

@@ -2,7 +2,6 @@
 
 import argparse
 import os
-import sys
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
@@ -30,6 +29,7 @@ from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.progress import logger
 from oasis.core.runs import allocator
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
@@ -120,7 +120,7 @@ def _profile(args: argparse.Namespace) -> None:
 
 
 def _profile_model(args: argparse.Namespace) -> Profiled:
-    print(f"measuring the heads of {args.model} on {args.data}", file=sys.stderr)  # before the slow imports
+    logger.info(f"measuring the heads of {args.model} on {args.data}")  # before the slow imports
     allocator.keep_freed_memory()  # as in `oasis bench`, and before torch makes its first tensor
     with ExitStack() as stack:
         render_ahead = args.data == "builtin" and args.workers > 1 and startup.is_fresh_process()

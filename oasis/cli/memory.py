@@ -1,7 +1,6 @@
 """The command `oasis memory`."""
 
 import argparse
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,11 +8,12 @@ from typing import TYPE_CHECKING
 from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model
-from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec, print_assumed
+from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
 from oasis.cli.options import check_result_folder
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.result_folders import check_folder_command, replacing_results
 from oasis.errors import UserError, one_line
@@ -93,7 +93,7 @@ def _analyze(args: argparse.Namespace) -> None:
         redundancy = redundancy_of_trace(trace, gpus)
     if args.save_trace:
         file.save_trace(trace, args.save_trace)
-        print(f"wrote {args.save_trace}; pass it as --model to ask further questions", file=sys.stderr)
+        logger.info(f"wrote {args.save_trace}; pass it as --model to ask further questions")
     name = f"memory-{short_name(redundancy.title.partition(' (')[0])}"
     out = out or _check_folder(default_folder(name, [*(args.script or [args.model]), "memory"]))
     with replacing_results(out, "redundancy") as folder:
@@ -146,7 +146,7 @@ def _record_module(args: argparse.Namespace, gpus: list[Gpu]) -> "Trace":
         loaded = loader.LoadedModel(model=model, name=f"{config.name} ({dtype})", weights_sha256="")
     else:
         loaded = loader.load(model_spec(args), device="cpu", dtype=args.dtype)
-        print_assumed(loaded.assumed)
+        loaded.log_assumed()
     return _trace_module(loaded, size, gpus, args.autocast)
 
 

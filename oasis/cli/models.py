@@ -2,11 +2,11 @@
 
 import argparse
 import re
-import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from oasis.core.files import existing_path
+from oasis.core.progress import logger
 
 if TYPE_CHECKING:
     from oasis.networks.spec import ModelSpec
@@ -95,4 +95,4 @@ def model_text(args: argparse.Namespace) -> str:
 def print_assumed(lines: Iterable[str]) -> None:
     """Print what the loader detected or assumed."""
     for line in lines:
-        print(line, file=sys.stderr)
+        logger.info(line)

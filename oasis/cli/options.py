@@ -2,7 +2,6 @@
 
 import argparse
 import contextlib
-import sys
 from collections.abc import Callable
 from dataclasses import fields, replace
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from oasis.cli.values import parse_sizes
 from oasis.core.files import check_overwrite
 from oasis.core.files.ownership import holds_results
+from oasis.core.progress import logger
 from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError
 from oasis.model.configs import BACKENDS
@@ -87,7 +87,7 @@ def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":
     prompt = options.prompt_embeds or f"not from a file, as there is no ../{dove.PROMPT}"
     pixels = "clips enlarged fourfold" if options.enlarge else "clips not enlarged"
     settings = f"{pixels}, {latents} latents, timestep {options.timestep:g}, prompt {prompt}"
-    print(f"DOVE is measured {manner}: {settings}", file=sys.stderr)
+    logger.info(f"DOVE is measured {manner}: {settings}")
     return options
 
 

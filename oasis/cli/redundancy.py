@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from oasis.cli import memory, scripts, traces
 from oasis.cli.flops import parse_model
-from oasis.cli.models import MODEL_HELP, add_model_options, model_spec, print_assumed
+from oasis.cli.models import MODEL_HELP, add_model_options, model_spec
 from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
@@ -136,7 +136,7 @@ def _analyze(args: argparse.Namespace) -> None:
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else None
     options = dataclass_from_arguments(Options, args, axes=axes, crop=crop, max_clips=args.clips)
     loaded = loader.load_observed(model_spec(args), device=args.device)
-    print_assumed(loaded.assumed)
+    loaded.log_assumed()
     out = _result_folder(args)
     with locked_folder(out / "work"), torch.no_grad():
         data = Data(args.data, args.gt, args.calibration)

@@ -3,12 +3,12 @@
 import argparse
 import json
 import math
-import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from oasis.core.files.markdown import escape_with_backslashes, markdown_table
+from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
 from oasis.extras.references import arrays, faults, figure, regression, runs
@@ -47,7 +47,7 @@ def verify_references(args: argparse.Namespace) -> int:
 def _print_report(args: argparse.Namespace, report: Report, figure_path: Path | None) -> None:
     for finding in report.findings:
         for note in finding.notes:
-            print(f"note: {finding.prompt}: {note}", file=sys.stderr)
+            logger.info(f"note: {finding.prompt}: {note}")
     if args.json:
         record = {
             "answer": report.answer,

@@ -5,7 +5,6 @@ import functools
 import itertools
 import re
 import shlex
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +15,7 @@ from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
 from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
+from oasis.core.progress import logger
 from oasis.core.runs.formatting import runs_of
 from oasis.errors import UserError
 from oasis.score.devices import choose_device
@@ -123,7 +123,7 @@ def _repair_video(
     target = choose_target(out, source, scale=1)
     _check_numbers(source, selection)
     for note in source.notes:
-        print(f"{path}: {note}", file=sys.stderr)
+        logger.info(f"{path}: {note}")
     bad, skipped = _choose_frames(source, survey.bad, missing, selection)
     if skipped:
         advice = (
@@ -180,7 +180,7 @@ def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
     is_finished = finished_repair(loaded, job) is not None
     if not is_finished:
         with tqdm(desc=job.source.path.name, unit="frame", total=len(job.bad), disable=None, dynamic_ncols=True) as bar:
-            log = functools.partial(bar.write, file=sys.stderr)
+            log = logger.info
             repair_video(loaded, job, progress=bar.update, log=log, show=page.add)
     if not is_finished or not job.page.exists():
         with keeping_replaced(job.page.parent, [] if job.overwrite else [job.page], hidden=True):

@@ -1,7 +1,6 @@
 """`oasis score` and `oasis metrics`. Also registers `verify` and `report`."""
 
 import argparse
-import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +10,7 @@ from oasis.cli import report, verify
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
 from oasis.cli.parser import Commands, add_command
 from oasis.core.files import existing_path
+from oasis.core.progress import logger
 from oasis.core.runs.limits import available_cpus
 from oasis.data import cards
 from oasis.errors import UserError
@@ -146,7 +146,7 @@ def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
 
 def _print_notes(plans: "Sequence[Plan]") -> None:
     for line in dict.fromkeys(line for plan in plans for line in plan.notes):
-        print("note:", line, file=sys.stderr)
+        logger.info(f"note: {line}")
 
 
 class _ScorePrinter:
@@ -188,7 +188,7 @@ def _explain_reported(requests: "Sequence[ScoreRequest]", args: argparse.Namespa
     (plan,) = method_plans
     reported, notes = read_reported_values(args.printed, [job.clip for job in plan.jobs], plan.method, plan.card.name)
     for line in notes:
-        print("note:", line, file=sys.stderr)
+        logger.info(f"note: {line}")
     outcome = protocol_search.find_protocol(plan, reported, args.workers)
     input_note = "" if outcome.explained else protocol_search.describe_input(plan)
     print("\n".join(formatting.answer(plan, outcome, _scoring_command(args), input_note)))

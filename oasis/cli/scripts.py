@@ -5,7 +5,6 @@ import contextlib
 import functools
 import re
 import shlex
-import sys
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -17,6 +16,7 @@ from oasis.cli.options import check_result_folder
 from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.result_folders import check_folder_command
 from oasis.errors import UserError
@@ -96,7 +96,7 @@ def count_script(args: argparse.Namespace) -> None:
     outputs.write(cost.costs, cost.kinds.trace, cost.recorded)
     if args.csv:
         cost.save(args.csv)
-        print(f"wrote {args.csv}", file=sys.stderr)
+        logger.info(f"wrote {args.csv}")
 
 
 def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["Job", list[Gpu]]:
@@ -164,7 +164,7 @@ def _frames_of_command(args: argparse.Namespace) -> int | None:
     with contextlib.suppress(ValueError, OSError):
         if clip := _typed_command(args).clip:
             length = sum(1 for _ in frame_arrays(clip))
-            print(f"costs per frame are for the {length} frames of {clip}; --frames changes that", file=sys.stderr)
+            logger.info(f"costs per frame are for the {length} frames of {clip}; --frames changes that")
             return length
     return None
 
@@ -306,7 +306,7 @@ def _on_clips(
         program.keep_padded_frames(folder / f"{number}-padded")
         size = "x".join(map(str, program.padded[:3]))
         if program.has_input:
-            print(f"input {name}: {size} (frames x height x width), padding included", file=sys.stderr)
+            logger.info(f"input {name}: {size} (frames x height x width), padding included")
         elif args.data or ("--size" in args.typed_options and not script.values(program.padded)):
             raise UserError("--size and --data have no effect on a command without {input}; add it, or leave them out")
         yield program

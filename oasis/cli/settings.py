@@ -6,7 +6,6 @@ import hashlib
 import itertools
 import re
 import shlex
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +17,7 @@ from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files.manifest import ALL, keeping_edits
 from oasis.core.files.redaction import clean_text
+from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError, one_line
 from oasis.profiling.gpu.data_sheet import Gpu
@@ -48,7 +48,7 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
     done: list[SettingCosts] = []
     comparison = Comparison(args.model, done, gpus)
     for number, (setting, arguments) in enumerate(planned, 1):
-        print(f"setting {number} of {len(planned)}: {setting.label}", file=sys.stderr)
+        logger.info(f"setting {number} of {len(planned)}: {setting.label}")
         try:
             trace = record(arguments, gpus)
             if len(sizes) > 1 and not trace.metadata.size:
@@ -57,7 +57,7 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
             comparison = replace(comparison, title=trace.metadata.title.partition(" (")[0])
             del trace
         except UserError as error:
-            print(f"it failed: {error}", file=sys.stderr)
+            logger.info(f"it failed: {error}")
             done.append(replace(setting, error=clean_text(one_line(error, 400))))
         if comparison.recorded:
             with keeping_edits(out, ALL):

@@ -2,9 +2,7 @@
 
 import argparse
 import contextlib
-import functools
 import os
-import sys
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -15,6 +13,7 @@ from oasis.cli.options import DEVICE_OPTION, NETWORK_BACKENDS, dataclass_from_ar
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.repair import report_bad_frames
 from oasis.cli.values import PUBLISHED_NETWORKS, parse_sizes
+from oasis.core.progress import logger
 from oasis.errors import UserError
 from oasis.score.devices import choose_device
 
@@ -123,9 +122,9 @@ def _upscale(args: argparse.Namespace) -> int:
         if process.shares_segments and (group := torch.distributed.group.WORLD):
             sequence_parallel.share_tokens_over_processes(cast("Oasis", loaded.model), group)
         if not loaded.trained and process.is_first:
-            print("UNTRAINED WEIGHTS: the output says nothing about a trained model", file=sys.stderr)
+            logger.info("UNTRAINED WEIGHTS: the output says nothing about a trained model")
         if jobs and args.dtype is None and process.is_first and (advice := precision.estimated_gain(loaded.model)):
-            print(advice, file=sys.stderr)
+            logger.info(advice)
         for job in jobs:
             # Processes that share every tile would wait forever for one that failed and went on to the next clip.
             with contextlib.nullcontext() if process.shares_segments else batch.catch_failure(job.source.path):
@@ -141,7 +140,7 @@ def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", proc
 
     survey = Survey(broken=job.source.broken)
     with progress_bar(job, visible=process.is_first) as bar:
-        log = functools.partial(bar.write, file=sys.stderr)
+        log = logger.info
         finished = upscale_clip(loaded, job, process=process, progress=bar.update, log=log, observe=survey.observe)
     if finished is None:
         return
@@ -170,7 +169,7 @@ def _estimate_every_frame(model: "Network") -> None:
 
     if key_frames_of(model):
         use_key_frames(model, None)
-        print("This estimate is for every frame; key frames save a share that depends on the video.", file=sys.stderr)
+        logger.info("This estimate is for every frame; key frames save a share that depends on the video.")
 
 
 def _print_estimates(args: argparse.Namespace) -> int:
@@ -186,7 +185,7 @@ def _print_estimates(args: argparse.Namespace) -> int:
     for job in jobs:
         frames = len(job.times) if len(job.source.times) <= SAMPLE else describe_video(job.source.path).frames
         frames = min(frames, max_frames or frames)
-        prediction = estimate(loaded.model, job, frames=frames, log=lambda text: print(text, file=sys.stderr))
+        prediction = estimate(loaded.model, job, frames=frames, log=logger.info)
         minutes, seconds = divmod(round(prediction.network_seconds + prediction.other_seconds), 60)
         counts = f"{prediction.scenes} scenes, {prediction.chunks} chunks, {prediction.tiles} tiles"
         print(f"{job.source.path}  {prediction.frames} frames, {'' if prediction.exact else 'about '}{counts}")
@@ -199,7 +198,7 @@ def _print_estimates(args: argparse.Namespace) -> int:
         growth = "more for longer clips" if prediction.memory_grows else "independent of the clip length"
         print(f"memory  {prediction.host_mib:.0f} MiB{device_memory}, {growth}")
     if jobs and args.dtype is None and (advice := precision.measured_gain(loaded.model)):
-        print(advice, file=sys.stderr)
+        logger.info(advice)
     return batch.status()
 
 
@@ -217,7 +216,7 @@ def _network_and_outputs(
     pairs = _assign_outputs(args, defaults.SCALE, defaults.RECOMMENDED)
     name, reason = defaults.choose_network(pairs.values(), replace=args.overwrite)
     if process is None or process.is_first:
-        print(f"{name}: {reason}", file=sys.stderr)
+        logger.info(f"{name}: {reason}")
     return _load_network(args, name, process), pairs
 
 
@@ -303,7 +302,7 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
     batch = ClipBatch(pairs)
     for path, out in pairs.items():
         with batch.catch_failure(path):
-            jobs.append(plan_job(model, path, out, options, functools.partial(print, file=sys.stderr)))
+            jobs.append(plan_job(model, path, out, options, logger.info))
     return jobs, batch
 
 

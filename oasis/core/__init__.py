@@ -5,6 +5,7 @@
     runs        caches, workers, timing, and the import of users' code
     files       atomic writes, tables and user-edited files
     observer    the code that watches a script from inside its process
+    progress    the logger for progress and notes
     versions    what older versions of Python and torch lack
 
 This file imports nothing, because `observer` and `versions` run in the environments of other people's scripts.

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from oasis.core.progress import logger
 from oasis.core.runs import user_code
 from oasis.model.oasis import Oasis
 from oasis.networks.base import PublishedNetwork
@@ -49,6 +50,11 @@ class LoadedModel:
     def capabilities(self) -> Capabilities:
         """What the model can do."""
         return capabilities_of(self.model)
+
+    def log_assumed(self) -> None:
+        """Tell the user what the loader has detected or assumed."""
+        for line in self.assumed:
+            logger.info(line)
 
     def __iter__(self) -> Iterator[Any]:
         """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.LoadedWeights`."""

@@ -3,7 +3,6 @@
 import functools
 import itertools
 import json
-import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -15,8 +14,9 @@ from tqdm import tqdm
 
 import oasis
 from oasis.core import runs
+from oasis.core.progress import logger
+from oasis.core.provenance import code_version
 from oasis.core.runs import dist
-from oasis.core.runs.code_hashes import hash_sources
 from oasis.core.runs.executor import LostJob
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.store import Store, log_cached
@@ -123,7 +123,7 @@ def run_analysis(
     evaluator = _evaluator(network, held_out)
     record = identity | _record(network, evaluator)
     key = runs.hash_of_values(**record, folds=folds)[:12]
-    with Store(work / key).opened(record, __name__) as store:
+    with Store(work / key).opened(record) as store:
         cache = Cache(store, {"analysis": key})
         stored = cache.record("plans", lambda: _plans_and_parts(network, profile), profile=profile)
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
@@ -237,7 +237,7 @@ def _identity(loaded: LoadedModel, device: str) -> dict[str, Any]:
         "dependencies_sha256": loaded.dependencies_sha256,
         "processor": processor_name(device),
         "oasis": oasis.__version__,
-        "oasis_sha256": runs.hash_of_values(**hash_sources("oasis.redundancy.result")),
+        "oasis_sha256": code_version.current(),
         "torch": torch.__version__,
     }
     return dict(json.loads(json.dumps(identity)))
@@ -276,7 +276,7 @@ def _execute(
         for index, outcome in outcomes:
             batch = tasks[index].variants
             if isinstance(outcome, LostJob):
-                bar.write(f"warning: {batch[0].axis}: {outcome}; use fewer --workers or a smaller --crop", sys.stderr)
+                logger.info(f"warning: {batch[0].axis}: {outcome}; use fewer --workers or a smaller --crop")
                 outcome = [{"error": "its worker ran out of memory or was killed"}] * len(batch)
             for variant, result in zip(batch, outcome, strict=True):
                 cache.record("variant", result.copy, **asdict(variant))

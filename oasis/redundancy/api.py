@@ -1,7 +1,6 @@
 """`oasis.analyze`: the redundancy analysis as one call."""
 
 import shutil
-import sys
 import tempfile
 import weakref
 from collections.abc import Sequence
@@ -135,7 +134,7 @@ def analyze(
             loaded = replace(loaded, model=copy_module(loaded.model))
         if model_options.get("routing") is not None:  # its name alone no longer loads this model
             loaded = replace(loaded, spec=None)
-        sys.stderr.writelines(f"{line}\n" for line in loaded.assumed)
+        loaded.log_assumed()
         # Nothing identifies the code of an object in memory, so its results are not reused.
         work = folder / "work" if folder and loaded.spec else Path(tempfile.mkdtemp(prefix="oasis-"))
         if not (folder and loaded.spec):

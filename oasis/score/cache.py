@@ -2,18 +2,16 @@
 
 import contextlib
 import functools
-import sys
 from collections.abc import Collection, Mapping
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
-from tqdm import tqdm
-
 from oasis.core import runs
 from oasis.core.files import records, tables
+from oasis.core.progress import logger
 from oasis.core.provenance import dependencies
-from oasis.core.runs.code_hashes import library_versions
+from oasis.core.provenance.code_version import library_versions
 from oasis.core.runs.store import Store
 from oasis.score import legacy, provenance, registry, undefined_frames
 from oasis.score.accepted_code import ACCEPTED_CODE
@@ -85,7 +83,7 @@ class ScoreCache:
     def adopt_legacy_records(self) -> None:
         """Rename the legacy records that `get` returned, and say why values of another version were not returned."""
         if self._missing and (reason := _explain_missing(self.store.folder.parent, self._missing, self.machine)):
-            tqdm.write(reason, file=sys.stderr)
+            logger.info(reason)
         for old, new in self._new_keys.items():
             with contextlib.suppress(FileNotFoundError):  # a concurrent run was faster
                 (self.store.folder / f"{old}.json").replace(self.store.folder / f"{new}.json")

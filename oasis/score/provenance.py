@@ -10,7 +10,7 @@ from typing import Any
 
 from oasis.core import runs
 from oasis.core.provenance import code_version
-from oasis.core.runs.code_hashes import library_versions
+from oasis.core.provenance.code_version import library_versions
 from oasis.data import weights
 from oasis.score import registry
 

@@ -5,16 +5,14 @@ what `oasis score` and `oasis.evaluate` need: default folders, protection of exi
 """
 
 import contextlib
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tqdm import tqdm
-
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.files.tables import Score
+from oasis.core.progress import logger
 from oasis.core.runs import dist
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
@@ -90,7 +88,7 @@ def score_outputs(
         execution.check_overwrite(plan, folder, table)
     if fetch_weights:
         for line in fetch.download(planned[0][0].measures):
-            tqdm.write(line, file=sys.stderr)
+            logger.info(line)
     on_planned([plan for plan, _ in planned])
     results = []
     for plan, folder in planned:
@@ -212,4 +210,4 @@ def _back_up(folder: Path, contents: dict[Path, bytes]) -> None:
     with files.replacing_folder(backup) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)
-    tqdm.write(f"{folder}: the scores of a previous run were moved to {backup}", file=sys.stderr)
+    logger.info(f"{folder}: the scores of a previous run were moved to {backup}")

@@ -4,7 +4,6 @@ import contextlib
 import itertools
 import json
 import shutil
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,9 +13,9 @@ from typing import Any
 
 import torch
 from einops import reduce
-from tqdm import tqdm
 
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs import limits
 from oasis.core.runs.timing.rounds import TOTAL, wall_clock
 from oasis.errors import UserError
@@ -177,4 +176,4 @@ def _reporting_out_of_memory(stage: Stage) -> Iterator[None]:
 
 def _log(text: str) -> None:
     if not torch.distributed.is_initialized() or torch.distributed.get_rank() == 0:
-        tqdm.write(f"trial: {text}", file=sys.stderr)
+        logger.info(f"trial: {text}")

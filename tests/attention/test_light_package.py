@@ -20,7 +20,7 @@ from oasis.routing import RoutingTable
 
 VIDEO = torch.randn(1, 3, 2, 16, 24, generator=torch.Generator().manual_seed(0))
 TOKENS, WIDTH = 2 * 8 * 12, 16
-HEAVY = {"benchmark", "data", "deploy", "keyframes", "networks", "redundancy", "score", "stack", "studies", "video"}
+HEAVY = ("benchmark", "data", "heads.studies", "networks", "redundancy", "score")
 
 
 class Transformer(nn.Module):
@@ -59,7 +59,7 @@ table.dataframe()
 print(*sys.modules)
 """
     modules = subprocess.run([sys.executable, "-c", code], stdout=subprocess.PIPE, text=True, check=True).stdout.split()
-    assert not HEAVY & {name.split(".")[1] for name in modules if name.startswith("oasis.")}
+    assert [name for name in modules if name.startswith(tuple(f"oasis.{heavy}" for heavy in HEAVY))] == []
 
 
 @pytest.mark.slow

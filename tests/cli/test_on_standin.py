@@ -85,11 +85,11 @@ print(json.dumps(failed))
 HEADS = "--model @model --data @clip.mkv --patterns frame,window-2x2 --device cuda"
 ROUTED = "--model @model --routing @routing.json --tile 5x16x24 --device cuda"
 TINY = "--model tiny-routed --tile 5x16x24 --device cuda --dtype bfloat16"
-TRAINING = "@trained --start @little-tiny --shards @shards --stages @plan.json --device cuda"
+TRAINING = "--out @trained --start @little-tiny --shards @shards --stages @plan.json --device cuda"
 QUICK_COMMANDS = {
     "profile with summary keys": f"profile {HEADS} --summaries --out @profile",
     "profile with varlen": f"profile {HEADS} --out @profile-varlen --backend varlen",
-    "ablate heads": f"harm @harm {HEADS} --frames 5 --crop 16x24 --pairs 2 --clips 1 --workers 1",
+    "ablate heads": f"harm --out @harm {HEADS} --frames 5 --crop 16x24 --pairs 2 --clips 1 --workers 1",
     "dense": "upscale @clip.mkv @dense.mkv --model @model --device cuda",
     "float32": f"upscale @clip.mkv @float32.mkv {ROUTED} --dtype float32",
     "masked": f"upscale @clip.mkv @masked.mkv {ROUTED} --backend masked",

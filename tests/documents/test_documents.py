@@ -54,7 +54,7 @@ def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.Mon
         monkeypatch.setitem(ARGUMENT_PARSERS, kind, str)
     monkeypatch.setitem(models._OPTIONS["weights"], "type", str)
     monkeypatch.setattr("oasis.cli.bench.parse_routing", str)
-    parser = cli._MainParser.__wrapped__()  # the cached one has the real types
+    parser = cli._MainParser()
     blocks, in_sentences = (
         {
             command: misunderstood(parser, command)

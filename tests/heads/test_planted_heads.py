@@ -65,9 +65,11 @@ def planted(
             write_clip(root / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
     here = ["--model", f"diffusers:{root / 'model'}", "--device", "cpu", "--workers", "1"]
     size = ["--data", str(root / "decide"), "--patterns", "frame,window-2x2", "--pairs", "4", "--timestep", "300"]
-    assert main(["harm", str(root / "work"), *here, *size]) == 0
+    work = root / "work"
+    assert main(["harm", f"--work={work}", f"--out={work / 'harm'}", *here, *size]) == 0
     few = ["--seeds", "2", "--ratios", "0.6,0.8,0.9"]
-    assert main(["frontier", str(root / "work"), *here, "--data", str(root / "judge"), *few]) == 0
+    folders = [f"--work={work}", f"--harms={work / 'harm'}", f"--out={work / 'frontier'}"]
+    assert main(["frontier", *folders, *here, "--data", str(root / "judge"), *few]) == 0
     return root / "work"
 
 

@@ -142,7 +142,7 @@ def test_one_command_trains_it_on_the_latents_of_an_encoder(tmp_path: Path, monk
     shards.write_shards(tmp_path / "shards", clips, sizes, 2, seed=0)
     stages.write_stages(tmp_path / "plan.json", [dataclasses.replace(preset.stages[0], steps=2, sizes=sizes)])
     crops = ["--shards", str(tmp_path / "shards"), "--stages", str(tmp_path / "plan.json")]
-    command = ["train", str(tmp_path / "run"), "--preset", "fast-decoder", *crops, "--device", "cpu"]
+    command = ["train", "--out", str(tmp_path / "run"), "--preset", "fast-decoder", *crops, "--device", "cpu"]
     assert main(command) == 2  # without an encoder
     assert main([*command, "--encoder", str(tmp_path / "vae.safetensors")]) == 0
     model = Oasis(config)

@@ -190,7 +190,7 @@ def test_the_page_and_the_table_of_a_trace_keep_its_names_as_text(capsys):
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        (["--gpu", "a100", "--axes", "heads"], ["--axes", "--gpu"]),
+        (["--gpu", "a100", "--device", "cpu"], ["--device", "--gpu"]),
         (["--gpu", "a100", "--size", "48x48"], ["--size", "48x48"]),
         (["--gpu", "a1000"], ["a1000"]),
         (["--autocast", "float16"], ["--autocast", "--gpu"]),
@@ -198,7 +198,7 @@ def test_the_page_and_the_table_of_a_trace_keep_its_names_as_text(capsys):
     ],
 )
 def test_options_without_an_effect_are_refused(options, words, capsys):
-    assert main(["redundancy", *options]) == 2
+    assert main(["memory", *options]) == 2
     assert_mentions(capsys.readouterr().err, " ".join(words))
     assert not Path("runs").exists()
 

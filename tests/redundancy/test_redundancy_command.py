@@ -108,7 +108,7 @@ def test_a_damaged_recipe_is_rejected(finished, tmp_path, damage):
 def test_oasis_models_keep_their_sections_even_on_clips_too_small_for_the_axes(crop, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     small = f"--data builtin-train --clips 2 --frames 5 --crop {crop} --seeds 1 --workers 1 --budget 1 --runtime torch"
-    assert main(["redundancy", "out", "--model", str(checkpoint(tmp_path / "model")), *small.split()]) == 0
+    assert main(["redundancy", "--out", "out", "--model", str(checkpoint(tmp_path / "model")), *small.split()]) == 0
     assert Path("out/similarity/similarity.csv").is_file() and Path("out/layers/skips.csv").is_file()
     assert Path("out/redundancy.csv").is_file() == (crop == "16x16")
     if crop == "16x16":

@@ -73,11 +73,9 @@ def test_a_dark_frame_in_a_list_of_16_bit_frames_needs_no_range() -> None:
     assert table["value"][1:].mean() == pytest.approx(psnr(OUTPUT[1:].float(), GT[1:].float()), abs=1e-3)
 
 
-def test_aliases() -> None:
+def test_methods_are_named_by_method_and_baselines() -> None:
     table = oasis.evaluate(OUTPUT, gt=GT, metrics="psnr", method="mine", baselines={"other": OUTPUT})
     assert list(table["method"]) == ["mine", "other"]
-    with pytest.raises(UserError, match="gt and truth"):
-        oasis.evaluate(OUTPUT, GT, gt=GT)
 
 
 @pytest.mark.filterwarnings("ignore")

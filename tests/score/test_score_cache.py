@@ -62,7 +62,7 @@ def test_the_scoring_code_is_registered() -> None:
 
 @pytest.mark.parametrize(
     ("changed", "is_kept"),
-    [(path, True) for path in ("__init__.py", "compat/names.py", "model/dit.py", "data/weights.yaml")]
+    [(path, True) for path in ("__init__.py", "cli/score.py", "model/dit.py", "data/weights.yaml")]
     + [
         (path, False)
         for path in ("score/metrics/psnr.py", "data/video/decoding.py", "data/builtin.py", "core/files/records.py")

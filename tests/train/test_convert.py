@@ -219,7 +219,7 @@ def test_the_command_reports_its_result_and_gives_short_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     source, out = diffusers(tmp_path / "wan"), tmp_path / "out"
-    assert main(["convert", str(source), str(out), "--dtype", "bfloat16", "--device", "cpu"]) == 0
+    assert main(["convert", str(source), "--out", str(out), "--dtype", "bfloat16", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
     assert "transformer: diffusers " in output and "diffusion_pytorch_model.safetensors.index.json, " in output
     assert "patch embedding: R^2 0." in output and output.endswith(
@@ -248,7 +248,7 @@ def test_a_full_disk_leaves_nothing(
 ) -> None:
     source = official(tmp_path / "wan")
     with file_size_limit(20_000):
-        status = main(["convert", str(source), str(tmp_path / "out"), "--embedding", "random"])
+        status = main(["convert", str(source), "--out", str(tmp_path / "out"), "--embedding", "random"])
     assert status == 2
     assert capsys.readouterr().err == f"error: {tmp_path / 'out'}: {os.strerror(errno.EFBIG)}\n"
     assert [path.name for path in tmp_path.iterdir()] == ["wan"]

@@ -112,7 +112,7 @@ def test_a_stage_may_follow_the_motion_of_clips(tmp_path: Path, shards: Path, mo
         run_training(settings(tmp_path, shards, stages=stages), tmp_path / "out")
     clip = builtin.render_clip("china-pan", frames=7, height=40, width=60)
     monkeypatch.setattr("oasis.train.dataset.builtin_training_clips", lambda: iter([("clip", clip)]))
-    assert main(["shards", str(tmp_path / "moving"), "--stages", str(stages), "--crops", "3"]) == 0
+    assert main(["shards", "--out", str(tmp_path / "moving"), "--stages", str(stages), "--crops", "3"]) == 0
     run_training(settings(tmp_path, tmp_path / "moving", stages=stages), tmp_path / "out")
     run_training(settings(tmp_path, None, stages=stages), tmp_path / "fly")
     for folder in ("out", "fly"):
@@ -170,7 +170,7 @@ def test_bad_input_is_one_sentence(
         plan(tmp_path, losses=losses).rename(tmp_path / f"{name}.json")
     (tmp_path / "shards").symlink_to(shards)
     for options, output in BAD:
-        assert main(["train", "out", *options]) == 2
+        assert main(["train", "--out", "out", *options]) == 2
         captured = capsys.readouterr().err
         assert captured.startswith("error: ") and captured.count("\n") == 1 and output in captured
         assert not (tmp_path / "out" / "model").exists()
@@ -185,7 +185,7 @@ def test_one_process_of_several_does_not_wait_for_the_others(
         "oasis.train.run.run_training", lambda request, out: runs.append(out) or load_model("tiny").model
     )
     monkeypatch.setattr("oasis.train.publish.publish", lambda model, run, *_, **__: run / "model")
-    assert main(["train", str(tmp_path / "out"), "--device", "cpu"]) == 0
+    assert main(["train", "--out", str(tmp_path / "out"), "--device", "cpu"]) == 0
     assert runs == [tmp_path / "out"] and f"--start {tmp_path / 'out' / 'model'}" in capsys.readouterr().out
 
 
@@ -232,7 +232,7 @@ def test_a_backbone_s_first_layer_is_fitted_by_the_encoder_that_crops_need(
 def test_crops_of_a_folder_are_cut_by_the_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = video_file(tmp_path / "videos" / "noise.mkv")
     options = ["--videos", str(tmp_path / "videos"), "--stages", str(plan(tmp_path)), "--crops", "3"]
-    assert main(["shards", str(tmp_path / "made"), *options]) == 0
+    assert main(["shards", "--out", str(tmp_path / "made"), *options]) == 0
     index = json.loads((tmp_path / "made" / "shards.json").read_text())
     assert index["counts"] == {"5x32x32": 3} and index["videos"] == {"noise.mkv": files.sha256(path)}
     whole = read_clip(path).frames.numpy().transpose(0, 2, 3, 1)
@@ -276,7 +276,7 @@ def test_latents_and_motion_of_crops_are_computed_on_the_device(
         "--crops",
         "1",
     ]
-    assert main(["shards", str(tmp_path / "made"), *options]) == 0
+    assert main(["shards", "--out", str(tmp_path / "made"), *options]) == 0
     assert used == ["cuda", "cuda"]
 
 

@@ -19,8 +19,8 @@ from oasis.core import files
 from oasis.core.pages.html import TEMPLATES, file_names, link_address, render_template
 from oasis.score import registry
 
-FOLDER = Path(__file__).with_name("templates")
-STYLES = (TEMPLATES / "style.css", FOLDER / "board.css")
+ASSET_FOLDER = Path(__file__).with_name("templates")
+STYLES = (TEMPLATES / "style.css", ASSET_FOLDER / "board.css")
 ASSETS = ("board.js", "plots.js", "viewer.js")
 SLICE = "-xt"
 GT_NAME = "ground-truth"
@@ -50,7 +50,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
         texts = dict(_row_pages(rows, methods, datasets, "../" if inside_report else ""))
         texts |= {f"data/{datasets[name]}.js": text for name, text in _data_scripts(rows)}
         if not inside_report:
-            texts |= {f"site/{name}": (FOLDER / name).read_text(encoding="utf-8") for name in ASSETS}
+            texts |= {f"site/{name}": (ASSET_FOLDER / name).read_text(encoding="utf-8") for name in ASSETS}
             texts["site/style.css"] = "".join(path.read_text(encoding="utf-8") for path in STYLES)
         texts["index.html"] = render_template(
             "benchmark/leaderboard/templates/board.html.j2",

@@ -5,7 +5,6 @@ import itertools
 import math
 import os
 import shutil
-import sys
 import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -14,7 +13,6 @@ from functools import cached_property
 from pathlib import Path
 
 import torch
-from tqdm import tqdm
 
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
@@ -33,6 +31,7 @@ from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import files, runs
 from oasis.core.pages.html import file_name
+from oasis.core.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.provenance.identity import Identity
 from oasis.core.runs.timing.machine import processor_name
@@ -266,7 +265,7 @@ class CommandMethod(Method):
     def _tell_match(self, clip: BenchClip, path: Path) -> None:
         if not self._has_matched:
             self._has_matched = True
-            tqdm.write(f"{self.title}: matched {clip.name} to {path}", file=sys.stderr)
+            logger.info(f"{self.title}: matched {clip.name} to {path}")
 
     def _code_of(self, written: Written) -> str:
         """Return the version of all code if the probe does more than observe the script."""

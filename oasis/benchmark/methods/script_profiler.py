@@ -6,12 +6,9 @@ size is then timed in a run of its own.
 """
 
 import math
-import sys
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-
-from tqdm import tqdm
 
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.script_costs import ClipTime, SizeCount, hash_of_counter, with_count, with_time
@@ -21,6 +18,7 @@ from oasis.benchmark.methods.script_shapes import flops_at_table_size
 from oasis.benchmark.store.records import OutputRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import files, runs
+from oasis.core.progress import logger
 from oasis.errors import UserError, one_line
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.rounds import NotTimed, time_rounds
@@ -84,7 +82,7 @@ class ScriptProfiler:
         if count := self.stored_count(clip):
             return count
         size = "x".join(map(str, clip.size[:3]))
-        tqdm.write(f"counting {self.title} on {clip.name}, for all clips of {size}", file=sys.stderr)
+        logger.info(f"counting {self.title} on {clip.name}, for all clips of {size}")
         count = self._with_table_flops(clip, self._count_once(clip))
         self._counts[self._key(clip)] = count
         if count.parameters is not None and not self.used_files.edited:
@@ -145,7 +143,7 @@ class ScriptProfiler:
 
     def _time(self, clip: BenchClip, count: SizeCount, *, compare: bool) -> ClipTime:
         def run(job: Job, purpose: str) -> Reports:
-            tqdm.write(f"running {self.title} on {clip.name} {purpose}", file=sys.stderr)
+            logger.info(f"running {self.title} on {clip.name} {purpose}")
             return self.run(clip, job)
 
         job = replace(self.job, positions=count.positions, warm_up=self.script.takes_many_clips)

@@ -3,19 +3,17 @@
 import contextlib
 import itertools
 import math
-import sys
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-
-from tqdm import tqdm
 
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods.script_costs import SizeCount
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_program import ScriptOnClip
 from oasis.benchmark.methods.table_frames import TABLE_FRAME, at_table_size
+from oasis.core.progress import logger
 from oasis.data.video.reading import frame_tensors
 from oasis.data.video.target import write_clip
 from oasis.data.video.timestamps import FPS
@@ -52,12 +50,12 @@ def flops_at_table_size(
         frames = itertools.islice(frame_tensors(clip.lq), clip.size.frames)
         write_clip(table_clip.lq, (at_table_size(frame[None])[0] for frame in frames), FPS)
         if may_be_slow:
-            tqdm.write(f"running {script.title} on shapes, for its FLOPs at 320x180", file=sys.stderr)
+            logger.info(f"running {script.title} on shapes, for its FLOPs at 320x180")
             with contextlib.suppress(UserError):
                 control = _flops_on_shapes(script, job, clip, is_control=True)
                 if math.isclose(control, counted.flops, rel_tol=TOLERANCE):
                     return _flops_on_shapes(script, job, table_clip)
-        tqdm.write(f"running {script.title} on frames of 320x180, for its FLOPs at that size", file=sys.stderr)
+        logger.info(f"running {script.title} on frames of 320x180, for its FLOPs at that size")
         return count(table_clip).flops
 
 

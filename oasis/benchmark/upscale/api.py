@@ -1,7 +1,6 @@
 """`oasis.upscale_video`, the Python equivalent of `oasis upscale`, and the naming of outputs."""
 
 import functools
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -9,6 +8,7 @@ from oasis.benchmark.upscale import defaults
 from oasis.benchmark.upscale.job import RECORD
 from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs.arguments import check_arguments
 from oasis.data import outputs
 from oasis.data.video import stills
@@ -62,15 +62,14 @@ def upscale_video(
     check_arguments(locals())
     path = files.existing_path(source)
     paths = [path] if out is None else [path, Path(out)]
-    log = functools.partial(print, file=sys.stderr)
+    log = logger.info
     network = model
     if network is None:
         planned = _one_output(paths, defaults.SCALE, defaults.RECOMMENDED, scale, overwrite)
         network, reason = defaults.choose_network([planned], replace=overwrite)
         log(f"{network}: {reason}")
     loaded = with_key_frames(load_network(network, choose_device(device)), key_frames)
-    for line in loaded.assumed:
-        log(line)
+    loaded.log_assumed()
     if not loaded.trained:
         log("UNTRAINED WEIGHTS: the output is not representative of a trained model")
     target = _one_output(paths, loaded.model.scale, loaded.model.name, scale, overwrite)

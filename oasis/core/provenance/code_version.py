@@ -3,19 +3,35 @@
 Any edit or update gives another version. That discards no output by itself: the benchmark then compares a few clips.
 """
 
+import contextlib
 import functools
 import hashlib
+import importlib.metadata
 import os
 from pathlib import Path
 
 from oasis.core import runs
-from oasis.core.runs.code_hashes import library_versions
 
 ROOT = Path(__file__).parents[2]
 UNKNOWN = "unknown"
 """The version of code of which nothing is known, and which therefore counts as changed."""
 _AROUND_COMMANDS = ("data/", "core/luma.py", "benchmark/methods/command.py", "benchmark/methods/script_inputs.py")
 _LIBRARIES_AROUND_COMMANDS = ("av", "imageio-ffmpeg", "numpy", "opencv-python-headless", "pillow")
+LIBRARIES = (
+    *("av", "diffusers", "einops", "imageio-ffmpeg", "lpips", "numpy", "onnx", "opencv-python-headless", "openvino"),
+    *("pillow", "pyiqa", "scikit-image", "scipy", "spandrel", "timm", "torch", "torchvision", "transformers", "triton"),
+)
+"""The packages with which OASIS itself computes pixels and statistics."""
+
+
+@functools.cache  # a process keeps running what it has imported
+def library_versions() -> dict[str, str | None]:
+    """Return the version of each of the `LIBRARIES`, or None if it is not installed."""
+    versions: dict[str, str | None] = dict.fromkeys(LIBRARIES)
+    for name in LIBRARIES:
+        with contextlib.suppress(importlib.metadata.PackageNotFoundError):
+            versions[name] = importlib.metadata.version(name)
+    return versions
 
 
 @functools.cache  # a process keeps running the code that it has imported, even if the files are edited

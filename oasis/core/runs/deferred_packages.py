@@ -78,13 +78,9 @@ class DeferredPackages(MetaPathFinder, Loader):
             undo.callback(sys.meta_path.remove, self)
             yield
 
-    def has_stand_in(self, name: str) -> bool:
-        """Return whether a package gets a stand-in if it is missing."""
-        return bool(self.stand_ins and self.stand_ins([name]))
-
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a deferred package as Python would, and take over its loading."""
-        if name not in self.names or self.has_stand_in(name):
+        if name not in self.names or (self.stand_ins and self.stand_ins([name])):
             return None
         finders = (finder for finder in sys.meta_path if not isinstance(finder, DeferredPackages))
         spec = next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)

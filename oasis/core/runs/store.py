@@ -1,6 +1,6 @@
 """Result cache of a resumable run: a folder of atomically written records that share the same settings.
 
-    with Store(work).opened({"model": model, "seed": 0}, __name__) as store:  # checks the settings, takes a lock
+    with Store(work).opened({"model": model, "seed": 0}, code_version.current()) as store:  # checks and locks
         records = store.run_jobs(_measure, jobs, workers=workers)  # {job.name: what _measure returned}
         times = store.file("times.csv", _write_times)  # its path; `_write_times` gets the one to write
 
@@ -10,7 +10,6 @@
 import contextlib
 import itertools
 import json
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,8 +18,8 @@ from typing import Any
 from tqdm import tqdm
 
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs import dist, legacy
-from oasis.core.runs.code_hashes import hash_sources, library_versions
 from oasis.core.runs.executor import LostJob
 from oasis.errors import UserError
 
@@ -53,28 +52,29 @@ class Store:
     folder: Path
 
     @contextlib.contextmanager
-    def opened(self, settings: Mapping[str, Any], *modules: str, **notes: Any) -> Iterator["Store"]:
+    def opened(self, settings: Mapping[str, Any], code: str = "", **notes: Any) -> Iterator["Store"]:
         """Lock the folder against other processes, and call `check_settings`."""
         with files.locked_folder(self.folder):
-            self.check_settings(settings, *modules, **notes)
+            self.check_settings(settings, code, **notes)
             yield self
 
     def check_settings(
         self,
         settings: Mapping[str, Any],
-        *modules: str,
+        code: str = "",
+        *,
         earlier_settings: Mapping[str, Any] | None = None,
         results: Iterable[str] | None = None,
         **notes: Any,
     ) -> None:
         """Record the settings and code of a new run, or check them against those of the run in the folder.
 
-        If the code of `modules` or a library has changed, the cached results are set aside, and so computed again.
+        If the code has changed, the cached results are set aside, and so computed again.
 
         Args:
             settings: Everything that the results depend on, as JSON-serialisable values.
-            *modules: The modules that compute the results. Pass `__name__` for your own, and none for a run that may
-                resume after an update, such as a training.
+            code: The version of the code that computes the results; none for a run that may resume after an update,
+                such as a training.
             earlier_settings: The same settings under the names that they had in version 0.1.0.
             results: The names of the cached results, if the folder may also hold other files.
             **notes: Further values to record for a new run. They are never compared.
@@ -83,8 +83,7 @@ class Store:
             UserError: If the folder holds a run with other settings.
         """
         path = self.folder / SETTINGS_FILE
-        sources = {**hash_sources(*modules), **library_versions()} if modules else {}
-        record = json.dumps({"settings": settings, "sources": sources, **notes}, allow_nan=False, indent=1) + "\n"
+        record = json.dumps({"settings": settings, "code": code, **notes}, allow_nan=False, indent=1) + "\n"
         current = json.loads(record)
         stored_path = legacy.find_settings_file(path)
         if not stored_path.exists():
@@ -97,31 +96,28 @@ class Store:
                 stored = {"settings": stored}
                 current["settings"] = json.loads(json.dumps(earlier_settings or settings))
             differences = _differing_settings(stored["settings"], current["settings"])
-            changed = [name for name, _, _ in _differing_settings(stored.get("sources", {}), current["sources"])]
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise UserError(
                 f"{stored_path} is not a valid settings file ({error!r}); remove the folder or use another one"
             ) from error
-        changed = [name for name, _, _ in differences if name in VERSIONS] + changed
         if conflicts := [difference for difference in differences if difference[0] not in VERSIONS]:
             what = "; ".join(_describe_difference(*conflict) for conflict in conflicts)
             raise UserError(
                 f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
             )
-        if changed and modules:
-            self._set_results_aside(changed, results)
+        if code and (differences or stored.get("code") != code):
+            self._set_results_aside(results)
             if stored_path != path:
                 stored_path.replace(f"{stored_path}.old")
             files.write_text(path, record)
 
-    def _set_results_aside(self, changed: Sequence[str], names: Iterable[str] | None) -> None:
+    def _set_results_aside(self, names: Iterable[str] | None) -> None:
         kept = (".", SETTINGS_FILE, files.REPLACED, *legacy.SETTINGS_FILES)
         if names is None:
             names = [path.name for path in self.folder.iterdir() if not path.name.startswith(kept)]
         if paths := [self.folder / name for name in names if (self.folder / name).exists()]:
             backup = files.set_aside(self.folder, paths)
-            what = changed[0] if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} more"
-            tqdm.write(f"{what} changed, so the results are computed again; the old ones are in {backup}", sys.stderr)
+            logger.info(f"OASIS or a library changed, so results are computed again; the old ones are in {backup}")
 
     def get(self, name: str) -> dict[str, Any] | None:
         """Return a record, or None if it is missing or corrupted (after a power failure, for example)."""
@@ -226,7 +222,7 @@ def _checksum(record: Mapping[str, Any]) -> str:
 def log_cached(folder: Path, cached: int, total: int) -> None:
     """Print how many results were found in the cache."""
     if cached:
-        tqdm.write(f"{folder}: {cached} of {total} results were already cached", file=sys.stderr)
+        logger.info(f"{folder}: {cached} of {total} results were already cached")
 
 
 def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:

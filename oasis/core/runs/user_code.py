@@ -227,17 +227,19 @@ def _import_deferring(
                 raise
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
-            missing = error.name if isinstance(error, ModuleNotFoundError) else None
-            if missing and missing not in deferred and scope.deferred.has_stand_in(missing):
-                deferred.add(missing)
-            elif not _defer_more(error, deferred, parents, causes):
+            if not _defer_more(error, deferred, parents, causes, stand_ins):
                 raise _import_failure(error, causes) from error
 
 
-def _defer_more(error: Exception, deferred: set[str], parents: Sequence[str], causes: dict[str, str]) -> bool:
+def _defer_more(
+    error: Exception, deferred: set[str], parents: Sequence[str], causes: dict[str, str], stand_ins: StandIns | None
+) -> bool:
     """Add what an import failed on to `deferred`, with its cause; return whether another attempt may succeed."""
     failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
-    if failing and failing[0] not in deferred:
+    missing = error.name if isinstance(error, ModuleNotFoundError) else None
+    if missing and missing not in deferred and stand_ins and stand_ins([missing]):
+        deferred.add(missing)
+    elif failing and failing[0] not in deferred:
         causes[failing[0]] = describe_error(error)
         deferred |= {failing[0], *parents}
     elif (registry := missing_registry(error)) and registry not in deferred:

@@ -9,7 +9,7 @@ import numpy as np
 from PIL import Image
 
 from oasis.benchmark.leaderboard.cells import BoardTable, Column, Line, TableCell, three_digits
-from oasis.benchmark.leaderboard.site import FOLDER, STYLES
+from oasis.benchmark.leaderboard.site import ASSET_FOLDER, STYLES
 from oasis.benchmark.upscale.job import format_time
 from oasis.core import files, runs
 from oasis.core.files.redaction import clean_command
@@ -88,7 +88,7 @@ def _write_scripts_and_styles(site: Path) -> None:
     """Write the leaderboard's scripts and styles, plus the styles specific to this page."""
     site.mkdir(exist_ok=True)
     for name in ("board.js", "viewer.js"):
-        files.write_text(site / name, (FOLDER / name).read_text(encoding="utf-8"))
+        files.write_text(site / name, (ASSET_FOLDER / name).read_text(encoding="utf-8"))
     styles = (path.read_text(encoding="utf-8") for path in (*STYLES, Path(__file__).with_name("comparison.css")))
     files.write_text(site / "style.css", "".join(styles))
 

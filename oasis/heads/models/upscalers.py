@@ -7,7 +7,6 @@ cost: their adapter holds those of one token grid, and cuts calls with more head
 
 import contextlib
 import math
-import sys
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,7 +17,6 @@ import torch
 from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor, nn
-from tqdm import tqdm
 
 from oasis.attention.calls import AttentionCall, Observer
 from oasis.attention.capture.numbering import FIRST_AXIAL
@@ -30,6 +28,7 @@ from oasis.attention.positions.records import KEPT_RECORDS, keep_positions
 from oasis.attention.positions.tokens import check_text_tokens
 from oasis.attention.routed import Restriction, change
 from oasis.core.observer.patching import patched
+from oasis.core.progress import logger
 from oasis.errors import UserError
 from oasis.heads.models.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.model.spandrel import SpandrelNetwork
@@ -401,8 +400,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
         UserError: If it has no self-attention over a token grid, or keeps a state between frames.
     """
     loaded = loader.load_observed(model, device=device)
-    for line in loaded.assumed:
-        tqdm.write(line, file=sys.stderr)
+    loaded.log_assumed()
     wrapper: Any = loaded.model
     is_user_code = loaded.capabilities.is_user_code
     network: Any = _BatchOfFrames(wrapper) if is_user_code else wrapper.network
@@ -432,12 +430,11 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
                 f"does not support; {_REMEDY}"
             )
     if adapter.left_out:
-        tqdm.write(f"{loaded.name}: {adapter.left_out}", file=sys.stderr)
+        logger.info(f"{loaded.name}: {adapter.left_out}")
     if others:
-        tqdm.write(
+        logger.info(
             f"{loaded.name} attends over {len(others) + 1} token grids. `oasis profile` measures all; ablations "
-            f"leave out all but that of {adapter.layers[0].module}.",
-            file=sys.stderr,
+            f"leave out all but that of {adapter.layers[0].module}."
         )
     return adapter
 

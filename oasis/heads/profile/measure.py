@@ -22,6 +22,7 @@ from oasis.attention.calls import CombinedObserver, Observer
 from oasis.attention.map_format import spread
 from oasis.core import files, runs
 from oasis.core.files.redaction import clean_command
+from oasis.core.progress import logger
 from oasis.core.runs.store import Store
 from oasis.heads import probe
 from oasis.heads.explorer import storage
@@ -121,7 +122,7 @@ class _ModelProfiler:
         with plan.adapter.at_timestep(timestep) as adapter:
             recorders = [_map_recorder(plan, adapter)] if timestep in explored else []
             observers = [(plan.explored.name, recorder) for recorder in recorders]
-            tqdm.write(f"measuring the heads at timestep {timestep:g}", file=sys.stderr)
+            logger.info(f"measuring the heads at timestep {timestep:g}")
             at_timestep = replace(plan, adapter=adapter)
             heads = _measure_clips(at_timestep, self._pool, observers, log_lines=0).heads
             self._step_recordings += [recording for recorder in recorders for recording in recorder.finish()]
@@ -211,7 +212,7 @@ def _progress(layers: int, lines: int) -> Iterator[Callable[[], None]]:
             bar.update()
             done, seconds = next(counter), time.monotonic() - started
             if bar.disable and seconds > 1 and lines * done // layers > lines * (done - 1) // layers:
-                tqdm.write(f"probing heads: {done / layers:.0%} after {seconds:.0f} s", file=sys.stderr)
+                logger.info(f"probing heads: {done / layers:.0%} after {seconds:.0f} s")
 
         yield tick
 

@@ -1,7 +1,6 @@
 """The steps of `oasis profile` from head statistics to the page, which are the same for a model and for a script."""
 
 import json
-import sys
 import time
 import warnings
 from collections.abc import Mapping, Sequence
@@ -9,9 +8,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import pandas as pd
-from tqdm import tqdm
 
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import errors_as_warnings
 from oasis.heads.explorer import storage
@@ -103,7 +102,7 @@ def _write_routings(profiler: Profiler, choices: Choices, rule: Rule, folder: Pa
 def _run_record(profiler: Profiler, routings: Mapping[str, RoutingTable], out: Path) -> dict[str, Any]:
     table, comparison = routings[answer.ROUTED], None
     if profiler.request.rounds:
-        tqdm.write("comparing the dense and the routed model", file=sys.stderr)
+        logger.info("comparing the dense and the routed model")
         with errors_as_warnings("the comparison with the dense model"):
             comparison = profiler.compare(routings)
     best = answer.SUMMARIES if answer.SUMMARIES in routings else answer.ROUTED

@@ -9,5 +9,7 @@ STORED_NAMES = {"locality": "profile", "similarity": "redundancy"}
 
 def import_study(name: str, module: str) -> ModuleType:
     """Return the module `measure` or `page` of the study with this name."""
+    if (name, module) == ("profile", "page"):
+        return import_module("oasis.heads.profile.page")
     packages = {stored: package for package, stored in STORED_NAMES.items()}
     return import_module(f"{__name__}.{packages.get(name, name)}.{module}")

@@ -11,7 +11,6 @@ import inspect
 import json
 import os
 import shutil
-import sys
 import tempfile
 import warnings
 from collections.abc import Callable, Mapping
@@ -23,6 +22,7 @@ from torch import nn
 
 from oasis.attention.capture.fused import stand_in_finder
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.core.runs import user_code
 from oasis.errors import UserError
 from oasis.networks.loaded import LoadedModel
@@ -99,7 +99,7 @@ def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) ->
     what = require_consent(folder, spec, entry)
     module, expression = _checked_reference(folder, spec, entry)
     root = (folder / CODE).resolve() if _has_copy(entry) else None
-    sys.stderr.write(f"{folder}: importing {what}\n")
+    logger.info(f"{folder}: importing {what}")
     deferred = (entry or {}).get("deferred", ())
     source = UserCode(module, expression, root=root, deferred=deferred, is_restricted=entry is not None)
     try:

@@ -6,8 +6,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tqdm import tqdm
-
+from oasis.core.progress import logger
 from oasis.core.runs.formatting import list_names
 from oasis.errors import UserError
 from oasis.profiling import module_costs
@@ -40,7 +39,7 @@ def trace_script(program: Program, job: Job, gpus: Sequence[Gpu] = ()) -> tuple[
         UserError: If the script fails, or if it runs on shapes and values decide its work.
     """
     purpose = "on shapes, to estimate it" if job.gpu else "to count it"
-    tqdm.write(f"running {program.title} {purpose}", file=sys.stderr)
+    logger.info(f"running {program.title} {purpose}")
     job = replace(job, name="count")
     reports = program.run(job)
     check_invented_values(program, job, reports)
@@ -121,7 +120,7 @@ def measure_cost(
     from oasis.profiling.scripts.rounds import NotTimed, time_rounds
 
     def run(job: Job, purpose: str) -> Reports:
-        tqdm.write(f"running {program.title} {purpose}", file=sys.stderr)
+        logger.info(f"running {program.title} {purpose}")
         return program.run(job)
 
     recorded, counted = trace_script(program, job, gpus)

@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
-from tqdm import tqdm
 
+from oasis.core.progress import logger
 from oasis.errors import UserError
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.linked_folders import linked_folder
@@ -95,7 +95,7 @@ class Program(ABC):
             UserError: If the script fails, or if its modules could not be observed.
         """
         if purpose:
-            tqdm.write(f"running {self.title}{self.clip and ' on '}{self.clip} {purpose}", file=sys.stderr)
+            logger.info(f"running {self.title}{self.clip and ' on '}{self.clip} {purpose}")
         with tempfile.NamedTemporaryFile(prefix="oasis-script-", suffix=".log", delete=False) as file:
             log = Path(file.name)
         status = 0

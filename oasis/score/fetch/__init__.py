@@ -4,7 +4,6 @@ import contextlib
 import itertools
 import os
 import shutil
-import sys
 import tarfile
 import tempfile
 import time
@@ -12,10 +11,9 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from tqdm import tqdm
-
 from oasis.core import files
 from oasis.core.files import weights_folder
+from oasis.core.progress import logger
 from oasis.data import cards, fingerprints, layout, weights
 from oasis.data.cards.dataset import DatasetCard
 from oasis.data.check import check_dataset_copy
@@ -214,7 +212,7 @@ def _lock_when_free(folder: Path) -> Iterator[bool]:
                 if not isinstance(error.__cause__, BlockingIOError):
                     raise
             if not attempt:
-                tqdm.write(f"{folder}: waiting for another process that is downloading to this folder", file=sys.stderr)
+                logger.info(f"{folder}: waiting for another process that is downloading to this folder")
             time.sleep(0.5)
         yield is_locked
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from tqdm import tqdm
 
 from oasis.core.files import tables
+from oasis.core.progress import logger
 from oasis.core.runs import dist
 from oasis.core.runs.executor import LostJob
 from oasis.data import builtin, prepare
@@ -92,7 +93,7 @@ def _scores_with_values(scores: Mapping[str, Sequence[tables.Score]], recipe: st
     # Some metrics have no values at all, such as those that need ground-truth flow when frames are dropped.
     reasons = {score.measure: score.reason for _, score in rows if score.measure not in with_values}
     for name, reason in reasons.items():
-        tqdm.write(f"ablation: skipped {name}: {reason}")
+        logger.info(f"ablation: skipped {name}: {reason}")
     for folder, score in rows:
         if score.value is not None:
             yield folder, ClipScore(recipe, score.clip, score.measure, score.value)

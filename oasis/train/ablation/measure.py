@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from tqdm import tqdm
 
 import oasis
 from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.progress import logger
+from oasis.core.provenance import code_version
 from oasis.core.runs import legacy
 from oasis.core.runs.store import SETTINGS_FILE, Store
 from oasis.core.runs.timing import machine
@@ -113,7 +114,9 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
         "weights_sha256": record["weights_sha256"],
     }
     results = (*_WORK_ENTRIES, *(request.recipes or ()))
-    Store(work).check_settings(record | settings, __name__, earlier_settings=legacy_settings, results=results)
+    Store(work).check_settings(
+        record | settings, code_version.current(), earlier_settings=legacy_settings, results=results
+    )
 
 
 def _ablation_rows(
@@ -204,7 +207,7 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
             (run_folder / "after").mkdir(exist_ok=True)
             save(model, run_folder / "after" / stage.name, trained=True, dtype=torch.float16)
 
-    tqdm.write(f"ablation: training {arm.folder}")
+    logger.info(f"ablation: training {arm.folder}")
     for folder in (work / "trained", work / "routings"):
         folder.mkdir(exist_ok=True)
     plan, table = work / "stages.json", work / "routings" / f"{arm.name}.json"

@@ -63,7 +63,6 @@ def test_only_the_modules_with_a_fallback_use_such_calls():
         path.relative_to(package).as_posix() for path in package.rglob("*.py") if calls.search(path.read_text("utf-8"))
     }
     assert users == {
-        "compat/_exports.py",
         "core/observer/file_attributes.py",  # only beside Landlock
         "core/runs/allocator.py",
         "core/runs/limits.py",

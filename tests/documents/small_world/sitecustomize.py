@@ -5,11 +5,7 @@ an option. The real sizes run in the README's first command, and in the tests of
 """
 
 import dataclasses
-import functools
-import hashlib
 import importlib.machinery
-import json
-import marshal
 import os
 import signal
 import sys
@@ -125,43 +121,6 @@ def few_budgets(frontier: Any) -> None:
         vars(request).update(seeds=2, ratios=request.ratios[-3:])
 
     change(frontier.FrontierRequest, __post_init__=check_and_shrink)
-
-
-@shrinks("oasis.core.runs.code_hashes")
-def sources_parsed_once(sources: Any) -> None:
-    """Share the hashes of source files between commands; each would take a second to compute them."""
-    parse = sources._parse
-
-    @functools.cache
-    def parse_or_load(source: bytes, folder: Path, package: str) -> Any:
-        path = Path(os.environ["SMALL_MODELS"], hashlib.sha256(source + bytes(folder)).hexdigest())
-        if not path.exists():
-            temporary = path.with_suffix(f".{os.getpid()}")
-            temporary.write_bytes(marshal.dumps(parse(source, folder, package)))
-            temporary.replace(path)
-        return marshal.loads(path.read_bytes())
-
-    change(sources, _parse=parse_or_load)
-
-
-def shared_between_commands(name: str, compute: Callable[[str], Any]) -> Callable[[str], Any]:
-    """Cache a function in a file of JSON lines, to which all processes append."""
-    path = Path(os.environ["SMALL_MODELS"], f"{name}.jsonl")
-
-    @functools.cache
-    def known() -> dict[str, Any]:
-        path.touch()
-        whole_lines = path.read_text().split("\n")[:-1]
-        return dict(map(json.loads, whole_lines))
-
-    def look_up(key: str) -> Any:
-        if key not in known():
-            known()[key] = compute(key)
-            with path.open("ab", buffering=0) as file:
-                file.write(json.dumps([key, known()[key]]).encode() + b"\n")
-        return known()[key]
-
-    return look_up
 
 
 @shrinks("oasis.heads.studies.similarity.statistics")

@@ -117,7 +117,7 @@ def test_sections_of_other_clips_join_the_page_and_the_most_clips_answer(studied
         for path in Path(shutil.copytree(report / name, report / f"{name}-mine")).glob("*.csv"):
             text = path.read_text(encoding="utf-8")
             path.write_text(re.sub(r'("+data"+: "+)builtin-\w+', r"\1mine", text), encoding="utf-8")
-    assert main(["study", str(tmp_path), "--pages"]) == 0
+    assert main(["study", "--out", str(report), "--pages"]) == 0
     page = (report / "index.html").read_text(encoding="utf-8")
     mine, built_in = (read_section(report / name).title for name in ("harm-mine", "harm"))
     assert mine in page and "3 videos" in mine and built_in in page and "3 built-in clips" in built_in
@@ -232,16 +232,16 @@ def test_what_does_not_fit_is_one_sentence(studied: Studied, tmp_path: Path, cap
     small = ["--frames", "5", "--crop", "24x24", "--clips", "3"]
     other, harms = str(checkpoint(tmp_path / "other", seed=1)), ["--harms", str(studied.report / "harm")]
     for facts, arguments in {
-        "pairs 4 7": ["harm", str(studied.work / "chunks"), *mine, *small, "--pairs", "7"],
-        "patterns global": ["harm", new, *mine, "--patterns", "frame,global"],
-        "--frames 0": ["harm", new, *mine, "--frames", "0"],
-        "harms.csv": ["frontier", new, *mine],
-        "seeds 1": ["frontier", new, *harms, *mine, "--seeds", "1"],
-        "harm weights": ["frontier", new, *harms, "--model", other],
+        "pairs 4 7": ["harm", "--out", new, "--work", str(studied.work / "chunks"), *mine, *small, "--pairs", "7"],
+        "patterns global": ["harm", "--out", new, *mine, "--patterns", "frame,global"],
+        "--frames 0": ["harm", "--out", new, *mine, "--frames", "0"],
+        "harms.csv": ["frontier", "--out", new, *mine],
+        "seeds 1": ["frontier", "--out", new, *harms, *mine, "--seeds", "1"],
+        "harm weights": ["frontier", "--out", new, *harms, "--model", other],
     }.items():
         assert_mentions(output(*arguments), facts)
     for model, facts in (("nope", "model 'nope'"), ("tiny-routed", "routed dense")):
-        assert_mentions(output("study", str(tmp_path / "none"), "--model", model), facts)
+        assert_mentions(output("study", "--out", str(tmp_path / "none"), "--model", model), facts)
         assert not (tmp_path / "none").exists()
 
 
@@ -291,7 +291,20 @@ def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(
     for seed, name in enumerate(("a.mkv", "b.mkv")):
         write_clip(clips / name, moving(5, 16, 16, seed=seed), 25)
     size = ["--data", str(clips), "--frames", "5", "--crop", "16x16", "--pairs", "6", "--patterns", "frame,window-4x4"]
-    arguments = ["harm", str(tmp_path / "killed"), "--model", str(model), *size, "--device", "cpu", "--workers", "1"]
+    arguments = [
+        "harm",
+        "--work",
+        str(tmp_path / "killed"),
+        "--out",
+        str(tmp_path / "killed" / "harm"),
+        "--model",
+        str(model),
+        *size,
+        "--device",
+        "cpu",
+        "--workers",
+        "1",
+    ]
     stopped = subprocess.run([sys.executable, "-c", STOPPED, *arguments], capture_output=True, check=False)
     assert stopped.returncode == -signal.SIGKILL and len(list((tmp_path / "killed" / "chunks").glob("*-*.json"))) == 3
     request = harm.HarmRequest(

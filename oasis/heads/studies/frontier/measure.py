@@ -14,6 +14,7 @@ import pandas as pd
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.pages.sections import Section
+from oasis.core.provenance import code_version
 from oasis.core.runs import dist
 from oasis.core.runs.result_folders import replacing_results
 from oasis.core.runs.store import Store
@@ -110,7 +111,7 @@ def write_frontier_table(
         for step in routings_by_step(request).values()
     ]
     store = Store(work / "frontier-chunks")
-    store.check_settings(settings, __name__)
+    store.check_settings(settings, code_version.current())
     results = ablation.execute(batches, len(loaded_clips), store, workers=workers, engine=engine)
     rows = [tables.ExecutedRouting(**row) for part in results for row in part["rows"]]
     with replacing_results(out, "frontier") as folder:

@@ -25,6 +25,7 @@ from oasis.attention.patterns.pairs import attended_pairs
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.pages.sections import Section
+from oasis.core.provenance import code_version
 from oasis.core.runs import dist, legacy
 from oasis.core.runs.result_folders import replacing_results
 from oasis.core.runs.store import SETTINGS_FILE, Store
@@ -126,7 +127,7 @@ def write_harm_tables(
         if not request.diffusers.enlarge:  # runs that were stored without this option still resume
             del settings["asked"]["enlarge"]
     store = Store(work / "chunks")
-    store.check_settings(settings, __name__)
+    store.check_settings(settings, code_version.current())
     clip_count, layers = len(loaded_clips), adapter.description.shape[0]
     planned = plan_head_changes(adapter.description.shape, patterns, pairs=request.pairs, seed=request.seed)
     batches = []

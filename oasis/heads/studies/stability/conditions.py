@@ -15,6 +15,7 @@ from tqdm import tqdm
 import oasis
 from oasis.attention.patterns import GLOBAL, parse_pattern
 from oasis.core import files
+from oasis.core.provenance import code_version
 from oasis.core.runs.store import Store
 from oasis.data import builtin
 from oasis.data.clips import SCALE, ClipSelection, crop_centre, crop_enlarged
@@ -130,7 +131,7 @@ def probe_conditions(
         "oasis": oasis.__version__,
     }
     store = Store(folder)
-    store.check_settings(settings, __name__)
+    store.check_settings(settings, code_version.current())
     _remove_unsure_tables(folder)
     clean = cache(lambda name: builtin.render_clip(name, degraded=False).hr)
     tables = dict[str, Path]()

@@ -1,1 +1,0 @@
-"""The page of this study is that of `oasis profile`."""
