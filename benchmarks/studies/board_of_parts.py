@@ -199,7 +199,7 @@ def benchmark_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Pa
         originals = [network for network in part.networks if part.is_main and network in ANALYSES]
         copies = {f"{network}{REDUCED}": _reduced_copy(network, data, work / "analyses") for network in originals}
         run_commands([_bench_command(part, work / name, copies)])
-        _put_rows(part, work / name / "bench", ResultsFolder(out, print))
+        _put_rows(part, work / name / "bench", ResultsFolder(out))
 
 
 def _link_files(part: Part, data: Path, work: Path) -> None:

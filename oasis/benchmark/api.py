@@ -8,7 +8,6 @@ from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.core import files
-from oasis.core.progress import logger
 from oasis.core.runs.arguments import check_arguments
 from oasis.core.runs.dist import Engine
 from oasis.errors import UserError
@@ -137,7 +136,7 @@ def bench(
         reported=_existing(reported),
         figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),
     )
-    return Bench(request, folder, folder / "work", workers, logger.info).run()
+    return Bench(request, folder, folder / "work", workers).run()
 
 
 def _by_method(option: str | Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:

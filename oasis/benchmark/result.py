@@ -22,7 +22,6 @@ class BenchResult:
         rows: The scores, timings and FLOPs of this run.
         out: The output folder.
         problems: One message for each score that failed.
-        every_measure: Has no effect: the tables show every metric that has a value.
         order: The method names in the order of the table's rows.
         reported: Results from other papers that the tables include.
         remarks: Further sentences for the notes.
@@ -32,7 +31,6 @@ class BenchResult:
     rows: Rows
     out: Path
     problems: tuple[str, ...] = ()
-    every_measure: bool = False
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
     remarks: tuple[str, ...] = ()

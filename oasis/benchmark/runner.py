@@ -29,7 +29,7 @@ from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.legacy_outputs import adopt_legacy_results
 from oasis.benchmark.method_selection import choose_methods, has_python_objects
 from oasis.benchmark.methods import exclusive_gpus
-from oasis.benchmark.methods.base import Log, Method
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.network import NetworkMethod, release_models
 from oasis.benchmark.methods.network_choices import RECOMMENDED
 from oasis.benchmark.planning import forecast, plan_summary, required_weights
@@ -38,7 +38,7 @@ from oasis.benchmark.planning.planner import Planner, needs_workers
 from oasis.benchmark.planning.rows import BenchRow, table_rows
 from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
 from oasis.benchmark.planning.scores import metrics_for
-from oasis.benchmark.progress import Progress
+from oasis.benchmark.progress import logger, step
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.store.output_files import replace_symbolic_links
@@ -94,7 +94,6 @@ class Bench:
     out: Path
     work: Path
     workers: int
-    log: Log
     started: float = field(default_factory=time.monotonic)
     _publishing_seconds: float = field(default=2.0, init=False)
     _leaderboard_time: float = field(default_factory=time.monotonic, init=False)
@@ -104,26 +103,25 @@ class Bench:
         if self.request.budget is not None:  # the timing could take all of it
             self.request = replace(self.request, timed=False)
         request = self.request
-        self.log = self.progress = self.log if isinstance(self.log, Progress) else Progress(self.log)
-        self.results = ResultsFolder(self.out, self.log)
+        self.results = ResultsFolder(self.out)
         check_folders(self.out, self.work)
         code_version.current()  # reads the code of OASIS, before anyone can edit it during the run
         self.store = ResultStore(self.work)
         self.store.load_hashes()
-        self.profiler = method_profiling.CostProfiler(request, self.store, self.log)
+        self.profiler = method_profiling.CostProfiler(request, self.store)
         self.heads = _heads_folder(request.model, self.work)
         if exclusive_gpus.keep_for_caller(request.device, has_objects=has_python_objects(request)):
             self.workers = 1
-        with self.progress.step("loading the methods"):
+        with step("loading the methods"):
             self.methods = choose_methods(request, self.heads, self.store)
-            with self.progress.step("looking for datasets"):
+            with step("looking for datasets"):
                 self.datasets, self.remarks = _choose_datasets(request, ignored=[self.out, self.work])
             self.remarks += [remark for method in self.methods for remark in method.prepare(self.datasets)]
             self.prepared_datasets = [  # their files are generated when a job needs them
                 PreparedDataset(dataset, request.frames, self.work, _matrices(dataset, request), generates=False)
                 for dataset in self.datasets
             ]
-            self.paper = Paper(request, self.prepared_datasets, self.log)
+            self.paper = Paper(request, self.prepared_datasets)
 
     @property
     def networks(self) -> list[NetworkMethod]:
@@ -142,14 +140,14 @@ class Bench:
 
     def dry_run(self) -> None:
         """Print the plan for this machine and its estimated cost, without computing or writing anything."""
-        with self.progress.step("planning the jobs"):
+        with step("planning the jobs"):
             self._drop_unavailable(failed_downloads=set())
             self._read_datasets()
             plan = self._plan(failed_downloads=set())
             for line in itertools.chain(*(CodeCheck(method, plan.rows).describe() for method in self.methods)):
-                self.log(f"{line}; this plan assumes that they are not")
+                logger.info(f"{line}; this plan assumes that they are not")
             if obstacle := self._log_plan(plan, local_resources(self.workers, self.request.device), in_detail=True):
-                self.log(f"warning: the run would be rejected here: {obstacle}")
+                logger.info(f"warning: the run would be rejected here: {obstacle}")
         release_models()
 
     def run(self) -> BenchResult:
@@ -164,7 +162,7 @@ class Bench:
             with (
                 using_folders(self.out, self.work),
                 self.store.opened(),
-                self.progress.step("planning the jobs"),
+                step("planning the jobs"),
                 dist.open_executor(self.request.engine, resources) as executor,
             ):
                 return self._run_steps(executor)
@@ -187,7 +185,7 @@ class Bench:
         if obstacle := self._log_plan(plan, executor.resources, in_detail=not plan.sample_size):
             raise UserError(obstacle)
         self._claim_results(plan, confirmed)
-        with self.progress.step("running the jobs", is_planning=False):
+        with step("running the jobs", is_planning=False):
             finished = self._score(plan, executor)
             return self._finish(plan, finished)
 
@@ -197,12 +195,12 @@ class Bench:
             return set()
         is_default = self.request.methods is None and not self.request.named
         networks = RECOMMENDED if is_default else [network.choice.model for network in self.networks]
-        with self.progress.step("downloading weights", is_planning=False):
-            failed = required_weights.download_weights([*self.metrics, *networks], self.log)
+        with step("downloading weights", is_planning=False):
+            failed = required_weights.download_weights([*self.metrics, *networks])
             if is_default:  # the default methods are those whose weights are there
                 self.methods = choose_methods(self.request, self.heads, self.store)
                 for name in failed.intersection(RECOMMENDED):
-                    self.log(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
+                    logger.info(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
         return failed
 
     def _drop_unavailable(self, failed_downloads: set[str]) -> None:
@@ -212,7 +210,7 @@ class Bench:
                 reason = required_weights.why_missing(model, model in failed_downloads)
                 if len(self.methods) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
-                self.log(f"{model} is skipped: {reason}")
+                logger.info(f"{model} is skipped: {reason}")
                 self.methods.remove(method)
         self.results.order = tuple(method.name for method in self.methods)
         self.results.reported = self.paper.reported
@@ -220,9 +218,9 @@ class Bench:
     def _read_datasets(self) -> None:
         """Read the sizes and hashes of all clips, which takes long on the first run, and describe the datasets."""
         for prepared in self.prepared_datasets:
-            self.log(plan_summary.describe_dataset(prepared))
+            logger.info(plan_summary.describe_dataset(prepared))
         for prepared in self.prepared_datasets:
-            with self.progress.step(f"reading the files of {prepared.original.card.title} to identify them"):
+            with step(f"reading the files of {prepared.original.card.title} to identify them"):
                 _ = prepared.content
 
     def _prepare_workers(self, executor: Executor) -> None:
@@ -237,7 +235,7 @@ class Bench:
     def _prepare_work_folder(self) -> None:
         """Write the routing if a method needs one, and replace the links that earlier versions left."""
         if any(network.choice.routing == self.heads / "routing.json" for network in self.networks):
-            with self.progress.step("profiling the attention heads", is_planning=False):
+            with step("profiling the attention heads", is_planning=False):
                 self._profile_heads()
         replace_symbolic_links(self.work)
 
@@ -257,8 +255,8 @@ class Bench:
         for row in plan.rows:
             adopt_legacy_results(row)
         checks = [CodeCheck(method, plan.rows) for method in self.methods]
-        with self.progress.step("checking stored results against the changed code of OASIS", is_planning=False):
-            confirmed = {check.method: check.run(plan.planner, executor, self.log, self.deadline) for check in checks}
+        with step("checking stored results against the changed code of OASIS", is_planning=False):
+            confirmed = {check.method: check.run(plan.planner, executor, self.deadline) for check in checks}
             for row in plan.rows:
                 row.update_counts()
         return confirmed
@@ -269,33 +267,33 @@ class Bench:
         `in_detail` adds the methods with their protocols, the device, and the jobs with their memory and disk space.
         """
         if in_detail:
-            self.log(f"methods: {'; '.join(method.title for method in self.methods)}")
+            logger.info(f"methods: {'; '.join(method.title for method in self.methods)}")
         skipped = required_weights.describe_skipped_metrics(plan.skipped_metrics, in_detail=in_detail)
         for line in (*self.remarks, *skipped):
-            self.log(line)
+            logger.info(line)
         rows = plan.rows
         for line in itertools.chain(*map(describe_changes, rows)):
-            self.log(line)
+            logger.info(line)
         planned = plan.planner.forecast(rows, resources)
         if in_detail:
-            self.log(plan_summary.describe_resources(self.request.device, planned.resources))
+            logger.info(plan_summary.describe_resources(self.request.device, planned.resources))
         is_sampled = self.request.asks_for_estimates
         for line in plan_summary.describe_protocols(self.methods, is_sampled=is_sampled, in_detail=in_detail):
-            self.log(line)
+            logger.info(line)
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
         if plan.sample_size:
             whole = planned
             sampling = Sampling(rows, plan.sample_size, plan.planner, resources)
             planned = plan.planner.forecast_items(sampling.rest(sampling.cells).items(), rows, resources)
-            self.log(plan_summary.describe_sample(planned, whole))
+            logger.info(plan_summary.describe_sample(planned, whole))
         details = planned.describe(extra_seconds=extra, free_bytes=free) if in_detail else ()
         for line in (*details, *plan_summary.describe_duration(planned, plan.planner, self.methods)):
-            self.log(line)
+            logger.info(line)
         if budget := self.request.budget:
             seconds = Sampling(rows, plan.sample_size, plan.planner, resources).seconds_until_bounds()
             for line in plan_summary.describe_misfits(seconds, budget, time.monotonic() - self.started):
-                self.log(line)
+                logger.info(line)
         return next(planned.obstacles(sys.maxsize if self.request.budget else free), None)
 
     def _claim_results(self, plan: RunPlan, confirmed: dict[Method, set[str]]) -> None:
@@ -356,7 +354,7 @@ class Bench:
             if sampling.has_scores and (is_due or not chosen.is_predictable):
                 self._publish_estimates(plan, sampling)
                 published = time.monotonic()
-            if not sampling.run_round(chosen, executor, self.log, deadline):
+            if not sampling.run_round(chosen, executor, deadline):
                 break
             if self._all_frames_fit(plan, sampling):
                 self._publish_estimates(plan, sampling)
@@ -382,13 +380,13 @@ class Bench:
         is_due = not self.request.budget or start > self._leaderboard_time + LEADERBOARD_SECONDS
         self._publish(plan, leaderboard=is_due)
         self._publishing_seconds = max(self._publishing_seconds, time.monotonic() - start)
-        self.log(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
+        logger.info(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
 
     def _score_exactly(self, plan: RunPlan, resources: Resources, executor: Executor) -> list[BenchRow]:
         """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
         rows = plan.rows
         planned = plan.planner.forecast(rows, resources)
-        running = jobs.Execution(planned, rows, executor, self.log, self.paper.shown_clips(), deadline=self.deadline)
+        running = jobs.Execution(planned, rows, executor, self.paper.shown_clips(), deadline=self.deadline)
         open_rows = Counter(row.prepared.dataset for row in rows)
         for row in running.finished_rows():
             has_changed = plan.tabulation.add(row)
@@ -426,7 +424,7 @@ class Bench:
     def _study_heads(self) -> None:
         from oasis.benchmark.costs import routing_fidelity
 
-        self.log(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
+        logger.info(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
         heads_csv = self._profile_heads()
         path = self._call_on_device(routing_fidelity.measure_fidelity, heads_csv, self.work)
         self.results.put_fidelity(path, self.request.device)
@@ -439,11 +437,9 @@ class Bench:
         if leaderboard:
             self._leaderboard_time = time.monotonic()
         problems = list(itertools.chain(*plan.tabulation.problems.values()))
-        timed = {row.subject for rows, _, kind in self.profiler.exports for row in rows if kind is Timing}
+        timed = {row.subject for one in self.profiler.exports if one.row_type is Timing for row in one.rows}
         with keeping_edits(self.out):
-            return self.results.publish(
-                problems, all_metrics=self.request.metrics is not None, timed=timed, leaderboard=leaderboard
-            )
+            return self.results.publish(problems, timed=timed, leaderboard=leaderboard)
 
 
 def _heads_folder(model: str, work: Path) -> Path:

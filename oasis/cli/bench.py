@@ -8,17 +8,18 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from oasis.benchmark.progress import logger, step
 from oasis.cli import vary
 from oasis.cli.models import add_model_options, model_options
 from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, dataclass_from_arguments
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_routing
+from oasis.core.progress import on_stdout
 from oasis.core.runs import allocator
 from oasis.core.runs.limits import available_cpus
 from oasis.errors import UserError
 
 if TYPE_CHECKING:
-    from oasis.benchmark.progress import Progress
     from oasis.benchmark.request import MethodSource
 
 _PER_METHOD = ("dtypes", "tiles", "routings", "clone", "python", "exclude", "include", "formulas", "names")
@@ -130,6 +131,7 @@ def add(commands: Commands) -> None:
     add_model_options(parser, "your own model (these options apply to the --method before them)")
 
 
+@on_stdout(logger)
 def _bench(args: argparse.Namespace) -> int:
     """Compare your method with OASIS and published networks on test sets, and write the table for a paper.
 
@@ -140,7 +142,7 @@ def _bench(args: argparse.Namespace) -> int:
     started = time.monotonic()
     allocator.keep_freed_memory()  # before torch makes its first tensor
     _expand_settings(args)
-    progress = _announce(args)
+    _announce(args)
     from oasis.benchmark.request import BenchRequest, parse_budget
     from oasis.benchmark.runner import Bench
     from oasis.core.runs import limits
@@ -168,7 +170,7 @@ def _bench(args: argparse.Namespace) -> int:
         may_download=args.fetch,
     )
     with limits.frozen_objects():
-        bench = Bench(request, args.out, args.work or args.out / "work", args.workers, progress, started)
+        bench = Bench(request, args.out, args.work or args.out / "work", args.workers, started)
         if args.dry_run:
             bench.dry_run()
             return 0
@@ -215,18 +217,12 @@ def _with_setting(text: str, setting: vary.Setting, lists: Mapping[str, Sequence
     return f"{name} ({described})={vary.filled(source, setting)}"
 
 
-def _announce(args: argparse.Namespace) -> "Progress":
+def _announce(args: argparse.Namespace) -> None:
     """Print the first line before torch is imported, which takes seconds, and much longer from a network drive."""
-    from tqdm import tqdm
-
-    from oasis.benchmark.progress import Progress
-
-    progress = Progress(tqdm.write)
     if "torch" not in sys.modules:
-        progress(f"planning the benchmark on {args.data or 'the default clips'}; the results go to {args.out}")
-        with progress.step("loading PyTorch"):
+        logger.info(f"planning the benchmark on {args.data or 'the default clips'}; the results go to {args.out}")
+        with step("loading PyTorch"):
             importlib.import_module("oasis.benchmark.runner")
-    return progress
 
 
 def _names(text: str | None) -> tuple[str, ...] | None:

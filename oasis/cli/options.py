@@ -1,4 +1,4 @@
-"""Options that several subcommands share. Also re-exports the parser, some value parsers and `exit_status`."""
+"""Options that several subcommands share."""
 
 import argparse
 import contextlib

@@ -10,7 +10,7 @@ from oasis.score.align.lag import Sketch
 def small_traced_clip() -> Iterator[None]:
     """Let fvcore trace the OASIS models on fewer tokens; it executes their attention."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.benchmark.costs.method_profiling.SMALL", (5, 16, 24))
+        patch.setattr("oasis.benchmark.costs.counting.SMALL", (5, 16, 24))
         yield
 
 

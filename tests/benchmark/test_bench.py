@@ -1,6 +1,8 @@
 """The benchmark end to end: a small network on copies of datasets in their published layouts."""
 
+import contextlib
 import functools
+import io
 import re
 import shutil
 import sys
@@ -35,7 +37,7 @@ class BenchRun:
     log: list[str]
 
     def repeat(self) -> None:
-        runner.Bench(self.request, self.out, self.out / "work", 1, print).run()
+        runner.Bench(self.request, self.out, self.out / "work", 1).run()
 
     def rows(self, method: str, dataset: str) -> dict[str, tables.Score]:
         path = self.out / "results" / "measured" / f"{method}-{dataset}.csv"
@@ -77,9 +79,9 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
-        output: list[str] = []
-        assert runner.Bench(request, Path("out"), Path("out/work"), 1, output.append).run().complete
-        yield BenchRun(request, Path("out"), output)
+        with contextlib.redirect_stderr(io.StringIO()) as output:
+            assert runner.Bench(request, Path("out"), Path("out/work"), 1).run().complete
+        yield BenchRun(request, Path("out"), re.split("[\r\n]", output.getvalue()))
 
 
 def test_datasets_are_found_and_missing_inputs_are_generated(run: BenchRun) -> None:

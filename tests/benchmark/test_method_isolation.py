@@ -44,7 +44,7 @@ def choose_method(source: MethodSource, name: str = "mine", **options: object) -
 
 
 def output(method: Method, clip: BenchClip) -> Tensor:
-    return read_clip(method.output(clip, print).path).frames
+    return read_clip(method.output(clip).path).frames
 
 
 def nearest(frames: Tensor) -> Tensor:
@@ -112,7 +112,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[BenchCl
     )
 
     def is_cached(**options: object) -> bool:
-        return choose_method("net.py:net", **options).output(clips[0], print).cached
+        return choose_method("net.py:net", **options).output(clips[0]).cached
 
     assert [is_cached(), is_cached(), is_cached(cache=False)] == [False, True, False]
     for name in ("helper.py", "gain-1.txt"):
@@ -124,7 +124,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[BenchCl
 
 def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[BenchClip]) -> None:
     def is_cached(version: str | None) -> bool:
-        return choose_method(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
+        return choose_method(nearest, versions=(("mine", version),) if version else ()).output(clips[0]).cached
 
     assert [is_cached(item) for item in (None, None, "1", "1", "2")] == [False, False, False, True, False]
     with pytest.raises(UserError, match="'other'"):

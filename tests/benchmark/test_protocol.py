@@ -118,7 +118,7 @@ def assert_all_give(sources, expected):
     methods = [method_of(source, cache=False) for source in sources]
     assert len({method.protocol for method in methods}) == 1
     for source, method in zip(sources, methods, strict=True):
-        output = read_clip(method.output(CLIP, print).path).frames
+        output = read_clip(method.output(CLIP).path).frames
         assert (output - expected.clamp(0, 1).mul(255).round()).abs().max() <= 1, source
 
 
@@ -237,7 +237,7 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
     upscale_file(oasis.load_model("net.onnx"), CLIP.lq, out, UpscaleOptions(streams="none", restarts=False))
     Store(out.parent / "checked").put("a", {"lap": [7.0, 0.0]})
     adopt_legacy_output(method := method_of("net.onnx"), CLIP)
-    output = method.output(CLIP, print)
+    output = method.output(CLIP)
     assert output.cached == (output.elapsed.seconds == 7) == is_reused
 
 
@@ -268,14 +268,14 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
         mini_models.checkpoint(Path(kind), layers=1)
     source = oasis.load_model(nets[kind](), key_frames=bool(key_frames), **options) if kind in nets else kind
     method = method_of(source, tiles=(("", tile),) if tile else ())
-    expected = read_clip(method.output(replace(CLIP, work=Path("full")), print).path).frames
+    expected = read_clip(method.output(replace(CLIP, work=Path("full"))).path).frames
     for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
-        output = method.sampled_output(CLIP, wanted, print)
+        output = method.sampled_output(CLIP, wanted)
         stored = list(output.frames or range(47))
         assert set(wanted) <= set(stored)
         assert len(stored) == needed_for_last or len(wanted) > 1
         assert torch.equal(read_clip(output.path).frames, expected[stored])
-    assert torch.equal(read_clip(method.output(CLIP, print).path).frames, expected)
+    assert torch.equal(read_clip(method.output(CLIP).path).frames, expected)
 
 
 @pytest.mark.slow
@@ -289,17 +289,17 @@ def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, 
     network = nets["Single"]()
     network.conv.register_forward_hook(lambda *_: calls.append(1))
     method = method_of(oasis.load_model(network, key_frames=True))
-    whole = method.output(replace(clip, work=Path("full")), print)
+    whole = method.output(replace(clip, work=Path("full")))
     expected = read_clip(whole.path).frames
     assert whole.record.computed < 0.9 / repeats
     assert not method.needs_whole_clips
     counts = []
     for wanted, needed in (([3], range(9)), ([8, 9], range(17)), ([20, 33], [*range(25), 33])):
         calls.clear()
-        output = method.sampled_output(clip, wanted, print)
+        output = method.sampled_output(clip, wanted)
         counts.append(len(calls))
         assert output.frames == list(needed)
         assert method.frames_computed(wanted, 47) == len(needed)
         assert torch.equal(read_clip(output.path).frames, expected[output.frames])
     assert 0 < counts[0] < counts[2]
-    assert torch.equal(read_clip(method.output(clip, print).path).frames, expected)
+    assert torch.equal(read_clip(method.output(clip).path).frames, expected)

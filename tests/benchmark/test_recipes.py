@@ -110,7 +110,7 @@ def test_a_complete_output_after_a_swallowed_error_is_rejected(before: str) -> N
     write("mine.yaml", f"command: run.sh {{input}} {{output}}\nswallowed_error: '{pattern}'")
     method, clip = method_of("mine.yaml", clone="clone"), make_clip("a")
     with raises_about("CUDA memory .log"):
-        method.output(clip, print)
+        method.output(clip)
     assert method.cached_output(clip) is None
 
 
@@ -125,7 +125,7 @@ def test_the_error_of_a_rank_is_shown_instead_of_the_summary_of_torchrun() -> No
     write("run.py", "import flash_attention_9")
     torchrun = f"{sys.executable} -m torch.distributed.run --standalone --local-addr=127.0.0.1"
     with raises_about("ModuleNotFoundError flash_attention_9 .log"):
-        method_of(f"{torchrun} run.py {{input}} {{output}}").output(make_clip("a"), print)
+        method_of(f"{torchrun} run.py {{input}} {{output}}").output(make_clip("a"))
 
 
 def test_a_script_without_a_command_line_gets_links_and_leaves_its_clone_alone() -> None:

@@ -60,7 +60,7 @@ def method_of(source: str, **options: object) -> CommandMethod:
 def assert_copies(method: CommandMethod, *clips: BenchClip) -> None:
     method.expect(clips)
     for clip in clips:
-        assert torch.equal(read_clip(method.output(clip, print).path).frames, read_clip(clip.lq).frames)
+        assert torch.equal(read_clip(method.output(clip).path).frames, read_clip(clip.lq).frames)
 
 
 def calls() -> list[str]:
@@ -80,7 +80,7 @@ def test_one_call_caches_all_its_clips_and_shares_its_time() -> None:
     a, b, c = make_clip("a"), make_clip("b", 4), make_clip("c")
     first, resumed = (method_of("copy.sh {input_clips} {output}") for _ in range(2))
     first.expect([a, b])
-    seconds = first.output(a, print).elapsed.seconds
+    seconds = first.output(a).elapsed.seconds
     assert resumed.cached_output(b).elapsed.seconds == pytest.approx(2 * seconds)
     assert_copies(resumed, a, b, c)
     resumed.delete_output(c)
@@ -143,7 +143,7 @@ def test_only_the_known_error_after_a_complete_output_is_ignored() -> None:
     assert_copies(method_of("mine.yaml * IndexError", clone="clone"), clip)
     for arguments in ("*1 IndexError", "* KeyError"):
         with raises_about("status 1"):
-            method_of(f"mine.yaml {arguments}", clone="clone").output(clip, print)
+            method_of(f"mine.yaml {arguments}", clone="clone").output(clip)
 
 
 def test_untagged_hd_video_is_read_with_the_matrix_of_its_recipe() -> None:
@@ -153,7 +153,7 @@ def test_untagged_hd_video_is_read_with_the_matrix_of_its_recipe() -> None:
     command = "ffmpeg -pattern_type glob -i {input}/*.png -pix_fmt yuv420p -crf 0 {output}/out.mp4"
     write("mine.yaml", f"command: env {command}\nuntagged_bt601: true")
     Path("clone").mkdir()
-    frames = read_clip(method_of("mine.yaml", clone="clone").output(clip, print).path).frames
+    frames = read_clip(method_of("mine.yaml", clone="clone").output(clip).path).frames
     assert frames[0, :, 0, 0].tolist() == pytest.approx([40, 200, 40], abs=2)
 
 

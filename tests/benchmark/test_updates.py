@@ -178,8 +178,8 @@ def test_the_links_of_an_earlier_release_become_files_and_its_versions_are_never
 def test_a_silent_step_keeps_saying_what_it_does(monkeypatch):
     monkeypatch.setattr(progress, "PLANNING_SECONDS", 0.01)
     lines, heard = [], threading.Semaphore(0)
-    speaker = progress.Progress(lambda line: (lines.append(line), heard.release()))
-    with speaker.step("planning"), speaker.step("reading"):
+    monkeypatch.setattr(progress.logger, "info", lambda line: (lines.append(line), heard.release()))
+    with progress.step("planning"), progress.step("reading"):
         wait = partial(heard.acquire, timeout=60)
         while sum("reading" in line for line in lines) < 2:
             assert wait()

@@ -5,24 +5,23 @@ gets a process of its own.
 """
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 
-import oasis
-from oasis.benchmark.costs import content_flops, peak_memory, timing
-from oasis.benchmark.costs.fvcore_count import count_with_fvcore
+from oasis.benchmark.costs import content_flops, counting, peak_memory, timing
 from oasis.benchmark.costs.timing import TimedCall
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.methods.base import Log, Method
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.exclusive_gpus import call_on
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import machine_is_idle
+from oasis.benchmark.progress import logger
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.store.records import CostRecord, TimingRecord
 from oasis.benchmark.store.store import ResultStore
@@ -33,23 +32,11 @@ from oasis.core.runs.formatting import list_names
 from oasis.core.runs.timing.machine import machine_state, processor_name
 from oasis.core.runs.user_code import describe_error, reporting_errors
 from oasis.errors import UserError
-from oasis.model import cost
-from oasis.model.configs import WAN_1_3B
-from oasis.model.cost.operations import cost_rows, total
-from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
-from oasis.profiling.api import profile_loaded
-from oasis.profiling.clips import DependsOnContent, Size
+from oasis.profiling.clips import Size
 from oasis.profiling.module_costs import format_size
-from oasis.routing import RoutingTable
-from oasis.routing.shares import THIRDS, read_or_build_table
 
-SMALL = (5, 48, 80)
-"""The clip on which fvcore counts an OASIS model, as a cross-check."""
-FULL_SIZE_MODEL = "random-wan-1.3b"
-"""The model whose FLOPs a study of the heads counts by formula, dense and routed. It has the paper's size."""
-FULL_SIZE = (33, 180, 320)
-"""The frames, height and width of the LQ clip on which that model is counted."""
+Measure = Callable[[], list[TimedCall]]
 
 
 @dataclass(kw_only=True)
@@ -82,54 +69,77 @@ class MethodCosts:
             yield f"The FLOPs of {title} {self.remark}"
 
 
+class _Label(NamedTuple):
+    name: str
+    subject: str
+
+
+class Export(NamedTuple):
+    """Rows of costs or times for the output folder. Their subjects are the names of methods."""
+
+    rows: Sequence[Any]
+    fingerprint: dict[str, Any]
+    row_type: type[Any]
+
+
 @dataclass
 class CostProfiler:
     """Counts and times models, or finds their records.
 
     Attributes:
         costs: What was found, by the identity of the model.
-        exports: The rows to export, each with their fingerprint and type. Their subjects are names.
+        exports: The rows to export.
     """
 
     request: BenchRequest
     store: ResultStore
-    log: Log
     costs: dict[str, MethodCosts] = field(default_factory=dict)
-    exports: list[tuple[Sequence[Any], dict[str, Any], type[Any]]] = field(default_factory=list)
+    exports: list[Export] = field(default_factory=list)
     _has_announced: bool = field(default=False, init=False)
 
     def profile(self, methods: Sequence[Method], datasets: Sequence[PreparedDataset]) -> None:
         """Count and time all models. One that cannot be keeps empty cells, and the user is told why."""
         models = [method for method in methods if isinstance(method, ModelMethod)]
-        counts = [row for model in models for row in self._counted(model, datasets)]
         has_command = any(method.gets_input and method not in models for method in methods)
-        for model in models if has_command else ():
-            self._count_peaks_on_datasets(model, datasets)
-        if self.request.studies_heads:
-            topic = [FULL_SIZE_MODEL, _count_settings(), code_version.current()]
-            stored = self.store.cached(topic, lambda: _summary(_rows_of_full_size()))
-            counts += [tables.Cost(**row) for row in stored]
-        self.exports.append((counts, _count_settings(), tables.Cost))
-        timed = [model for model in models if self.request.timed and not model.summary.has_key_frames]
-        networks = [model for model in timed if isinstance(model, NetworkMethod)]
-        networks.sort(key=lambda network: not network.choice.ours)  # the first is the baseline
-        device, attention = self.request.device, self.request.studies_heads
-        if networks:
-            measure = partial(timing.time_together, networks, device, attention=attention)
-            self._time(networks, partial(call_on, device, "the timing failed", measure), attention)
+        self._count_all(models, datasets)
         if has_command:
-            return  # a command is timed on the dataset, and the table then shows that time for all
-        for model in (model for model in timed if model not in networks):
-            arguments = (model.protocol, model.identity, device, timing.SIZE, timing.TURNS)
+            for model in models:
+                self._count_peaks_on_datasets(model, datasets)
+        if not self.request.timed:
+            return
+        timed = [model for model in models if not model.summary.has_key_frames]
+        networks = [model for model in timed if isinstance(model, NetworkMethod)]
+        if networks:
+            self._time_networks(networks)
+        if not has_command:  # a command is timed on the dataset, and the table then shows that time for all
+            self._time_each([model for model in timed if model not in networks])
+
+    def _count_all(self, models: Sequence[ModelMethod], datasets: Sequence[PreparedDataset]) -> None:
+        rows = [row for model in models for row in self._counted(model, datasets)]
+        if self.request.studies_heads:
+            topic = [counting.FULL_SIZE_MODEL, counting.count_settings(), code_version.current()]
+            rows += [tables.Cost(**row) for row in self.store.cached(topic, counting.count_full_size)]
+        self.exports.append(Export(rows, counting.count_settings(), tables.Cost))
+
+    def _time_networks(self, networks: Sequence[NetworkMethod]) -> None:
+        networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
+        device, attention = self.request.device, self.request.studies_heads
+        measure = partial(timing.time_together, networks, device, attention=attention)
+        self._time(networks, partial(call_on, device, "the timing failed", measure), attention=attention)
+
+    def _time_each(self, models: Sequence[ModelMethod]) -> None:
+        for model in models:
+            arguments = (model.protocol, model.identity, self.request.device, timing.SIZE, timing.TURNS)
             with self._noting_failure(model, "timed in memory"):
-                self._time([model], partial(model.call, model.title, _time_alone, *arguments), False)
+                self._time([model], partial(model.call, model.title, _time_alone, *arguments))
 
     def _announce(self, step: str) -> None:
         """Print a step of counting or timing. A run with --sample gets one line for all steps."""
         if self.request.sample is None:
-            self.log(step)
+            logger.info(step)
         elif not self._has_announced:
-            self.log(f"counting and timing the methods{timing.HOW_TO_SKIP}" if self.request.timed else "counting FLOPs")
+            both = f"counting and timing the methods{timing.HOW_TO_SKIP}"
+            logger.info(both if self.request.timed else "counting FLOPs")
         self._has_announced = True
 
     @contextlib.contextmanager
@@ -138,7 +148,7 @@ class CostProfiler:
             yield
         except ValueError as error:
             self.costs[model.identity].failures.append(failure := f"could not be {action}: {describe_error(error)}")
-            self.log(f"{model.title} {failure}")
+            logger.info(f"{model.title} {failure}")
 
     def _counted(self, model: ModelMethod, datasets: Sequence[PreparedDataset]) -> list[tables.Cost]:
         costs = self.costs[model.identity] = MethodCosts()
@@ -170,57 +180,70 @@ class CostProfiler:
     def _cost_record(self, model: ModelMethod) -> CostRecord:
         is_oasis = isinstance(model, NetworkMethod) and bool(model.choice.ours)
         with_fvcore = is_oasis and self.request.studies_heads
-        settings = {**_count_settings(), "code": code_version.current()}  # counting again takes only seconds
+        settings = {**counting.count_settings(), "code": code_version.current()}  # counting again takes only seconds
         key = runs.hash_of_values(method=model.identity, with_fvcore=with_fvcore, **settings)
         if self.request.cache and (records := self.store.find(CostRecord, key)):
             return records[-1]
         self._announce(f"counting {model.title} for a clip of {timing.describe_size()}")
         if is_oasis:
-            record = model.call(model.title, _count_oasis, model.protocol, model.routing, with_fvcore)
+            record = model.call(model.title, counting.count_oasis, model.protocol, model.routing, with_fvcore)
         else:
-            record = model.call(model.title, _count, model.protocol, timing.SIZE)
+            record = model.call(model.title, counting.count_model, model.protocol, timing.SIZE)
         if edited := model.edited_files():
             raise UserError(f"{list_names(edited)} changed during the run")
         self.store.add(key, record)
         return record
 
-    def _time(self, models: Sequence[ModelMethod], measure: Callable[[], list[TimedCall]], attention: bool) -> None:
+    def _time(self, models: Sequence[ModelMethod], measure: Measure, *, attention: bool = False) -> None:
         """Add the rows of a timing that has all these models, and with `attention` the attention layers."""
-        device = self.request.device
-        settings = [timing.SIZE, timing.TURNS, processor_name(device), torch.get_num_threads(), torch.__version__]
-        keys = {model.identity: runs.hash_of_values(method=model.identity, settings=settings) for model in models}
-        labels = [(model.name, model.identity) for model in models]
-        labels += [(label, label) for label in timing.ATTENTION if attention]
-        stored = self.store.find(TimingRecord, keys[models[0].identity]) if self.request.cache else []
-        stored = [one for one in stored if not code_version.is_outdated(one.code)]
-        subjects = {subject for _, subject in labels}
-        record = next((one for one in reversed(stored) if subjects <= {call["subject"] for call in one.calls}), None)
-        was_busy = record is not None and _timing_rows(record, labels, device)[1] and machine_is_idle()
-        if record is None or was_busy:
-            why = ", because the machine was busy before" if was_busy else ""
-            names = ", ".join(model.name for model in models)
-            self._announce(f"timing {names} for a clip of {timing.describe_size()}{why}{timing.HOW_TO_SKIP}")
-            before = call_on(device, "the timing failed", machine_state, device)
-            calls = measure()
-            machine = call_on(device, "the timing failed", timing.describe_machine, device, before)
-            if edited := [name for model in models for name in model.edited_files()]:
-                self.log(f"warning: the times of {names} are discarded: {list_names(edited)} changed during the run")
-                return
-            record = TimingRecord(calls=list(map(vars, calls)), machine=machine, code=code_version.current())
-            for key in keys.values():
-                self.store.add(key, record)
-        rows, busy = _timing_rows(record, labels, device)
-        self.exports.append((rows, {**record.machine, "busy": busy}, tables.Timing))
+        labels = [_Label(model.name, model.identity) for model in models]
+        labels += [_Label(name, name) for name in timing.ATTENTION if attention]
+        record = self._stored_timing(models[0], labels)
+        _, was_busy = self._rows_of(record, labels) if record else ([], [])
+        if record is None:
+            record = self._measure(models, measure)
+        elif was_busy and machine_is_idle():
+            record = self._measure(models, measure, why=", because the machine was busy before")
+        if record is None:
+            return
+        rows, busy = self._rows_of(record, labels)
+        self.exports.append(Export(rows, {**record.machine, "busy": busy}, tables.Timing))
         for model in models:
             self.costs[model.identity].seconds = timing.seconds_per_frame(rows)[model.name]
 
+    def _timing_key(self, model: ModelMethod) -> str:
+        machine = [processor_name(self.request.device), torch.get_num_threads(), torch.__version__]
+        return runs.hash_of_values(method=model.identity, settings=[timing.SIZE, timing.TURNS, *machine])
 
-def _timing_rows(
-    record: TimingRecord, labels: Sequence[tuple[str, str]], device: str
-) -> tuple[list[tables.Timing], list[str]]:
-    calls = [TimedCall(**call) for call in record.calls]
-    named = [replace(call, subject=name) for name, subject in labels for call in calls if call.subject == subject]
-    return timing.timing_rows(named, device)
+    def _stored_timing(self, baseline: ModelMethod, labels: Sequence[_Label]) -> TimingRecord | None:
+        """Return the latest timing of this code that has all the subjects."""
+        subjects = {label.subject for label in labels}
+        stored = self.store.find(TimingRecord, self._timing_key(baseline)) if self.request.cache else []
+        for record in reversed(stored):
+            if not code_version.is_outdated(record.code) and subjects <= {call["subject"] for call in record.calls}:
+                return record
+        return None
+
+    def _measure(self, models: Sequence[ModelMethod], measure: Measure, why: str = "") -> TimingRecord | None:
+        """Time some models and store that. Return None if their files were edited meanwhile."""
+        device, names = self.request.device, ", ".join(model.name for model in models)
+        self._announce(f"timing {names} for a clip of {timing.describe_size()}{why}{timing.HOW_TO_SKIP}")
+        before = call_on(device, "the timing failed", machine_state, device)
+        calls = measure()
+        machine = call_on(device, "the timing failed", timing.describe_machine, device, before)
+        if edited := [name for model in models for name in model.edited_files()]:
+            logger.info(f"warning: the times of {names} are discarded: {list_names(edited)} changed during the run")
+            return None
+        record = TimingRecord(calls=list(map(vars, calls)), machine=machine, code=code_version.current())
+        for key in dict.fromkeys(map(self._timing_key, models)):
+            self.store.add(key, record)
+        return record
+
+    def _rows_of(self, record: TimingRecord, labels: Sequence[_Label]) -> tuple[list[tables.Timing], list[str]]:
+        """Return the rows of a timing under the names of this run, and the names that ran on a busy machine."""
+        calls = [TimedCall(**call) for call in record.calls]
+        named = [replace(call, subject=name) for name, subject in labels for call in calls if call.subject == subject]
+        return timing.timing_rows(named, self.request.device)
 
 
 def _time_alone(
@@ -228,84 +251,3 @@ def _time_alone(
 ) -> list[TimedCall]:
     with reporting_errors(loaded.name):
         return timing.time_calls(timing.model_calls(subject, loaded, protocol, size), turns, device)
-
-
-def _count(loaded: LoadedModel, protocol: InferenceProtocol, size: Size) -> CostRecord:
-    """Count a model on noise. A record that `reads_values` has no rows if each dataset needs a count of its own."""
-    try:
-        profiles = [(profile_loaded(loaded, call), number) for call, number in protocol.calls(size).items()]
-    except UserError as error:
-        if not isinstance(error.__cause__, DependsOnContent):
-            raise
-        return CostRecord(parameters=error.__cause__.parameters, reads_values=True)
-    first = profiles[0][0]
-    peak_bytes = peak_memory.count_peak(loaded, protocol, size, {x.size: x.recorded for x, _ in profiles})
-    if reason := next(filter(None, (profile.costs and profile.costs.why_no_flops for profile, _ in profiles)), ""):
-        remark = f"were not counted, because {reason}"
-        return CostRecord(parameters=first.parameters or None, peak_bytes=peak_bytes, remark=remark)
-    flops = sum((profile.flops or 0) * number for profile, number in profiles)
-    return CostRecord(
-        rows=_summary([_total_row(size, "executed", flops, first.parameters)]),
-        parameters=first.parameters,
-        peak_bytes=peak_bytes,
-        reads_values=first.reads_values,
-        remark=f"do not include {', '.join(first.missing_operators)}" if first.missing_operators else "",
-    )
-
-
-def _summary(rows: Iterable[tables.Cost]) -> list[dict[str, Any]]:
-    """Leave out single layers, and convolutions within a part of the decoder."""
-    return [vars(row) for row in rows if row.layer < 0 and (row.phase in ("dit", "total") or ": " not in row.part)]
-
-
-def _count_settings() -> dict[str, Any]:
-    return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": format_size(timing.SIZE)}
-
-
-def _count_oasis(
-    loaded: LoadedModel, protocol: InferenceProtocol, routing: RoutingTable | None, with_fvcore: bool
-) -> CostRecord:
-    assert isinstance(loaded.model, Oasis)
-    return CostRecord(
-        rows=_summary(_rows_of_oasis(loaded.model, protocol, routing, with_fvcore=with_fvcore)),
-        peak_bytes=peak_memory.count_peak(loaded, protocol, timing.SIZE),
-    )
-
-
-def _rows_of_oasis(
-    network: Oasis, protocol: InferenceProtocol, routing: RoutingTable | None, *, with_fvcore: bool
-) -> Iterator[tables.Cost]:
-    size = timing.SIZE
-    tiled = cost.operations(network.config, size, routing, tiling=protocol.tiling)
-    yield from cost_rows(tiled, subject="", case=format_size(size), itemsize=network.dtype.itemsize)
-    if not with_fvcore:
-        return
-    untiled = cost.operations(network.config, SMALL, routing)
-    yield from cost_rows(untiled, subject="", case=format_size(SMALL), itemsize=4)
-    try:
-        flops = count_with_fvcore(network, SMALL)
-    except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
-        return
-    yield _total_row(SMALL, "fvcore", flops, total(untiled).parameters)
-
-
-def _rows_of_full_size() -> Iterator[tables.Cost]:
-    thirds = read_or_build_table(THIRDS, WAN_1_3B.name, WAN_1_3B.dit.layers, WAN_1_3B.dit.heads)
-    for name, table in {"dense": None, THIRDS: thirds}.items():
-        counted = cost.operations(WAN_1_3B, FULL_SIZE, table)
-        yield from cost_rows(counted, subject=f"{FULL_SIZE_MODEL} {name}", case=format_size(FULL_SIZE), itemsize=2)
-
-
-def _total_row(size: Size, kind: Any, flops: int, parameters: int) -> tables.Cost:
-    return tables.Cost(
-        subject="",
-        case=format_size(size),
-        phase="total",
-        part="",
-        layer=-1,
-        kind=kind,
-        flops=flops,
-        parameters=parameters,
-        weight_bytes=0,
-        activation_bytes=0,
-    )

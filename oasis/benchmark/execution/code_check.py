@@ -17,10 +17,11 @@ import numpy as np
 
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.execution.jobs import Execution
-from oasis.benchmark.methods.base import Log, Method, MethodOutput
+from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.planning.plan import Item
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
+from oasis.benchmark.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.runs import limits
 from oasis.core.runs.executor import Executor
@@ -82,7 +83,7 @@ class CodeCheck:
                 f"{len(self._outdated)} stored outputs are computed again, and the others are reused if these are equal"
             )
 
-    def run(self, planner: Planner, executor: Executor, log: Log, deadline: float = math.inf) -> set[str]:
+    def run(self, planner: Planner, executor: Executor, deadline: float = math.inf) -> set[str]:
         """Run the check if it fits. Return the datasets whose outputs have proved to be the same."""
         if not self._checked:
             return set()
@@ -93,15 +94,15 @@ class CodeCheck:
         if any(planned.obstacles(free)) or time.monotonic() + 2 * seconds > deadline:
             return set()
         for line in self.describe():
-            log(line)
-        Execution(planned, self.rows, executor, log, is_round=True).run()
+            logger.info(line)
+        Execution(planned, self.rows, executor, is_round=True).run()
         if not all(one.is_reproduced() for one in self._checked):
             if all(one.row.outputs[one.clip.name].path for one in self._checked):  # a failure proves nothing
                 for one in self._checked:
                     one.row.store.note(one.topic, True)
-            log(f"{self.method.title}: the outputs differ, so it runs again")
+            logger.info(f"{self.method.title}: the outputs differ, so it runs again")
             return set()
-        log(f"{self.method.title}: the outputs are equal, so the stored results are reused")
+        logger.info(f"{self.method.title}: the outputs are equal, so the stored results are reused")
         self._confirm()
         return {one.clip.dataset for one in self._outdated}
 

@@ -8,7 +8,6 @@ import multiprocessing
 import os
 import shutil
 import time
-import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -21,12 +20,13 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.folder_checks import FEATURES
 from oasis.benchmark.leaderboard.datasets import title
 from oasis.benchmark.methods import exclusive_gpus
-from oasis.benchmark.methods.base import Log, Method, MethodOutput
+from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.planning import scores
 from oasis.benchmark.planning.forecast import PlanForecast, ready_jobs
 from oasis.benchmark.planning.plan import Item, PlannedJob
 from oasis.benchmark.planning.rows import BenchRow, Wanted
+from oasis.benchmark.progress import logger
 from oasis.benchmark.store import output_files
 from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.core import runs
@@ -51,7 +51,6 @@ class Execution:
         forecast: Has the plan, and learns from its jobs.
         rows: The rows of its items.
         executor: Runs the jobs.
-        log: Gets messages for the user.
         kept: The datasets and clips whose outputs are needed after scoring, and so are not deleted.
         deadline: The `time.monotonic` after which no job starts.
         is_round: Whether the plan only enlarges a sample.
@@ -60,7 +59,6 @@ class Execution:
     forecast: PlanForecast
     rows: Sequence[BenchRow]
     executor: Executor
-    log: Log
     kept: Collection[tuple[str, str]] = ()
     deadline: float = math.inf
     is_round: bool = False
@@ -230,7 +228,7 @@ class Execution:
         if seconds := self.forecast.estimate(running).seconds:
             what = ", ".join(filter(None, (title(row.prepared.dataset), row.prepared.part, row.method.title)))
             until = "until the next table" if self.is_round else "left in total"
-            self.log(f"{what}: about {format_duration(seconds)} {until}")
+            logger.info(f"{what}: about {format_duration(seconds)} {until}")
 
 
 def delete_if_scored(row: BenchRow, clip: str) -> None:
@@ -269,7 +267,7 @@ def _upscale(method: Method, clip: BenchClip, frames: Sequence[int], threads: in
     """Return the output of a clip, or the method's error. A lack of memory or disk space is not the method's."""
     try:
         with torch_threads(threads):
-            return method.sampled_output(clip, frames, warnings.warn)
+            return method.sampled_output(clip, frames)
     except ValueError as error:
         if is_out_of_memory(error) or "MemoryError" in str(error):
             raise MemoryError(one_line(error)) from error

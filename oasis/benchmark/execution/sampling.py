@@ -8,10 +8,10 @@ from operator import attrgetter
 
 from oasis.benchmark.execution.jobs import Execution
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
-from oasis.benchmark.methods.base import Log
 from oasis.benchmark.planning.planner import Planner
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws, SampleCell, SampleRound, SampleStep, cells_of
+from oasis.benchmark.progress import logger
 from oasis.core.runs import limits
 from oasis.core.runs.executor import Executor
 from oasis.core.runs.formatting import format_duration
@@ -95,16 +95,16 @@ class Sampling:
     def _runs_once(self, cell: SampleCell) -> bool:
         return cell.row.method.takes_many_clips and self.planner.request.budget is None
 
-    def run_round(self, chosen: SampleRound, executor: Executor, log: Log, deadline: float) -> bool:
+    def run_round(self, chosen: SampleRound, executor: Executor, deadline: float) -> bool:
         """Run a round until the deadline. Return False if it does not fit into memory or onto the disk."""
         start = time.monotonic()
         deadline = self._extended(deadline)
         was_predictable = chosen.is_predictable
         planned = self.planner.forecast_items(chosen.items(), self.rows, self.resources)
         if obstacle := next(planned.obstacles(limits.free_disk(self.rows[0].prepared.work)), None):
-            log(f"warning: the sample grows no further: {obstacle}")
+            logger.info(f"warning: the sample grows no further: {obstacle}")
             return False
-        Execution(planned, self.rows, executor, log, deadline=deadline, is_round=True).run()
+        Execution(planned, self.rows, executor, deadline=deadline, is_round=True).run()
         self._rounds += 1
         if was_predictable:  # only an overrun counts, because the speeds below already correct for a quick round
             self._pace = max(1.0, (time.monotonic() - start) / chosen.seconds)

@@ -19,14 +19,11 @@ SCORES, COSTS_NAME = "bench-scores", "bench-costs"
 """The names of the two tables of several datasets, from which their LaTeX labels are made."""
 
 
-def paper_tables(
-    rows: Rows, *, all_metrics: bool = True, order: Sequence[str] = (), reported: Sequence[ReportedRow] = ()
-) -> list[BoardTable]:
+def paper_tables(rows: Rows, *, order: Sequence[str] = (), reported: Sequence[ReportedRow] = ()) -> list[BoardTable]:
     """Return the leaderboard's table of each dataset, with the methods in an author's order.
 
     Args:
         rows: The results.
-        all_metrics: Has no effect: every metric that has a value is shown.
         order: Method names in the order of the lines. Other methods follow, the best first.
         reported: Results from other papers, which come first.
 

@@ -2,10 +2,10 @@
 
 import secrets
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from oasis.benchmark.datasets.discovery import Dataset
 from oasis.benchmark.datasets.inputs import BenchClip
@@ -22,8 +22,6 @@ from oasis.core.provenance.identity import Identity
 from oasis.core.runs.formatting import list_names
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
-
-Log: TypeAlias = Callable[[str], Any]
 
 
 class MethodOutput(NamedTuple):
@@ -108,16 +106,16 @@ class Method(ABC):
     def write_output(self, clip: BenchClip) -> Written:
         """Produce the output for a clip."""
 
-    def output(self, clip: BenchClip, log: Log) -> MethodOutput:
+    def output(self, clip: BenchClip) -> MethodOutput:
         """Return the output for a clip, computing it unless it is cached. Raises UserError if the method fails."""
         cached = self.cached_output(clip)
         if cached and not cached.is_deleted and cached.frames is None:
             return cached
         return self._refusal() or self.store_output(clip, self.write_output(clip))
 
-    def sampled_output(self, clip: BenchClip, frames: Sequence[int], log: Log) -> MethodOutput:
+    def sampled_output(self, clip: BenchClip, frames: Sequence[int]) -> MethodOutput:
         """Return an output that has at least these frames, with the pixels of the whole clip's."""
-        return self.output(clip, log)
+        return self.output(clip)
 
     @property
     def needs_whole_clips(self) -> bool:

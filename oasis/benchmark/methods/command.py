@@ -17,7 +17,7 @@ import torch
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import routing_notes
-from oasis.benchmark.methods.base import Log, Method, MethodOutput
+from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.inference import Written
 from oasis.benchmark.methods.network import release_models
 from oasis.benchmark.methods.script_costs import SizeCount, with_count
@@ -182,7 +182,7 @@ class CommandMethod(Method):
         output = self.cached_output(clip)
         return output is None or output.is_deleted
 
-    def output(self, clip: BenchClip, log: Log) -> MethodOutput:
+    def output(self, clip: BenchClip) -> MethodOutput:
         """Run the command on a clip and on the expected ones like it. Those that such a call leaves out run alone."""
         if clip in self._expected and not self.edited_files():
             kind = (clip.dataset, self._values(clip))
@@ -190,7 +190,7 @@ class CommandMethod(Method):
             self._expected = [other for other in self._expected if other not in batch]
             for other, written in self._run(batch, warm_up=not self._has_no_modules):
                 self.store_output(other, written)
-        output = super().output(clip, log)  # another row may have made it, with another choice of parts
+        output = super().output(clip)  # another row may have made it, with another choice of parts
         return self.with_current_count(clip, output) if self.has_outdated_count(output) else output
 
     def write_output(self, clip: BenchClip) -> Written:

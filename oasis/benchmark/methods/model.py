@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.methods import inference, isolation, routing_notes
-from oasis.benchmark.methods.base import Log, Method, MethodOutput
+from oasis.benchmark.methods.base import Method, MethodOutput
 from oasis.benchmark.methods.inference import StoredFrames, Written
 from oasis.benchmark.methods.model_summary import ModelSummary, cached_summary
 from oasis.benchmark.methods.protocol import InferenceProtocol, Overrides
@@ -96,11 +96,11 @@ class ModelMethod(Method):
         """Upscale a clip, apart from the frames that a sample has computed. The time excludes loading."""
         return self._write(clip, None, self.cached_output(clip))
 
-    def output(self, clip: BenchClip, log: Log) -> MethodOutput:
+    def output(self, clip: BenchClip) -> MethodOutput:
         """Return the output of a whole clip."""
-        return self.sampled_output(clip, range(clip.size.frames), log)
+        return self.sampled_output(clip, range(clip.size.frames))
 
-    def sampled_output(self, clip: BenchClip, frames: Sequence[int], log: Log) -> MethodOutput:
+    def sampled_output(self, clip: BenchClip, frames: Sequence[int]) -> MethodOutput:
         """Add the frames to those that are cached, or upscale the whole clip if they need all of it."""
         earlier = self.cached_output(clip)
         if earlier and not earlier.is_deleted and (earlier.frames is None or set(frames) <= set(earlier.frames)):

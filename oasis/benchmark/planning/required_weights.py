@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Iterator, Mapping
 
-from oasis.benchmark.methods.base import Log
+from oasis.benchmark.progress import logger
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.score import failed_checks, fetch, registry
@@ -12,7 +12,7 @@ from oasis.score.fetch import sources
 _FETCH_THEM = "its weights are missing; run again with --fetch"
 
 
-def download_weights(names: Iterable[str], log: Log) -> set[str]:
+def download_weights(names: Iterable[str]) -> set[str]:
     """Download the missing weights of metrics and networks; no failure ends the benchmark.
 
     Returns:
@@ -27,9 +27,9 @@ def download_weights(names: Iterable[str], log: Log) -> set[str]:
         tried.update(needed)
         try:
             for line in fetch.download([name]):
-                log(line)
+                logger.info(line)
         except (UserError, OSError) as error:
-            log(f"{name}: {error}")
+            logger.info(f"{name}: {error}")
     return {name for name in incomplete if missing_weights(name)}
 
 

@@ -21,8 +21,9 @@ from oasis.benchmark.leaderboard.datasets import ESTIMATES, PROVISIONAL
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.leaderboard.site import SLICE
 from oasis.benchmark.leaderboard.writing import write_leaderboard
-from oasis.benchmark.methods.base import Log, Method
+from oasis.benchmark.methods.base import Method
 from oasis.benchmark.planning.scores import Scored
+from oasis.benchmark.progress import logger
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.store import legacy
 from oasis.core import files
@@ -56,7 +57,6 @@ class ResultsFolder:
     """
 
     out: Path
-    log: Log
     written: dict[Path, set[str]] = field(default_factory=dict)
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
@@ -203,7 +203,7 @@ class ResultsFolder:
         files.set_aside(self.out, paths, self._replaced)
         for path in paths:
             self._files.pop(path, None)
-        self.log(f"{self.out} contained {what}; they were moved to {self._replaced}")
+        logger.info(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_estimates(self, dataset: str, methods: Collection[str], content: str) -> None:
         """Remove the estimates of what now has exact scores. They stay in the store."""
@@ -287,7 +287,7 @@ class ResultsFolder:
         return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
     def publish(
-        self, problems: Collection[str], *, all_metrics: bool, timed: Collection[str] = (), leaderboard: bool = True
+        self, problems: Collection[str], *, timed: Collection[str] = (), leaderboard: bool = True
     ) -> BenchResult:
         """Write the `leaderboard` of all rows and the tables of this run, which `timed` some names; return those."""
         results = self.out / "results"
@@ -299,7 +299,7 @@ class ResultsFolder:
         run_rows = every_row.of_run(
             {rows.path_in_report(path, results): self.written[path] for path in shown.values()}, timed
         )
-        result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported)
+        result = BenchResult(run_rows, self.out, tuple(problems), self.order, self.reported)
         for name in TABLES:
             result.save(self.out / name)
         return result

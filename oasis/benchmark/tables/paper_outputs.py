@@ -10,7 +10,8 @@ from oasis.benchmark.datasets.inputs import PreparedDataset
 from oasis.benchmark.leaderboard.datasets import dataset_name
 from oasis.benchmark.leaderboard.reported_rows import read_reported
 from oasis.benchmark.leaderboard.stored_run import FIGURES, write_quality_plots
-from oasis.benchmark.methods.base import Log, Method
+from oasis.benchmark.methods.base import Method
+from oasis.benchmark.progress import logger
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.store.clip_hashes import hash_if_readable
@@ -27,8 +28,8 @@ _STYLE = 3
 class Paper:
     """Checks `--reported` and `--figure` before any work, collects the outputs, and draws the figures at the end."""
 
-    def __init__(self, request: BenchRequest, datasets: Sequence[PreparedDataset], log: Log) -> None:
-        self.datasets, self.log = datasets, log
+    def __init__(self, request: BenchRequest, datasets: Sequence[PreparedDataset]) -> None:
+        self.datasets = datasets
         self._is_sampled = request.asks_for_estimates
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
         self.regions = {prepared.dataset: list[FigureRegion]() for prepared in datasets}
@@ -110,7 +111,7 @@ class Paper:
                 identities.append([[title, hash_if_readable(output)] for title, output in titled.items()])
         if not comparisons:
             if region or path.exists() or not self._is_sampled:
-                self.log(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
+                logger.info(f"{path.name} is not drawn in this run, because it needs the whole outputs of a clip")
             return []
         key = runs.hash_of_values(methods=identities, material=prepared.content, place=str(region), style=_STYLE)
 
@@ -122,7 +123,7 @@ class Paper:
 
         is_missing = not path.exists()
         record = store.refresh(path.name, draw, lambda _: {"of": key, "sha256": files.sha256(path)}, force=is_missing)
-        self.log(f"{path.name} shows --figure {record['place']}")
+        logger.info(f"{path.name} shows --figure {record['place']}")
         return [path]
 
 

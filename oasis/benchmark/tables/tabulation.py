@@ -20,6 +20,7 @@ from oasis.benchmark.methods.stopwatch import Elapsed
 from oasis.benchmark.planning.rows import BenchRow
 from oasis.benchmark.planning.sample_plan import Draws
 from oasis.benchmark.planning.scores import Scored, uncorrected, with_reasons
+from oasis.benchmark.progress import logger
 from oasis.benchmark.store.aggregate import ClipValue, FrameDraw
 from oasis.benchmark.store.records import ScoreRecord
 from oasis.benchmark.tables.output_folder import ResultsFolder
@@ -98,7 +99,7 @@ class Tabulation:
         for line in (*self.problems[where], *unavailable, *misaligned, *map("warning: {}".format, export.warnings())):
             if line not in self._logged:
                 self._logged.add(line)
-                self.results.log(line)
+                logger.info(line)
 
 
 class _RowExport:

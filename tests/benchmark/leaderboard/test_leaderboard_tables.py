@@ -417,7 +417,7 @@ def test_a_column_that_several_tables_lack_is_explained_once(tmp_path: Path) -> 
 def test_the_heading_says_which_frames_a_metric_skips(tmp_path: Path, metric: str, unit: str) -> None:
     root = board_rows.board(tmp_path, {"one": [1.0]}, measure=f"{metric}-every3")
     loaded = rows.load(root / "results", root / "methods")
-    (table,) = paper_table.paper_tables(loaded, all_metrics=True)
+    (table,) = paper_table.paper_tables(loaded)
     assert table.columns[0].name.endswith(f"1 {unit} in 3)")
     assert f"1 {unit} in 3)" in paper_table.as_latex([table]).partition(r"\toprule")[2]
 
