@@ -19,7 +19,7 @@ from oasis.data.weights import WEIGHTS
 from oasis.errors import UserError
 from oasis.model.loading import NO_ROUTING, load_model, select_routing
 from oasis.networks.key_frames import with_key_frames
-from oasis.networks.loaded import LoadedModel
+from oasis.networks.loaded import LoadedModel as LoadedModel
 from oasis.networks.loading.building import UserCode
 from oasis.networks.loading.custom import FunctionModule
 from oasis.networks.loading.sources import DIFFUSERS_PREFIX, kind_of, with_absolute_paths

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis.attention.patterns import FRAME as FRAME
-from oasis.attention.patterns import Pattern
+from oasis.attention.patterns import Pattern as Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.core import files
