@@ -62,7 +62,7 @@ def load_clips(
     """Yield the clips of `source`: a name in `BUILTIN`, or a path for `find_clips`.
 
     `frames` limits the frames read per clip, and `numbers` selects the clips. Errors of `find_clips` are raised
-    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `mapper` is the
+    immediately, not on the first iteration; reading a clip raises the errors of `read_clip`. `mapper` is the
     `map` function that renders the built-in clips, such as that of a pool.
     """
     if source in BUILTIN:
@@ -230,7 +230,7 @@ def summarise_names(paths: Collection[Path]) -> str:
 
 
 def read_clip(name: str, path: Path, frames: int | None = None) -> LoadedClip:
-    """Return a clip that was found, at most its first `frames`; errors as in `video.read_clip`."""
+    """Return a clip that was found, at most its first `frames`; errors as in `read_clip`."""
     clip = reading.read_clip(path, frames)
     return LoadedClip(name=name, lq=clip.frames, hr=None, fps=clip.fps)
 

@@ -159,5 +159,5 @@ def _without_previews(paths: Sequence[Path]) -> list[Path]:
 
 
 def is_lossy(decoder: str) -> bool:
-    """Return whether a decoder, as named by `video.Info`, belongs to a lossy format."""
+    """Return whether a decoder, as named by `source.Info`, belongs to a lossy format."""
     return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))

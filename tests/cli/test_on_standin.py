@@ -65,10 +65,10 @@ def stopped(*arguments):
     return main(["train", *arguments])
 
 def pipeline(model, clip):
-    from oasis.data import video
+    from oasis.data.video.reading import read_clip
     from oasis.pipeline import OasisPipeline
     upscaler = OasisPipeline.from_pretrained(model).to("cuda")
-    assert upscaler(video.read_clip(Path(clip)).frames.numpy().transpose(0, 2, 3, 1)).frames is not None
+    assert upscaler(read_clip(Path(clip)).frames.numpy().transpose(0, 2, 3, 1)).frames is not None
     return 0
 
 failed = {}

@@ -1,4 +1,4 @@
-"""`heads.load` takes what the loader takes, and rejects the rest before any work."""
+"""`heads.models.load` takes what the loader takes, and rejects the rest before any work."""
 
 import json
 from pathlib import Path

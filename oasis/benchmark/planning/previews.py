@@ -88,7 +88,7 @@ def _folder(work: Path) -> Path:
 
 
 def write_previews(clip: Path, folder: Path, name: str, untagged: int | None = None) -> None:
-    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `untagged` is as in `video.frame_arrays`.
+    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `untagged` is as in `source.frame_arrays`.
 
     The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
     downwards.

@@ -13,7 +13,6 @@ from made import AUDIO_INPUT, VIDEO_INPUT, beside, boxed, packets, repacked, sec
 from PIL import Image
 
 from oasis.cli import main
-from oasis.data import video
 from oasis.data.video import source
 from oasis.data.video.reading import read_clip
 from oasis.data.video.source import clip_info, count_frames, describe_source, frame_arrays
@@ -314,7 +313,7 @@ def test_a_second_video_is_carried(tmp_path: Path, capsys: pytest.CaptureFixture
     for name in ("o.mp4", "o.mkv"):
         with av.open(str(upscaled(camera, tmp_path / name))) as container:
             assert [video.width for video in container.streams.video] == [256, 64]
-        assert video.describe_source(tmp_path / name).width == 256
+        assert describe_source(tmp_path / name).width == 256
         assert "stream 1: video h264: a second" in capsys.readouterr().err
 
 

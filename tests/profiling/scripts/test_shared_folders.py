@@ -13,7 +13,7 @@ from pathlib import Path
 import mini_models
 import pytest
 
-from oasis.data import video
+import oasis
 from oasis.data.video.target import write_clip
 
 SCRIPT = """
@@ -103,7 +103,7 @@ def test_planted_secrets_and_paths_stay_in_the_cache(name, tmp_path, monkeypatch
     assert done.returncode == 0, done.stderr
     written = [path for path in Path("shared").rglob("*") if path.is_file() and "work" not in path.parts]
     assert written
-    private = [*planted, str(tmp_path), sys.prefix, str(Path(video.__file__).parents[1])]
+    private = [*planted, str(tmp_path), sys.prefix, str(Path(oasis.__file__).parent)]
     leaks = [(str(path), text) for path in written for text in private if text.encode() in contents(path)]
     assert not leaks
     if name.startswith("profile"):  # the terminal shows a next command that can be run
