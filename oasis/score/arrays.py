@@ -17,9 +17,6 @@ from PIL import Image
 from oasis.core import files
 from oasis.core.luma import BT601_LIMITED
 from oasis.core.runs.formatting import counted
-from oasis.data.video.target import write_clip
-from oasis.data.video.tensors import frames_to_tensor
-from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.score.metric_conventions import RANGES, parse_range
 
@@ -167,7 +164,11 @@ def _count_axes(clips: Any) -> int:
 
 def _write_clip(clip: Any, folder: Path, declared: ArrayFormat, is_deep: bool) -> None:
     folder.mkdir()
-    if is_deep:  # Pillow cannot write 16-bit RGB
+    if is_deep:  # Pillow cannot write 16-bit RGB; the light package lacks PyAV and torch
+        from oasis.data.video.target import write_clip
+        from oasis.data.video.tensors import frames_to_tensor
+        from oasis.data.video.timestamps import FPS
+
         write_clip(folder, map(frames_to_tensor, _frames(clip, declared, np.uint16)), FPS)
         return
     sizes = set()

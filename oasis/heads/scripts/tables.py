@@ -13,8 +13,6 @@ from torch import Tensor
 
 from oasis.attention.map_format import LayerMaps, Placement, spread
 from oasis.attention.patterns.grid import Grid
-from oasis.data.video.reading import frame_tensors
-from oasis.data.video.source import clip_info
 from oasis.errors import UserError
 from oasis.heads.explorer import storage
 from oasis.heads.explorer.sampled_maps import add_images, image_of_frame
@@ -181,6 +179,9 @@ def _layer_maps(fields: Entry, note: str) -> LayerMaps:
 def _frames_behind(path: Path | None, extent: Sequence[float] | None) -> list[Tensor]:
     if path is None or not extent:
         return []
+    from oasis.data.video.reading import frame_tensors  # the light package lacks PyAV
+    from oasis.data.video.source import clip_info
+
     info = clip_info(path)
     if abs(math.log(extent[1] / extent[2] * info.width / info.height)) > MAX_ASPECT_ERROR:
         return []

@@ -272,7 +272,7 @@ def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studie
 STOPPED = """
 import os, signal, sys
 from oasis.cli import main
-from oasis.core.runs import Store
+from oasis.core.runs.store import Store
 put, done = Store.put, []
 def put_and_die(self, name, record):
     put(self, name, record)
