@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from oasis.data.video.upright import Pixels
     from oasis.extras.compare.excerpt import Excerpt
     from oasis.extras.compare.upscalers import UpscaledExcerpt
-    from oasis.networks.upscaler import LoadedNetwork
+    from oasis.networks.loaded import LoadedModel
 
 T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")
@@ -115,7 +115,7 @@ def _check_names(external: Collection[str], timed: Collection[str], taken: Colle
             )
 
 
-def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_skip: bool) -> dict[str, float]:
+def _plan_times(loaded: "Mapping[str, LoadedModel]", clip: "Excerpt", *, may_skip: bool) -> dict[str, float]:
     """Choose the models to run, print the plan, and return the estimated seconds of each."""
     from oasis.extras.compare import upscalers
 
@@ -201,7 +201,7 @@ def _bad_frames_note(source: "Source", previews: "Mapping[int, list[Pixels]]") -
 
 
 def _upscale_excerpts(
-    loaded: "dict[str, LoadedNetwork]",
+    loaded: "dict[str, LoadedModel]",
     excerpt: "Excerpt",
     times: dict[str, float],
     previews: "Mapping[int, list[Pixels]]",

@@ -2,11 +2,9 @@
 
 import argparse
 import re
-from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from oasis.core.files import existing_path
-from oasis.core.progress import logger
 
 if TYPE_CHECKING:
     from oasis.networks.spec import ModelSpec
@@ -90,9 +88,3 @@ def model_spec(args: argparse.Namespace, source: str | None = None) -> "ModelSpe
 def model_text(args: argparse.Namespace) -> str:
     """Return `model_spec` as one string that the loaders accept, for requests that store text."""
     return model_spec(args).to_text() if model_options(args) else str(args.model)
-
-
-def print_assumed(lines: Iterable[str]) -> None:
-    """Print what the loader detected or assumed."""
-    for line in lines:
-        logger.info(line)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from oasis.cli.failures import ClipBatch
-from oasis.cli.models import add_model_options, model_options, model_spec, print_assumed
+from oasis.cli.models import add_model_options, model_options, model_spec
 from oasis.cli.options import DEVICE_OPTION, NETWORK_BACKENDS, dataclass_from_arguments
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.repair import report_bad_frames
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from oasis.benchmark.upscale.processes import ProcessRank
     from oasis.benchmark.upscale.run import UpscaledClip
     from oasis.model.oasis import Oasis
-    from oasis.networks.upscaler import LoadedNetwork, Network
+    from oasis.networks.loaded import LoadedModel
+    from oasis.networks.upscaler import Network
 
 OASIS_DEFAULTS = {
     "routing": None,
@@ -132,7 +133,7 @@ def _upscale(args: argparse.Namespace) -> int:
         return batch.status() if process.is_first else 0
 
 
-def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
+def _run_job(args: argparse.Namespace, loaded: "LoadedModel", job: "Job", process: "ProcessRank") -> None:
     """Upscale one clip, then print a summary and its degraded frames."""
     from oasis.benchmark.upscale.planning import progress_bar
     from oasis.benchmark.upscale.run import upscale_clip
@@ -204,7 +205,7 @@ def _print_estimates(args: argparse.Namespace) -> int:
 
 def _network_and_outputs(
     args: argparse.Namespace, process: "ProcessRank | None" = None
-) -> "tuple[LoadedNetwork, dict[Path, Path]]":
+) -> "tuple[LoadedModel, dict[Path, Path]]":
     """Return the network and the output path of each clip. Without --model, existing outputs decide the network."""
     from oasis.benchmark.upscale import defaults
 
@@ -226,7 +227,7 @@ def _given_oasis_options(args: argparse.Namespace) -> list[str]:
     return [f"--{name.replace('_', '-')}" for name in names]
 
 
-def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | None" = None) -> "LoadedNetwork":
+def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | None" = None) -> "LoadedModel":
     """Load the network `name` and configure it from the options."""
     import torch
 
@@ -247,7 +248,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     loaded = load_network(model_spec(args, name), target_device, args.dtype, args.routing)
     loaded = with_key_frames(loaded, _wants_key_frames(args))
     if process is None or process.is_first:
-        print_assumed(getattr(loaded, "assumed", ()))
+        loaded.log_assumed()
     if not capabilities_of(loaded.model).is_oasis:
         return loaded
     model = cast("Oasis", loaded.model)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, Literal, NamedTuple, TypeVar, get_args
+from typing import Any, Literal, NamedTuple, get_args
 
 import torch
 from torch import Tensor, nn
@@ -21,7 +21,6 @@ from oasis.model.dit import DiT
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.wan_decoder import WanDecoder
 
-_Model = TypeVar("_Model", bound=nn.Module)
 FORMAT = 1
 CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
@@ -37,10 +36,10 @@ VAE_HALVES = {
 """Prefixes of the tensors of each half of Wan2.1's VAE in its file, by naming."""
 
 
-class LoadedWeights(NamedTuple, Generic[_Model]):
-    """A network, the SHA-256 of its weights ("" if it has none), and whether they come from training."""
+class LoadedWeights(NamedTuple):
+    """An OASIS network, the SHA-256 of its weights, and whether they come from training."""
 
-    model: _Model
+    model: Oasis
     weights_sha256: str
     trained: bool = True
 
@@ -76,7 +75,7 @@ def save(
     return digest
 
 
-def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> LoadedWeights[Oasis]:
+def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> LoadedWeights:
     """Load a checkpoint that `save` wrote, converted to `dtype`; UserError on any mismatch."""
     stored, config = read_config(Path(folder) / CONFIG)
     path = tensors.main_file(Path(folder))

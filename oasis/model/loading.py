@@ -61,7 +61,7 @@ def route(model: Oasis, table: RoutingTable, weights_sha256: str | None) -> None
     model.dit.route(table)
 
 
-def load_model(source: str | Path, table: RoutingTable | None = None, *, dense: bool = False) -> LoadedWeights[Oasis]:
+def load_model(source: str | Path, table: RoutingTable | None = None, *, dense: bool = False) -> LoadedWeights:
     """Load an OASIS model for inference: in eval mode, without gradients, and with constants folded.
 
     Args:
@@ -132,7 +132,7 @@ def find_config(source: str | Path) -> OasisConfig | None:
     return read_config(path)[1] if path.is_file() else None
 
 
-def _load_unrouted(source: str | Path) -> LoadedWeights[Oasis]:
+def _load_unrouted(source: str | Path) -> LoadedWeights:
     if source in (*TRAINED, *LEGACY_MODELS):
         folder = _packaged_folder(str(source))
         loaded = load(folder)

@@ -13,8 +13,8 @@ from oasis.core import files
 from oasis.core.files.pth import read_pth
 from oasis.data import weights
 from oasis.model import spandrel
-from oasis.model.checkpoint import LoadedWeights
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading import checkpoints, ncnn
 from oasis.networks.published.basicvsr import from_mmagic
 
@@ -36,7 +36,7 @@ def is_onnx(source: str | Path) -> bool:
     return Path(source).suffix.lower() == ONNX_SUFFIX
 
 
-def load(source: str) -> LoadedWeights[PublishedNetwork]:
+def load(source: str) -> LoadedModel:
     """Load a network in `NAMES` with its published weights, or a weights file that spandrel supports.
 
     Raises:
@@ -44,15 +44,16 @@ def load(source: str) -> LoadedWeights[PublishedNetwork]:
         UserError: If the file has the wrong hash or does not fit the network exactly.
     """
     if source == BICUBIC:
-        return LoadedWeights(build(source), "")
+        return LoadedModel(build(source), source, "")
     is_named = source in NAMES
     path = weights.find_weights(source) if is_named else Path(source)
     module = weights.WEIGHTS[source].network if is_named else "spandrel"
+    assumed: tuple[str, ...] = ()
     if module == "spandrel":
         chosen, line = checkpoints.find_network(path, spandrel.is_recognised) or (None, "")
         upscaler = spandrel.SpandrelNetwork(path, chosen)
         published: PublishedNetwork = SingleImage(Path(source).stem, upscaler.scale, upscaler)
-        vars(published)["assumed"] = (f"{published.name}: {line}",) if line else ()
+        assumed = (f"{published.name}: {line}",) if line else ()
     elif module in ("basicvsrpp", "realbasicvsr"):  # MMagic's checkpoints; averaged weights are preferred
         published = build(source)
         checkpoints.load_weights(published.network, path, rename=from_mmagic)
@@ -65,4 +66,4 @@ def load(source: str) -> LoadedWeights[PublishedNetwork]:
         else:
             state = read_pth(path)
         published.network.load_state_dict(state.get("params", state))  # BasicSR nests them under "params"
-    return LoadedWeights(published.eval().requires_grad_(False), files.sha256(path))
+    return LoadedModel(published.eval().requires_grad_(False), published.name, files.sha256(path), assumed=assumed)

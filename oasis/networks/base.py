@@ -37,13 +37,8 @@ class PublishedNetwork(nn.Module):
         self.name = name
         self.scale = scale
         self.network = network
-        # Tracks the device and dtype, also of networks without parameters. Pickled models have it under this name.
+        # Tracks the device and dtype, also of networks without parameters.
         self.register_buffer("place", torch.zeros(()), persistent=False)
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        if hasattr(state.get("forward"), "settings"):  # how version 0.2.0 pickled key frames
-            state["key_frames"] = state.pop("forward").settings
-        super().__setstate__(state)
 
     @property
     def capabilities(self) -> Capabilities:

@@ -1,13 +1,6 @@
-"""The result of `oasis.load_model`.
+"""The result of `oasis.load_model`, and of every reader of a network behind it."""
 
-`oasis.model.checkpoint.LoadedWeights` is a step below: a reader of weights returns it, and it says only which weights a
-network has. `LoadedModel` adds what only the loader knows: how to load the model again, which code it runs, and what
-was assumed about it.
-"""
-
-from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
 
 from oasis.core.progress import logger
 from oasis.core.runs import user_code
@@ -55,7 +48,3 @@ class LoadedModel:
         """Tell the user what the loader has detected or assumed."""
         for line in self.assumed:
             logger.info(line)
-
-    def __iter__(self) -> Iterator[Any]:
-        """Unpack as ``model, weights_sha256, trained``, like `oasis.model.checkpoint.LoadedWeights`."""
-        return iter((self.model, self.weights_sha256, self.trained))

@@ -146,8 +146,7 @@ def _load_spec(
     elif kind == "oasis":
         loaded = _load_oasis(spec.source, routing)
     else:
-        model, sha256, trained = networks.load(spec.source)
-        loaded = LoadedModel(model, model.name, sha256, trained, assumed=getattr(model, "assumed", ()))
+        loaded = networks.load(spec.source)
     loaded.model.to(device)
     return replace(loaded, spec=with_absolute_paths(spec))
 

@@ -4,17 +4,14 @@ from typing import TypeAlias
 
 import torch
 
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.base import PublishedNetwork
-from oasis.networks.loader import LoadedModel
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.loading.sources import kind_of
 
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
-LoadedNetwork: TypeAlias = LoadedModel | LoadedWeights
-"""Either result that has `model` and `weights_sha256`: that of `oasis.load_model`, or that of a reader of weights."""
 
 
 def load_network(

@@ -21,9 +21,9 @@ from oasis.data.video.reading import read_clip
 from oasis.data.video.source import describe_source
 from oasis.data.video.target import choose_target, write_clip
 from oasis.data.video.tensors import from_network, to_network
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks import spilling
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.published import basicvsr
 from oasis.networks.published.basicvsr import BasicVSR
 from oasis.networks.stack.build import build_stack
@@ -52,14 +52,14 @@ def weighted(network: nn.Module) -> nn.Module:
 
 
 @pytest.fixture(scope="module", params=OFFICIAL)
-def loaded(request: pytest.FixtureRequest) -> LoadedWeights:
+def loaded(request: pytest.FixtureRequest) -> LoadedModel:
     network = networks.build(request.param).eval().requires_grad_(False)
     weighted(network.network)
-    return LoadedWeights(network, "0" * 64)
+    return LoadedModel(network, network.name, "0" * 64)
 
 
 @pytest.mark.slow
-def test_pixels_are_those_of_the_official_code(loaded: LoadedWeights) -> None:
+def test_pixels_are_those_of_the_official_code(loaded: LoadedModel) -> None:
     scene = rearrange(to_network(moving(3, 36, 44)), "t c h w -> 1 c t h w")
     with torch.inference_mode():
         result = loaded.model(scene)[0, :, :, 17, 31].T.flatten() / 2 + 0.5
@@ -96,7 +96,7 @@ def clip(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def expected(loaded: LoadedWeights, clip: Path) -> Tensor:
+def expected(loaded: LoadedModel, clip: Path) -> Tensor:
     """Return the clip as the network gives it when it sees all frames at once."""
     lq = to_network(read_clip(clip).frames)
     with torch.inference_mode():
@@ -104,7 +104,7 @@ def expected(loaded: LoadedWeights, clip: Path) -> Tensor:
 
 
 @pytest.mark.slow
-def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedModel, tmp_path: Path) -> None:
     first, *others = (Image.fromarray(frame.numpy()) for frame in rearrange(moving(3, 12, 16), "t c h w -> t h w c"))
     first.save(tmp_path / "in.webp", save_all=True, append_images=others, duration=[40, 120, 300], lossless=True)
     upscale_clip(loaded, job(tmp_path / "in.webp", tmp_path / "out.mp4"))
@@ -113,9 +113,7 @@ def test_a_whole_clip_keeps_variable_timestamps(loaded: LoadedWeights, tmp_path:
 
 
 @pytest.mark.slow
-def test_chunks_of_a_whole_clip_are_the_clip(
-    loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path
-) -> None:
+def test_chunks_of_a_whole_clip_are_the_clip(loaded: LoadedModel, clip: Path, expected: Tensor, tmp_path: Path) -> None:
     done = upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))
     assert done is not None and done.record["whole_clip"] and "heads" not in done.record
     assert torch.equal(read_clip(tmp_path / "out.mkv").frames, expected)
@@ -130,7 +128,7 @@ class Stop(Exception):
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", [(), (1,)])
 def test_an_interrupted_run_resumes_bit_identically(
-    loaded: LoadedWeights, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
+    loaded: LoadedModel, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]
 ) -> None:
     finished_frames = 0
 
@@ -152,7 +150,7 @@ def test_an_interrupted_run_resumes_bit_identically(
 
 @pytest.mark.slow
 def test_a_clip_whose_features_fit_nowhere_is_refused(
-    loaded: LoadedWeights, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(type(loaded.model.network), "stored_channels", 2**40)
     monkeypatch.setattr(

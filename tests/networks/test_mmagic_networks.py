@@ -21,9 +21,9 @@ from oasis.data.video.reading import read_clip
 from oasis.data.video.source import describe_source
 from oasis.data.video.target import choose_target, write_clip
 from oasis.data.video.tensors import from_network, to_network
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks import loader, spilling
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.published import basicvsr, basicvsrpp, realbasicvsr
 from oasis.networks.reduced.recipe import save_reduced
 from oasis.networks.reduced.steps import Step, apply_stored_steps, set_precision
@@ -189,7 +189,7 @@ def test_an_interrupted_run_resumes_bit_identically(shallow: nn.Module, tmp_path
 
         target = choose_target(out, source, scale=4)
         job = Job(source=source, target=target, out=out, scale=4, find_cuts=False, tiling=tiling, whole_clip=True)
-        upscale_clip(LoadedWeights(shallow, "0" * 64), job, progress=progress)
+        upscale_clip(LoadedModel(shallow, shallow.name, "0" * 64), job, progress=progress)
         return read_clip(out).frames
 
     with pytest.raises(KeyboardInterrupt):

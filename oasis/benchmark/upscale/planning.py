@@ -20,8 +20,9 @@ from oasis.data.video.source import Source, describe_source
 from oasis.data.video.target import choose_target
 from oasis.data.video.timestamps import FPS
 from oasis.model.tiling import Tiling
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack.capabilities import capabilities_of
-from oasis.networks.upscaler import LoadedNetwork, Network
+from oasis.networks.upscaler import Network
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +50,7 @@ class UpscaleOptions:
 
 @exact_float32()
 def upscale_file(
-    loaded: LoadedNetwork,
+    loaded: LoadedModel,
     path: Path,
     out: Path,
     options: UpscaleOptions | None = None,

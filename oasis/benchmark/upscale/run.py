@@ -30,9 +30,9 @@ from oasis.data.video.source import upright_frames
 from oasis.data.video.target import viewing_elements, write_segment
 from oasis.errors import UserError
 from oasis.model import fp8
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack import drift
 from oasis.networks.stack.capabilities import capabilities_of
-from oasis.networks.upscaler import LoadedNetwork
 
 FORMAT = 2
 
@@ -46,7 +46,7 @@ class UpscaledClip:
 
 
 def upscale_clip(
-    loaded: LoadedNetwork,
+    loaded: LoadedModel,
     job: Job,
     *,
     process: ProcessRank = SINGLE_PROCESS,
@@ -160,7 +160,7 @@ def _check_disk_space(job: Job, store: FinishedSegments) -> None:
         )
 
 
-def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
+def _settings(loaded: LoadedModel, job: Job) -> dict[str, Any]:
     """Return the JSON-serialisable settings that determine the output, including all job fields except paths."""
     model = loaded.model
     source_sha256 = folders.hash_clip_files(job.source.path, job.source.size)
@@ -168,10 +168,10 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     if not job.source.path.is_dir():  # the size of a folder says nothing
         settings["source_size"] = job.source.size
     settings |= {"model": model.name, "weights_sha256": loaded.weights_sha256}
-    if code := getattr(loaded, "code_sha256", ""):
-        settings["code_sha256"] = code
-    if dependencies := getattr(loaded, "dependencies_sha256", ""):
-        settings["dependencies_sha256"] = dependencies
+    if loaded.code_sha256:
+        settings["code_sha256"] = loaded.code_sha256
+    if loaded.dependencies_sha256:
+        settings["dependencies_sha256"] = loaded.dependencies_sha256
     if capabilities_of(model).is_oasis:
         settings |= _oasis_settings(model)
     settings |= {

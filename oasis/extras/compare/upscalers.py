@@ -17,7 +17,8 @@ from oasis.data import weights
 from oasis.data.video.source import describe_source
 from oasis.data.video.upright import Pixels
 from oasis.extras.compare.excerpt import CLIP, Excerpt
-from oasis.networks.upscaler import LoadedNetwork, Network
+from oasis.networks.loaded import LoadedModel
+from oasis.networks.upscaler import Network
 from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
@@ -67,7 +68,7 @@ def output_path(name: str, excerpt: Excerpt) -> Path:
 
 
 def upscale_excerpt(
-    loaded: LoadedNetwork,
+    loaded: LoadedModel,
     name: str,
     excerpt: Excerpt,
     progress: Callable[[int], Any],

@@ -20,6 +20,7 @@ from oasis.heads.models.description import AdapterDescription, AttentionLayer, C
 from oasis.heads.models.dit import OasisAdapter
 from oasis.model.checkpoint import LoadedWeights
 from oasis.model.loading import NO_ROUTING, find_config
+from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.loading.sources import kind_of
 from oasis.networks.pipelines.layers import WatchedLayer
@@ -135,9 +136,10 @@ def load(
     if kind != "oasis":
         return upscalers.load(spec, device)
     routing = NO_ROUTING if Path(name).is_dir() else None  # heads are measured dense
-    network, weights_sha256, trained = loader.load(spec, device=device, routing=routing)
-    network.dit.backend = backend
-    return OasisAdapter(LoadedWeights(network, weights_sha256, trained))
+    loaded = loader.load(spec, device=device, routing=routing)
+    assert isinstance(loaded.model, Oasis)
+    loaded.model.dit.backend = backend
+    return OasisAdapter(LoadedWeights(loaded.model, loaded.weights_sha256, loaded.trained))
 
 
 def _spec_of(model: str | ModelSpec) -> ModelSpec:

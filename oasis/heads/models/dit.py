@@ -40,7 +40,7 @@ from oasis.routing import Pattern, RoutingTable
 class OasisAdapter(VideoAdapter):
     """Model adapter for OASIS. Running or changing a routed model raises UserError."""
 
-    loaded: LoadedWeights[Oasis]
+    loaded: LoadedWeights
 
     @property
     def description(self) -> AdapterDescription:

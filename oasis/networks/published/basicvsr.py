@@ -216,9 +216,6 @@ class SPyNet(nn.Module):
         return levels[::-1]
 
 
-_SPyNet = SPyNet  # its name in pickled models
-
-
 class _FlowRefinement(nn.Module):
     """One level of SPyNet: predicts a flow residual from two images and the current flow."""
 

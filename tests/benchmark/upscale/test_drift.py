@@ -20,9 +20,9 @@ from oasis.benchmark.upscale.worker import SegmentWorker
 from oasis.data.video.reading import frame_tensors, read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import from_network, to_network
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.loader import load
 from oasis.networks.stack import drift
 from oasis.networks.stack.build import upscale_frames
@@ -68,8 +68,8 @@ class TwoWay(nn.Module):
             yield output + self.error(output, oldest), age
 
 
-def two_way(*arguments: Any) -> LoadedWeights:
-    return LoadedWeights(Recurrent("two-way", 2, TwoWay(*arguments)), "0" * 64)
+def two_way(*arguments: Any) -> LoadedModel:
+    return LoadedModel(Recurrent("two-way", 2, TwoWay(*arguments)), "two-way", "0" * 64)
 
 
 class Cell(nn.Module):

@@ -6,7 +6,7 @@ import pytest
 import torch
 from mini_models import checkpoint, moving
 
-from oasis import networks
+from oasis import load_model, networks
 from oasis.benchmark.upscale import memory
 from oasis.benchmark.upscale.estimate import SAMPLE, estimate
 from oasis.benchmark.upscale.job import Job
@@ -15,12 +15,11 @@ from oasis.cli import main
 from oasis.data.video import decoding
 from oasis.data.video.source import describe_source
 from oasis.data.video.target import choose_target, write_clip
-from oasis.model.checkpoint import LoadedWeights
-from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.keyframes import stream
 from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.loaded import LoadedModel
 
 
 def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch) -> None:
@@ -73,7 +72,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
     name: str, growth: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("oasis.networks.published.basicvsr.BLOCKS", 1)
-    loaded = LoadedWeights(networks.build(name).eval(), "")
+    loaded = LoadedModel(networks.build(name).eval(), name, "")
     monkeypatch.setattr("oasis.networks.upscaler.load_network", lambda *_: loaded)
     write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", name]) == 0

@@ -13,10 +13,10 @@ from oasis.benchmark.upscale.run import upscale_clip
 from oasis.data.video.source import describe_source
 from oasis.data.video.target import choose_target, write_clip
 from oasis.data.video.tensors import from_network, to_network
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
 from oasis.networks.deploy.dispatch import GraphCall
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack.build import build_stack
 from oasis.networks.stack.interface import numbered
 from oasis.networks.traits import MAX_RADIUS, measure_receptive_field
@@ -111,7 +111,7 @@ def test_little_is_computed_where_little_changes() -> None:
 def test_an_interrupted_run_resumes_with_the_same_bytes(tmp_path: Path) -> None:
     clip = torch.cat([CLIPS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
     write_clip(tmp_path / "in.mkv", clip, 24)
-    source, loaded = describe_source(tmp_path / "in.mkv"), LoadedWeights(convolutions(3), "")
+    source, loaded = describe_source(tmp_path / "in.mkv"), LoadedModel(convolutions(3), "convolutions", "")
 
     def run(name: str, stop_after: int | None = None) -> dict:
         out, counts = tmp_path / name, []

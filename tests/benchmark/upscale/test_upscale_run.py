@@ -24,7 +24,7 @@ import pytest
 import torch
 from mini_models import WAN, called_again, checkpoint, moving
 
-from oasis import networks
+from oasis import load_model, networks
 from oasis.attention.kernels import folded, sdpa
 from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
@@ -40,9 +40,8 @@ from oasis.data.video.source import clip_info, count_frames, describe_source
 from oasis.data.video.target import choose_target, write_clip
 from oasis.errors import UserError
 from oasis.model import cuda_graphs
-from oasis.model.checkpoint import LoadedWeights
-from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.upscaling import upscale
 from oasis.routing import FRAME
 
@@ -50,7 +49,7 @@ TILING = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
 
 
 @pytest.fixture(scope="module")
-def loaded(tmp_path_factory: pytest.TempPathFactory) -> LoadedWeights:
+def loaded(tmp_path_factory: pytest.TempPathFactory) -> LoadedModel:
     return load_model(str(checkpoint(tmp_path_factory.mktemp("model") / "little")))
 
 
@@ -77,7 +76,7 @@ def two_scenes(first: int, second: int) -> torch.Tensor:
 
 
 @pytest.mark.slow
-def test_frames_are_those_of_the_library(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_frames_are_those_of_the_library(loaded: LoadedModel, tmp_path: Path) -> None:
     frames = moving(23, 14, 20)
     source, ticks = clip(tmp_path / "in.mkv", frames), []
     done = upscale_clip(loaded, job(source, tmp_path / "out.mkv"), progress=ticks.append)
@@ -90,7 +89,7 @@ def test_frames_are_those_of_the_library(loaded: LoadedWeights, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_no_scene_bleeds_into_another(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_no_scene_bleeds_into_another(loaded: LoadedModel, tmp_path: Path) -> None:
     frames = two_scenes(8, 7)
     source = clip(tmp_path / "in.mkv", frames)
     done = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
@@ -105,7 +104,7 @@ def test_no_scene_bleeds_into_another(loaded: LoadedWeights, tmp_path: Path) -> 
 @pytest.mark.parametrize("scale", [1, 2, 4])
 @pytest.mark.parametrize("size", [(1, 1, 1), (3, 7, 9), (2, 1, 33)])
 def test_every_size_and_scale_is_exact(
-    loaded: LoadedWeights, tmp_path: Path, size: tuple[int, int, int], scale: int
+    loaded: LoadedModel, tmp_path: Path, size: tuple[int, int, int], scale: int
 ) -> None:
     source = clip(tmp_path / "in.mkv", moving(*size))
     upscale_clip(loaded, job(source, tmp_path / "out.mkv", scale=scale))
@@ -114,7 +113,7 @@ def test_every_size_and_scale_is_exact(
 
 
 @pytest.mark.slow
-def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded: LoadedModel, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
     first = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     again = upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
@@ -126,7 +125,7 @@ def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded:
 
 
 @pytest.mark.slow
-def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedModel, tmp_path: Path) -> None:
     whole = clip(tmp_path / "whole.mkv", moving(23, 14, 20)).read_bytes()
     source, output = tmp_path / "now.mkv", list[str]()
     source.write_bytes(whole[: len(whole) // 2])
@@ -144,7 +143,7 @@ def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedWe
     assert (tmp_path / "later.mkv").read_bytes() == (tmp_path / "at once.mkv").read_bytes()
 
 
-def test_a_video_that_shrinks_meanwhile_is_refused(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_video_that_shrinks_meanwhile_is_refused(loaded: LoadedModel, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(23, 14, 20))
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(source.read_bytes()[: source.stat().st_size // 2])
@@ -156,7 +155,7 @@ class Stop(Exception):
     pass
 
 
-def stopped(loaded: LoadedWeights, work: Job, after: int) -> None:
+def stopped(loaded: LoadedModel, work: Job, after: int) -> None:
     """Run until so many frames have come out."""
     frames_done = 0
 
@@ -185,7 +184,7 @@ def segments_begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.mark.slow
 def test_a_stopped_run_resumes_and_ends_alike(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = clip(tmp_path / "in.mkv", two_scenes(13, 14))
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
@@ -200,7 +199,7 @@ def test_a_stopped_run_resumes_and_ends_alike(
 
 @pytest.mark.slow
 def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, out = clip(tmp_path / "in.mkv", two_scenes(13, 8)), tmp_path / "out.mkv"
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
@@ -221,7 +220,7 @@ def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
 @pytest.mark.parametrize("suffix", [".mkv", ".mp4"])
 @pytest.mark.filterwarnings("error:.*are recomputed")
 def test_what_an_earlier_version_left_without_loss_is_not_made_again(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str
 ) -> None:
     source, out = clip(tmp_path / "in.mkv", moving(20, 8, 8)), tmp_path / f"out{suffix}"
     whole = upscale_clip(loaded, job(source, tmp_path / f"whole{suffix}"))
@@ -282,7 +281,7 @@ def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> N
 
 @pytest.mark.slow
 def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, used, preferring = clip(tmp_path / "in.mkv", moving(20, 8, 8)), [], sdpa.prefer_backend
     monkeypatch.setattr(sdpa, "prefer_backend", lambda name: used.append(name) or preferring(name))
@@ -296,7 +295,7 @@ def test_a_resumed_run_keeps_the_dense_backends_that_made_its_first_segments(
 
 
 def test_dense_backends_are_measured_on_the_tiles_that_fit(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grids: list[Grid] = []
 
@@ -350,7 +349,7 @@ def test_on_cuda_a_stopped_run_resumes_with_the_kernels_and_graphs_of_its_start(
     assert (pixels(tmp_path / "out.mkv").int() - expected.int()).abs().max() <= (4 if graph else 0)
 
 
-def test_a_folder_without_a_finished_segment_binds_nobody(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_folder_without_a_finished_segment_binds_nobody(loaded: LoadedModel, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
     parts = FinishedSegments.beside(tmp_path / "out.mkv")
     parts.folder.mkdir()
@@ -358,14 +357,14 @@ def test_a_folder_without_a_finished_segment_binds_nobody(loaded: LoadedWeights,
     assert upscale_clip(loaded, job(source, tmp_path / "out.mkv", scale=2)).new  # type: ignore[union-attr]
 
 
-def test_a_scale_that_the_model_does_not_reach_is_refused(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_a_scale_that_the_model_does_not_reach_is_refused(loaded: LoadedModel, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
     with pytest.raises(ValueError, match=r"scale is 3.* 4.* 'little'"):
         upscale_clip(loaded, job(source, tmp_path / "out.mkv", scale=3))
     assert [path.name for path in tmp_path.iterdir()] == ["in.mkv"]
 
 
-def test_nothing_is_left_of_a_run_that_failed_before_its_first_segment(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_nothing_is_left_of_a_run_that_failed_before_its_first_segment(loaded: LoadedModel, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
     stopped(loaded, job(source, tmp_path / "out.mkv"), after=1)
     assert [path.name for path in tmp_path.iterdir()] == ["in.mkv"]
@@ -373,7 +372,7 @@ def test_nothing_is_left_of_a_run_that_failed_before_its_first_segment(loaded: L
 
 @pytest.mark.slow
 def test_out_of_memory_leads_to_smaller_tiles_said_and_recorded(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = clip(tmp_path / "in.mkv", moving(11, 40, 40))
     large, small = (Tiling(frames=5, height=side, width=side, overlap_frames=2, overlap=4) for side in (32, 16))
@@ -439,7 +438,7 @@ def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkey
 
 @pytest.mark.slow
 def test_what_is_no_image_ends_the_run_and_loses_nothing(
-    loaded: LoadedWeights, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    loaded: LoadedModel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = clip(tmp_path / "in.mkv", moving(20, 8, 8))
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
@@ -638,7 +637,7 @@ def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
     assert peaks[1] < peaks[0] + 45  # 480 larger frames are 67 MiB; allocators and codecs differ by 30 between runs
 
 
-def test_levels_are_kept_in_folders(loaded: LoadedWeights, tmp_path: Path) -> None:
+def test_levels_are_kept_in_folders(loaded: LoadedModel, tmp_path: Path) -> None:
     frames = moving(7, 8, 9)
     write_clip(tmp_path / "in", frames, 25)
     upscale_clip(loaded, job(tmp_path / "in", tmp_path / "out"))

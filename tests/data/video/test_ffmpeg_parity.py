@@ -12,13 +12,13 @@ import pytest
 from numpy import ndarray
 from oracle import RATE, Decoded, Kind, Mark, kinds, show, write_video
 
+from oasis import load_model
 from oasis.cli import main
 from oasis.data.video.source import Source, describe_source, upright_frames
 from oasis.data.video.target import choose_target
 from oasis.extras.repair.detection import REPEATED
 from oasis.extras.repair.run import RepairJob, repair_video
-from oasis.model.checkpoint import LoadedWeights
-from oasis.model.loading import load_model
+from oasis.networks.loaded import LoadedModel
 
 ALL, AT_LEAST, SHARDS = 336, 300, 4
 """Videos that are tried, those that ffmpeg must be able to write, and tests that share them."""
@@ -43,18 +43,18 @@ FIELDS = (4.0, 0.6)
 
 
 @pytest.fixture(scope="module")
-def loaded() -> LoadedWeights:
+def loaded() -> LoadedModel:
     return load_model("tiny")
 
 
 @pytest.mark.slow
-def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: LoadedWeights) -> None:
+def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: LoadedModel) -> None:
     result = list(judge(kinds(ALL)[5::60], tmp_path, loaded))
     assert len(result) > 3 and [item for item in result if item[1]] == []
 
 
 @pytest.mark.slow
-def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> None:
+def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedModel) -> None:
     video_files = {"H.264 in MP4": "yuv420p", "ProRes in MOV": "yuv422p10le", "HEVC in MP4": "yuv422p10le"}
     chosen = [Kind(name, pixels, ()) for name, pixels in video_files.items()]
     chosen += [Kind("FFV1 in Matroska", "yuv420p", (Mark("setparams=chroma_location=center"),))]
@@ -70,12 +70,12 @@ def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedWeights) -> Non
 @pytest.mark.slow
 @pytest.mark.sampled(SHARDS)
 @pytest.mark.parametrize("shard", range(SHARDS))
-def test_all_kinds_agree(tmp_path: Path, loaded: LoadedWeights, shard: int) -> None:
+def test_all_kinds_agree(tmp_path: Path, loaded: LoadedModel, shard: int) -> None:
     result = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))
     assert len(result) >= AT_LEAST // SHARDS and [item for item in result if item[1]] == []
 
 
-def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[tuple[str, str]]:
+def judge(chosen: list[Kind], folder: Path, loaded: LoadedModel) -> Iterator[tuple[str, str]]:
     """Yield every kind of video that ffmpeg can write, and in words what is wrong, "" if nothing is."""
     for number, (kind, output) in enumerate(zip(chosen, itertools.cycle(OUTPUTS), strict=False)):
         case_folder = folder / f"{number:03d}"
@@ -86,7 +86,7 @@ def judge(chosen: list[Kind], folder: Path, loaded: LoadedWeights) -> Iterator[t
             yield str(kind), disagreement(kind, video_file, output and case_folder / output, loaded)
 
 
-def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedWeights) -> str:
+def disagreement(kind: Kind, video_file: Path, out: Path | str, loaded: LoadedModel) -> str:
     """Return what differs between a video, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
     gt = show(video_file, kind)
     try:

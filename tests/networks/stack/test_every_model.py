@@ -20,11 +20,11 @@ from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.errors import UserError
-from oasis.model.checkpoint import LoadedWeights
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.networks.key_frames import use_key_frames
 from oasis.networks.keyframes.settings import KeyFrameSettings
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.stack.build import build_stack, upscale_frames
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.stack.interface import numbered
@@ -268,7 +268,7 @@ class Stop(Exception):
 def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, models, tmp_path, monkeypatch):
     frames, model = clip(36 if kind == "oasis" else 110), use_key_frames(models(kind), settings)
     tiles = Tiling(frames=9, height=HEIGHT, width=20, overlap_frames=2) if kind == "oasis" else None
-    loaded, source, add = LoadedWeights(model, ""), tmp_path / "in.mkv", job.FinishedSegments.add
+    loaded, source, add = LoadedModel(model, model.name, ""), tmp_path / "in.mkv", job.FinishedSegments.add
     write_clip(source, frames, 25)
 
     def add_one(store, number, *args, **kwargs):
@@ -298,7 +298,7 @@ def test_no_cuts_reaches_key_frames(find_cuts, tmp_path):
     model = use_key_frames(SingleImage("image", 2, Image()), KeyFrameSettings(tolerance=1e9))
     write_clip(tmp_path / "in.mkv", clip()[:17], 25)
     options = UpscaleOptions(find_cuts=find_cuts)
-    record = upscale_file(LoadedWeights(model, ""), tmp_path / "in.mkv", tmp_path / "out.mkv", options).record
+    record = upscale_file(LoadedModel(model, model.name, ""), tmp_path / "in.mkv", tmp_path / "out.mkv", options).record
     sides = read_clip(tmp_path / "out.mkv").frames[CUT - 1 : CUT + 1]
     assert torch.equal(sides, from_network(plain(model, clip()[CUT - 1 : CUT + 1]))) == find_cuts
     assert record["scenes"] == 1 + find_cuts
