@@ -66,7 +66,7 @@ def estimate_network(name: str, video_path: Path, device: str | None) -> dict[st
     """Return the seconds that a minute of video takes, and the memory."""
     model = load_network(name, choose_device(device)).model
     options = UpscaleOptions(cheapest_tiles=name == defaults.BUILT_IN)
-    job = plan_job(model, video_path, video_path.with_name("out.mp4"), options, print)
+    job = plan_job(model, video_path, video_path.with_name("out.mp4"), options)
     result = estimate(model, job)
     seconds = (result.network_seconds + result.other_seconds) / result.frames * FRAMES
     return {"seconds": seconds, "mib": result.device_mib or result.host_mib}

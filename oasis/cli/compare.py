@@ -68,7 +68,7 @@ def _compare(args: argparse.Namespace) -> None:
     inputs = [path for path in (args.film, args.gt, *paths.values()) if path]
     files.check_overwrite([out], inputs, may_replace=excerpt.is_comparison_folder)
     for note in source.notes:
-        _print_note(f"{args.film}: {note}")
+        logger.info(f"{args.film}: {note}")
     first_frame = None if args.at is None else frame_at(source, args.at)
     gt = None if args.gt is None else excerpt.describe_ground_truth(source, args.gt)
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
@@ -76,10 +76,10 @@ def _compare(args: argparse.Namespace) -> None:
     first_frame, aligned = external_outputs.align_outputs(source, others, previews, first_frame)
     region = external_outputs.common_region(source, [placement for _, placement in aligned])
     with files.locked_folder(out):
-        clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, _print_note, region)
+        clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, region)
         external = [external_outputs.crop_output(output, placement, clip) for output, placement in aligned]
         for output in external:
-            _print_note(f"{output.name}: {output.origin}")
+            logger.info(f"{output.name}: {output.origin}")
         times = _plan_times(loaded, clip, may_skip=not args.models)
         upscaled = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
         outputs = [*upscaled, *(upscalers.with_scores(output, clip) for output in external)]
@@ -125,11 +125,11 @@ def _plan_times(loaded: "Mapping[str, LoadedModel]", clip: "Excerpt", *, may_ski
     }
     if may_skip and (slow_models := _slowest_models(times)):
         listed = ", ".join(f"{name} ({format_duration(seconds)})" for name, seconds in slow_models.items())
-        _print_note(f"skipped because they are slow on this machine: {listed}; name them in --models to include them")
+        logger.info(f"skipped because they are slow on this machine: {listed}; name them in --models to include them")
         times = {name: seconds for name, seconds in times.items() if name not in slow_models}
     if any(times.values()):
         duration = format_duration(sum(times.values()))
-        _print_note(f"{', '.join(times)}: about {duration}, plus a few seconds each for scoring")
+        logger.info(f"{', '.join(times)}: about {duration}, plus a few seconds each for scoring")
     return times
 
 
@@ -180,9 +180,9 @@ def _available_models() -> tuple[str, ...]:
     available = [
         name for name in PUBLISHED_NETWORKS if name in weights.WEIGHTS and weights.weights_state(name) == "here"
     ]
-    _print_note(f"available models: {', '.join((*BUILT_IN_MODELS, *available))}")
+    logger.info(f"available models: {', '.join((*BUILT_IN_MODELS, *available))}")
     if missing := [name for name in PUBLISHED_NETWORKS if name not in (*BUILT_IN_MODELS, *available)]:
-        _print_note(f"more models can be downloaded with `oasis fetch NAME`: {', '.join(missing)}")
+        logger.info(f"more models can be downloaded with `oasis fetch NAME`: {', '.join(missing)}")
     return (*BUILT_IN_MODELS, *available)
 
 
@@ -222,10 +222,6 @@ def _upscale_excerpts(
             def tick(frames: int, seconds: float = times[name] / FRAMES) -> None:
                 progress.update(frames * seconds)
 
-            outputs.append(upscalers.upscale_excerpt(network, name, excerpt, tick, _print_note, previews.values()))
+            outputs.append(upscalers.upscale_excerpt(network, name, excerpt, tick, previews.values()))
             progress.update(expected_position - progress.n)
     return [upscalers.with_scores(output, excerpt) for output in outputs]
-
-
-def _print_note(text: str) -> None:
-    logger.info(text)

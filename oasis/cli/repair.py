@@ -180,8 +180,7 @@ def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
     is_finished = finished_repair(loaded, job) is not None
     if not is_finished:
         with tqdm(desc=job.source.path.name, unit="frame", total=len(job.bad), disable=None, dynamic_ncols=True) as bar:
-            log = logger.info
-            repair_video(loaded, job, progress=bar.update, log=log, show=page.add)
+            repair_video(loaded, job, progress=bar.update, show=page.add)
     if not is_finished or not job.page.exists():
         with keeping_replaced(job.page.parent, [] if job.overwrite else [job.page], hidden=True):
             page.write()

@@ -170,7 +170,7 @@ def _study(args: argparse.Namespace) -> None:
     out, work = _folders(args, "study", "study.json", f"*/{SECTION_FILE}")
     study = dataclass_from_arguments(StudyRequest, args, cut=clip_selection(args), diffusers=diffusers_options(args))
     with keeping_edits(out, ALL):
-        print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
+        print(write_study(Report(request=study, work=work, out=out, workers=args.workers)))
 
 
 def _folder_of_report(args: argparse.Namespace) -> Path:

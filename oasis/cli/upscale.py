@@ -141,8 +141,7 @@ def _run_job(args: argparse.Namespace, loaded: "LoadedModel", job: "Job", proces
 
     survey = Survey(broken=job.source.broken)
     with progress_bar(job, visible=process.is_first) as bar:
-        log = logger.info
-        finished = upscale_clip(loaded, job, process=process, progress=bar.update, log=log, observe=survey.observe)
+        finished = upscale_clip(loaded, job, process=process, progress=bar.update, observe=survey.observe)
     if finished is None:
         return
     print(_summary_line(args, job, finished))
@@ -186,7 +185,7 @@ def _print_estimates(args: argparse.Namespace) -> int:
     for job in jobs:
         frames = len(job.times) if len(job.source.times) <= SAMPLE else describe_video(job.source.path).frames
         frames = min(frames, max_frames or frames)
-        prediction = estimate(loaded.model, job, frames=frames, log=logger.info)
+        prediction = estimate(loaded.model, job, frames=frames)
         minutes, seconds = divmod(round(prediction.network_seconds + prediction.other_seconds), 60)
         counts = f"{prediction.scenes} scenes, {prediction.chunks} chunks, {prediction.tiles} tiles"
         print(f"{job.source.path}  {prediction.frames} frames, {'' if prediction.exact else 'about '}{counts}")
@@ -303,7 +302,7 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
     batch = ClipBatch(pairs)
     for path, out in pairs.items():
         with batch.catch_failure(path):
-            jobs.append(plan_job(model, path, out, options, logger.info))
+            jobs.append(plan_job(model, path, out, options))
     return jobs, batch
 
 

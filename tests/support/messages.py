@@ -1,11 +1,13 @@
 """Check what a message is about without pinning its wording."""
 
 import contextlib
+import logging
 import re
 from collections.abc import Iterator
 
 import pytest
 
+from oasis.core.progress import logger
 from oasis.errors import UserError
 
 
@@ -31,3 +33,16 @@ def raises_about(facts: str, error: type[Exception] = UserError) -> Iterator[Non
     with pytest.raises(error) as raised:
         yield
     assert_mentions(str(raised.value), facts)
+
+
+@contextlib.contextmanager
+def logged() -> Iterator[list[str]]:
+    """Collect the lines of progress that a block logs."""
+    lines: list[str] = []
+    handler = logging.Handler()
+    handler.emit = lambda record: lines.append(record.getMessage())
+    logger.addHandler(handler)
+    try:
+        yield lines
+    finally:
+        logger.removeHandler(handler)

@@ -62,19 +62,18 @@ def upscale_video(
     check_arguments(locals())
     path = files.existing_path(source)
     paths = [path] if out is None else [path, Path(out)]
-    log = logger.info
     network = model
     if network is None:
         planned = _one_output(paths, defaults.SCALE, defaults.RECOMMENDED, scale, overwrite)
         network, reason = defaults.choose_network([planned], replace=overwrite)
-        log(f"{network}: {reason}")
+        logger.info(f"{network}: {reason}")
     loaded = with_key_frames(load_network(network, choose_device(device)), key_frames)
     loaded.log_assumed()
     if not loaded.trained:
-        log("UNTRAINED WEIGHTS: the output is not representative of a trained model")
+        logger.info("UNTRAINED WEIGHTS: the output is not representative of a trained model")
     target = _one_output(paths, loaded.model.scale, loaded.model.name, scale, overwrite)
     options = UpscaleOptions(frames=frames, scale=scale, lossless=lossless, cheapest_tiles=model is None)
-    upscale_file(loaded, path, target, options, log=log)
+    upscale_file(loaded, path, target, options)
     return target
 
 

@@ -81,13 +81,11 @@ class _Sample(NamedTuple):
 
 
 @torch.no_grad()
-def estimate(
-    model: Network, job: Job, *, frames: int | None = None, log: Callable[[str], Any] = lambda text: None
-) -> Estimate:
+def estimate(model: Network, job: Job, *, frames: int | None = None) -> Estimate:
     """Estimate a run on a video with `frames` frames; the job's source may cover only the first of them.
 
-    If memory runs out, the estimate continues with smaller tiles, as the run would, and tells `log`. Errors are those
-    of `upscale_clip`.
+    If memory runs out, the estimate continues with smaller tiles, as the run would. Errors are those of
+    `upscale_clip`.
     """
     frames = frames or len(job.times)
     length_ratio = frames / len(job.times)  # extrapolation factor from the sample
@@ -106,10 +104,10 @@ def estimate(
     longest_run = max(max(lengths), frames * job.whole_clip)
     sample_frames = min(sample_frames, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
     if job.whole_clip or (capabilities.is_frame_wise and not capabilities.is_user_code):  # it takes any size
-        sample = _sample_crop(model, job, sample_frames, log)
+        sample = _sample_crop(model, job, sample_frames)
         network_seconds = sample.network_seconds * len(job.times)
     else:
-        sample = _sample_tiles(model, job, sample_frames, lengths, log)
+        sample = _sample_tiles(model, job, sample_frames, lengths)
         network_seconds = sample.network_seconds
     computed = _computed_share(model, job, frames) if capabilities.is_frame_wise else 1.0
     if job.restarts and drift.can_drift(model, longest_run):
@@ -143,7 +141,7 @@ def _backward_pass_bytes(model: Network, source: Source, frames: int) -> int:
     return min(features, memory_budget(model.device)) + inputs
 
 
-def _sample_crop(model: Network, job: Job, sample_frames: int, log: Callable[[str], Any]) -> _Sample:
+def _sample_crop(model: Network, job: Job, sample_frames: int) -> _Sample:
     """Time the network on a crop, and decoding and encoding on the first frames; return seconds per frame.
 
     The memory for whole frames is estimated without computing them.
@@ -154,7 +152,7 @@ def _sample_crop(model: Network, job: Job, sample_frames: int, log: Callable[[st
     if not job.whole_clip:
         tiling = tiles_that_fit(model, job.source.path, size, tiling)
     stand_in = SingleImage(model.name, model.scale, nn.Upsample(scale_factor=model.scale)).to(device, model.dtype)
-    writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), sample_frames, log)
+    writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), sample_frames)
     tiles = tiling.calls((1, *size))
     frames = RECURRENT_FRAMES if job.whole_clip else 1
     _, height, width = max(tiles)
@@ -174,17 +172,15 @@ def _sample_crop(model: Network, job: Job, sample_frames: int, log: Callable[[st
     )
 
 
-def _sample_tiles(
-    model: Network, job: Job, sample_frames: int, lengths: Counter[int], log: Callable[[str], Any]
-) -> _Sample:
+def _sample_tiles(model: Network, job: Job, sample_frames: int, lengths: Counter[int]) -> _Sample:
     """Upscale the first frames, timing the network on each tile size; return the total seconds for `lengths`.
 
     Peak memory is extrapolated to the longest chunk of the run.
     """
     timed = _TimedNetwork(model)
     used_mib = psutil.Process().memory_info().rss / 2**20
-    with sdpa.use_backends(fastest_kernels(model, job, log)):
-        writing_seconds, tiling = _write_frames(timed, job, sample_frames, log)
+    with sdpa.use_backends(fastest_kernels(model, job)):
+        writing_seconds, tiling = _write_frames(timed, job, sample_frames)
         calls = Counter[tuple[int, int, int]]()
         for length, count in lengths.items():
             for (_, height, width), tiles in tiling.calls((1, job.source.height, job.source.width)).items():
@@ -202,12 +198,12 @@ def _sample_tiles(
     )
 
 
-def _write_frames(model: Network, job: Job, sample_frames: int, log: Callable[[str], Any]) -> tuple[float, Tiling]:
+def _write_frames(model: Network, job: Job, sample_frames: int) -> tuple[float, Tiling]:
     """Upscale the first frames to a temporary output; return the seconds per frame, and the tiling."""
     with tempfile.TemporaryDirectory() as folder:
         sample_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=sample_frames)
         store = FinishedSegments(Path(folder))
-        worker = SegmentWorker(model, sample_job, store, SINGLE_PROCESS, progress=lambda count: None, log=log)
+        worker = SegmentWorker(model, sample_job, store, SINGLE_PROCESS, progress=lambda count: None)
         seconds = wall_clock(model.device)(lambda: worker.run(segments(sample_job)))[TOTAL]
         return seconds / sample_frames, worker.tiling
 

@@ -16,6 +16,7 @@ from oasis.attention.patterns import parse_pattern
 from oasis.benchmark.upscale import legacy
 from oasis.core import files
 from oasis.core.files.backups import keeping_replaced
+from oasis.core.progress import logger
 from oasis.core.runs.store import SETTINGS_FILE, Store
 from oasis.data.outputs import record_path, relative_source_path
 from oasis.data.video import cuts, folders, pixels
@@ -175,7 +176,6 @@ class FinishedSegments(Store):
         self,
         settings: Mapping[str, Any],
         source: Path,
-        log: Callable[[str], Any],
         choose_kernels: Callable[[], Mapping[Pattern, str]] = dict,
     ) -> Iterator[dict[int, dict[str, Any]]]:
         """Lock the folder, check the settings, and yield the records of finished segments.
@@ -200,7 +200,9 @@ class FinishedSegments(Store):
                 yield notes
             except BaseException:
                 if count := len(self.notes()):
-                    log(f"{count} finished segment(s) are saved in {self.folder}; run the same command again to resume")
+                    logger.info(
+                        f"{count} finished segment(s) are saved in {self.folder}; run the same command again to resume"
+                    )
                 else:
                     shutil.rmtree(self.folder)
                 raise

@@ -1,6 +1,5 @@
 """Choose the attention kernels of a run, once, so that all its processes and a resumed run compute alike."""
 
-from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
@@ -13,6 +12,7 @@ from oasis.attention.patterns import GLOBAL
 from oasis.attention.patterns.grid import Grid
 from oasis.benchmark.upscale.job import Job
 from oasis.core.observer.patching import patched
+from oasis.core.progress import logger
 from oasis.data.video.source import upright_frames
 from oasis.data.video.tensors import frames_to_tensor, to_network
 from oasis.model.dit import Tokens
@@ -23,11 +23,11 @@ from oasis.networks.stack.tiles import retry_in_smaller_tiles
 from oasis.routing import Pattern
 
 
-def fastest_kernels(model: Any, job: Job, log: Callable[[str], Any] = lambda text: None) -> dict[Pattern, str]:
+def fastest_kernels(model: Any, job: Job) -> dict[Pattern, str]:
     """Time the attention kernels on the largest tile of a clip; return the fastest for each pattern of the model.
 
     The dense kernels are timed on random input. With the default backend, the Triton kernels then compete with them on
-    the clip's own first frames, and `log` receives the outcome. Nothing is timed for published networks, or if the
+    the clip's own first frames, and the outcome is logged. Nothing is timed for published networks, or if the
     backend makes no dense calls. The peak of memory is reset afterwards.
     """
     if not capabilities_of(model).is_oasis:
@@ -50,12 +50,12 @@ def fastest_kernels(model: Any, job: Job, log: Callable[[str], Any] = lambda tex
             return kernels
         with sdpa.use_backends(kernels):
             verdicts = _try_triton(model, _central_tile(job, size).to(model.device, model.dtype), grid)
-        log(choice.describe(verdicts))
+        logger.info(choice.describe(verdicts))
         return kernels | {pattern: triton.NAME for pattern, verdict in verdicts.items() if verdict.use_triton}
 
     failed_at = f"{job.source.path}: out of memory"
     # Do not log smaller tiles here: the run itself will report them.
-    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, failed_at, lambda text: None)
+    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, failed_at, log=lambda text: None)
     if model.prompt.is_cuda:
         torch.cuda.empty_cache()
         torch.cuda.reset_peak_memory_stats(model.prompt.device)

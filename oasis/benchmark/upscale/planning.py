@@ -15,6 +15,7 @@ from tqdm import tqdm
 from oasis.benchmark.upscale import defaults
 from oasis.benchmark.upscale.job import Job
 from oasis.benchmark.upscale.run import UpscaledClip, upscale_clip
+from oasis.core.progress import logger
 from oasis.core.runs.precision import exact_float32
 from oasis.data.video.source import Source, describe_source
 from oasis.data.video.target import choose_target
@@ -56,31 +57,27 @@ def upscale_file(
     options: UpscaleOptions | None = None,
     *,
     progress: Callable[[int], Any] | None = None,
-    log: Callable[[str], Any] = lambda text: None,
 ) -> UpscaledClip:
     """Upscale a video, an image or a folder of frames to `out`. An interrupted run resumes.
 
     The suffix of `out` selects its format. Its folder is created, and any other file of that name is set aside.
-    `progress` receives counts of finished frames; without it, a terminal shows a progress bar. `log` receives messages
-    for the user. Errors are those of `plan_job` and `upscale_clip`.
+    `progress` receives counts of finished frames; without it, a terminal shows a progress bar. Errors are those of
+    `plan_job` and `upscale_clip`.
     """
     out.parent.mkdir(parents=True, exist_ok=True)
-    job = plan_job(loaded.model, path, out, options or UpscaleOptions(), log)
+    job = plan_job(loaded.model, path, out, options or UpscaleOptions())
     with progress_bar(job, visible=progress is None, leave=False) as bar:
-        finished = upscale_clip(loaded, job, progress=progress or bar.update, log=log)
+        finished = upscale_clip(loaded, job, progress=progress or bar.update)
     assert finished is not None  # only ranks other than 0 get None
     return finished
 
 
-def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log: Callable[[str], Any]) -> Job:
-    """Probe a clip and return the job that upscales it; raise UserError for an invalid input or option.
-
-    `log` receives notes about the clip for the user.
-    """
+def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions) -> Job:
+    """Probe a clip, log notes on it, and return the job that upscales it; UserError for an invalid input or option."""
     out = out.resolve() if out.is_symlink() else out
     source = describe_source(path, fps=options.fps or FPS, frames=options.frames)
     for note in _notes_on_source(source, out, options.fps):
-        log(f"{path}: {note}")
+        logger.info(f"{path}: {note}")
     scale = options.scale or model.scale
     target = choose_target(
         out,

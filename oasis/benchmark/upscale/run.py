@@ -24,6 +24,7 @@ from oasis.benchmark.upscale.job import (
 from oasis.benchmark.upscale.kernels import fastest_kernels
 from oasis.benchmark.upscale.processes import SINGLE_PROCESS, ProcessRank
 from oasis.benchmark.upscale.worker import SegmentWorker
+from oasis.core.progress import logger
 from oasis.core.runs import limits
 from oasis.data.video import folders
 from oasis.data.video.source import upright_frames
@@ -51,7 +52,6 @@ def upscale_clip(
     *,
     process: ProcessRank = SINGLE_PROCESS,
     progress: Callable[[int], Any] = lambda count: None,
-    log: Callable[[str], Any] = lambda text: None,
     observe: FrameObserver = iter,
 ) -> UpscaledClip | None:
     """Write the upscaled clip and its record atomically, unless both already exist.
@@ -62,26 +62,26 @@ def upscale_clip(
     the others return None. If memory runs out, the segment is retried with smaller tiles, which are recorded and used
     from then on. On CUDA, rank 0 times the attention kernels once; other ranks and resumed runs reuse its choice.
 
-    `progress` receives counts of finished frames, `log` messages for the user, and `observe` all input frames. Raises
-    UserError if the clip is damaged, the output is degenerate, or the segments were made with other settings.
+    `progress` receives counts of finished frames, and `observe` all input frames. Raises UserError if the clip is
+    damaged, the output is degenerate, or the segments were made with other settings.
     """
     settings = _settings(loaded, job) | {"context": process.world if process.shares_segments else None}
     if (record := job.finished(settings)) is not None:
         return UpscaledClip(record=record, new=False) if process.is_first else None
     if _can_reuse_frames(job, settings) and process.world == 1:
-        return _remux(job, settings, log)
+        return _remux(job, settings)
     finished_segments = FinishedSegments.beside(job.out)
     with contextlib.ExitStack() as cleanup:
         with process.wait_for_all():
             if process.is_first:  # only one process may lock and remove the folder
                 resuming = finished_segments.resuming(
-                    settings, job.source.path, log, lambda: fastest_kernels(loaded.model, job, log)
+                    settings, job.source.path, lambda: fastest_kernels(loaded.model, job)
                 )
                 if not cleanup.enter_context(resuming):
                     _check_disk_space(job, finished_segments)
         start = time.monotonic()
         with process.wait_for_all():  # so that all find the same finished segments
-            worker = SegmentWorker(loaded.model, job, finished_segments, process, progress, log)
+            worker = SegmentWorker(loaded.model, job, finished_segments, process, progress)
         with process.wait_for_all(), sdpa.use_backends(finished_segments.kernels()):
             count = worker.run(segments(job, observe, worker.capabilities.sliding_window))
         return _join_segments(worker, count, settings, start) if process.is_first else None
@@ -94,14 +94,14 @@ def _can_reuse_frames(job: Job, settings: dict[str, Any]) -> bool:
     return bool(job.target.suffix) and job.finished(settings_of_frames(settings)) is not None
 
 
-def _remux(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
+def _remux(job: Job, settings: dict[str, Any]) -> UpscaledClip:
     """Remux a finished output with the streams that the job requests."""
     previous_record = json.loads(job.record.read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:
         record = previous_record | job.write_output([job.out], Path(folder), settings)
     job.write_record(record)
     for note in ("the upscaled frames were reused, and remuxed with the requested streams", *record["notes"]):
-        log(f"{job.out}: {note}")
+        logger.info(f"{job.out}: {note}")
     return UpscaledClip(record=record, new=True)
 
 
@@ -125,11 +125,11 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
     }
     job.write_record(record)
     for note in record["notes"]:
-        worker.log(f"{job.out}: {note}")
+        logger.info(f"{job.out}: {note}")
     if record["restarted"]:
-        worker.log(f"{job.out}: {drift.describe_restarts(record['restarted'])}")
+        logger.info(f"{job.out}: {drift.describe_restarts(record['restarted'])}")
     if job.source.path.stat().st_size > job.source.size:
-        worker.log(
+        logger.info(
             f"{job.out}: the source grew during the run; the output contains only the frames that existed at the start"
         )
     shutil.rmtree(store.folder)

@@ -16,6 +16,7 @@ from oasis.benchmark.upscale import recurrent
 from oasis.benchmark.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.benchmark.upscale.memory import tiles_that_fit
 from oasis.benchmark.upscale.processes import ProcessRank
+from oasis.core.progress import logger
 from oasis.data.video.source import upright_frames
 from oasis.data.video.tensors import frames_to_tensor, from_network
 from oasis.data.video.upright import Pixels
@@ -40,7 +41,6 @@ class SegmentWorker:
         store: FinishedSegments,
         process: ProcessRank,
         progress: Callable[[int], Any],
-        log: Callable[[str], Any],
     ) -> None:
         if model.scale % job.scale:
             raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
@@ -55,7 +55,6 @@ class SegmentWorker:
         self.store = store
         self.process = process
         self.progress = progress
-        self.log = log
         self.tiling = job.tiling
         self.finished_frames = 0  # frames finished in the current segment
         self.checked_memory = False  # whether the tile size was checked against free memory
@@ -84,7 +83,7 @@ class SegmentWorker:
             size = (self.job.source.height, self.job.source.width)
             fitting = tiles_that_fit(self.model, self.job.source.path, size, self.tiling)
             if fitting != self.tiling:
-                self.log(
+                logger.info(
                     f"{self.job.source.path}: not enough memory for tiles of {self.tiling} from frame "
                     f"{segment[0].first} on; continuing with tiles of {fitting}"
                 )
@@ -97,7 +96,6 @@ class SegmentWorker:
             self.tiling,
             self.model,
             f"{self.job.source.path}: out of memory at frame {segment[0].first}",
-            self.log,
             can_tile=not self.job.whole_clip,
         )
 
@@ -185,7 +183,7 @@ class SegmentWorker:
         first, state = recurrent.load_checkpoint(self.store.folder, needed, model.device)
         if recurrent.feature_bytes(model, source):
             recurrent.check_memory(model, source, stop - first)
-            self.log(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
+            logger.info(f"{source.path}: {model.name} first runs a backward pass over all {stop - first} frames")
         for number, frame in enumerate(islice(upright_frames(source), first, stop), first):
             yield Frame(frames_to_tensor(frame), number, state=state)
             state = None

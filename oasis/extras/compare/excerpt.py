@@ -5,7 +5,7 @@ The default excerpt is the one with the most detail and motion, where upscalers 
 
 import json
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from jaxtyping import Float
 from numpy import ndarray
 
 from oasis.core import files
+from oasis.core.progress import logger
 from oasis.data.video import cuts, pixels
 from oasis.data.video.random_access import FRAMES, describe_video, read_frames
 from oasis.data.video.source import Source, frame_arrays
@@ -114,13 +115,11 @@ def write_excerpt(
     previews: Mapping[int, Sequence[Pixels]],
     first: int | None = None,
     gt: Source | None = None,
-    log: Callable[[str], Any] = lambda text: None,
     within: Region | None = None,
 ) -> Excerpt:
     """Write the excerpt that starts at frame `first` to a folder; the default is the liveliest of `previews`.
 
-    An identical existing excerpt is reused. Otherwise the results of the previous excerpt are set aside, with a
-    message to `log`.
+    An identical existing excerpt is reused. Otherwise the results of the previous excerpt are set aside.
     """
     excerpt = Excerpt(
         source=source, folder=folder, first=liveliest(previews) if first is None else first, within=within
@@ -131,7 +130,7 @@ def write_excerpt(
         return excerpt
     if before := compared_video(folder):
         backup = files.set_aside(folder, [folder / name for name in (*RESULTS, RECORD, "index.html", "site")])
-        log(f"{folder}: an earlier comparison of other frames from {before} was moved to {backup}")
+        logger.info(f"{folder}: an earlier comparison of other frames from {before} was moved to {backup}")
     files.write_text(folder / RECORD, "{}\n")  # claim the folder before writing anything else to it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)

@@ -72,10 +72,9 @@ def upscale_excerpt(
     name: str,
     excerpt: Excerpt,
     progress: Callable[[int], Any],
-    log: Callable[[str], Any],
     previews: Iterable[Sequence[Pixels]] = (),
 ) -> UpscaledExcerpt:
-    """Upscale an excerpt, or reuse an earlier result. `progress` and `log` are as in `upscale_file`.
+    """Upscale an excerpt, or reuse an earlier result. `progress` is as in `upscale_file`.
 
     `previews` are frames sampled from the video. They are used to estimate how much of it is static and therefore
     skipped.
@@ -84,7 +83,7 @@ def upscale_excerpt(
     source = describe_source(excerpt.clip)
     original = excerpt.source
     out = output_path(name, excerpt)
-    finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress, log=log)
+    finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress)
     frames = len(source.times)
     whole, cropped = (_processed_pixels(model, frames, clip.height, clip.width) for clip in (original, source))
     moving = computed_share(model, original, previews) / finished.record.get("computed", 1.0)

@@ -10,6 +10,7 @@ from typing import Any
 from av.video.frame import VideoFrame
 
 from oasis.benchmark.upscale.job import FinishedSegments, VideoJob
+from oasis.core.progress import logger
 from oasis.data.video import folders, lossless
 from oasis.data.video.source import decoded_frames, upright_frames
 from oasis.data.video.target import choose_target, encoder_frame_rate, write_segment
@@ -76,18 +77,17 @@ def repair_video(
     job: RepairJob,
     *,
     progress: Callable[[int], Any] = lambda count: None,
-    log: Callable[[str], Any] = lambda text: None,
     show: Callable[[int, Pixels, Pixels], Any] = lambda number, before, after: None,
 ) -> dict[str, Any]:
     """Write the repaired video and its record atomically; return the record.
 
     The video is decoded once. Restored frames are stored in a folder next to the output until it is complete, so an
-    interrupted run can resume. `progress` receives counts of restored frames, `log` messages for the user, and `show`
-    each bad frame before and after.
+    interrupted run can resume. `progress` receives counts of restored frames, and `show` each bad frame before and
+    after.
     """
     parts = FinishedSegments.beside(job.out)
     settings = _settings(loaded, job)
-    with parts.resuming(settings, job.source.path, log):
+    with parts.resuming(settings, job.source.path):
         planned = plan_stretches(job.bad, job.cuts, len(job.source.times))
         notes = parts.intact_notes()
         png_target = choose_target(parts.folder / "pictures", job.source, scale=1)
@@ -109,7 +109,7 @@ def repair_video(
         record = job.write_output([path], parts.folder, settings) | {"frames": len(job.times)}
         job.write_record(record)
     for note in record["notes"]:
-        log(f"{job.out}: {note}")
+        logger.info(f"{job.out}: {note}")
     shutil.rmtree(parts.folder)
     return record
 

@@ -7,7 +7,7 @@ included if they are in the report's folder.
 import itertools
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 import oasis
 from oasis.core import files, runs
 from oasis.core.pages.sections import SECTION_FILE, read_section, write_report
+from oasis.core.progress import logger
 from oasis.core.provenance import code_version
 from oasis.core.runs import result_folders
 from oasis.core.runs.store import Store, log_cached
@@ -54,7 +55,6 @@ class Report:
     work: Path
     out: Path
     workers: int = 1
-    report_progress: Callable[[str], Any] = lambda text: None
 
     @property
     def trained(self) -> bool:
@@ -66,7 +66,7 @@ class Report:
         if not self.has_chapter(name):
             started = time.monotonic()
             studies.import_study(name, "measure").write_for_report(self)
-            self.report_progress(f"{name}: {time.monotonic() - started:.0f} s")
+            logger.info(f"{name}: {time.monotonic() - started:.0f} s")
         return self.out / name
 
     def has_chapter(self, name: str) -> bool:
@@ -108,7 +108,7 @@ def write_study(report: Report) -> Path:
 def _set_sections_aside(report: Report, names: Iterable[str]) -> None:
     if sections := [report.out / name for name in names if report.has_chapter(name)]:
         backup = files.set_aside(report.out, sections)
-        report.report_progress(f"the code has changed, so the sections are written again; the old ones are in {backup}")
+        logger.info(f"the code has changed, so the sections are written again; the old ones are in {backup}")
 
 
 def find_studies() -> list[str]:

@@ -8,6 +8,7 @@ from typing import TypeVar
 import torch
 from torch import Tensor
 
+from oasis.core.progress import logger
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.errors import UserError
 from oasis.model import cuda_graphs
@@ -48,7 +49,7 @@ def in_tiles(inner: Stream, model: Model, tiling: Tiling, log: Callable[[str], o
         if log is None:
             return upscale(clip, tiling)
         failed_at = f"out of memory at frame {clip[0].number}"
-        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at, log)
+        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at, log=log)
         return outputs
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
@@ -63,8 +64,8 @@ def retry_in_smaller_tiles(
     tiling: Tiling,
     model: Model,
     failed_at: str,
-    log: Callable[[str], object],
     *,
+    log: Callable[[str], object] = logger.info,
     can_tile: bool = True,
 ) -> tuple[_Result, Tiling]:
     """Call `attempt` with a tiling, and with smaller ones while memory runs out; return its result and the tiling.

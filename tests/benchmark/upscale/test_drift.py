@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
-from messages import assert_mentions
+from messages import assert_mentions, logged
 from torch import Tensor, nn
 
 import oasis
@@ -118,9 +118,10 @@ NETWORKS: dict[str, Callable[[], Any]] = {
 
 def upscaled(loaded: Any, lq: Tensor, out: Path, **options: Any) -> tuple[Tensor, list[list[int]], list[str]]:
     """Return the frames, the restarted spans and the messages of a run."""
-    source, messages = out.with_name("in.mkv"), list[str]()
+    source = out.with_name("in.mkv")
     write_clip(source, lq, 25)
-    record = upscale_file(loaded, source, out, UpscaleOptions(**options), log=messages.append).record
+    with logged() as messages:
+        record = upscale_file(loaded, source, out, UpscaleOptions(**options)).record
     return read_clip(out).frames, record["restarted"], messages
 
 
@@ -244,12 +245,12 @@ def test_a_run_with_restarts_resumes_bit_identically(name: str, tmp_path: Path) 
 def test_several_processes_make_the_segments_of_one(tmp_path: Path) -> None:
     model, notes = NETWORKS["cell"]().model, []
     write_clip(tmp_path / "in.mkv", still(130), 25)
-    job = plan_job(model, tmp_path / "in.mkv", tmp_path / "out.mkv", UpscaleOptions(), print)
+    job = plan_job(model, tmp_path / "in.mkv", tmp_path / "out.mkv", UpscaleOptions())
     for world in (1, 2):
         store = FinishedSegments(tmp_path / str(world))
         store.folder.mkdir()
         for rank in range(world):
-            SegmentWorker(model, job, store, ProcessRank(rank, world), lambda _: None, print).run(segments(job))
+            SegmentWorker(model, job, store, ProcessRank(rank, world), lambda _: None).run(segments(job))
         notes.append(store.notes())
     assert notes[0] == notes[1] and notes[0][1]["restarted"]
 

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from messages import logged
 from mini_models import checkpoint, moving
 
 from oasis import load_model, networks
@@ -28,7 +29,7 @@ def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch)
     clip, out = describe_source(tmp_path / "in.mkv"), tmp_path / "out.mkv"
     tiling = Tiling(frames=5, height=32, width=32, overlap_frames=2, overlap=4)
     job = Job(source=clip, target=choose_target(out, clip, scale=4), out=out, scale=4, tiling=tiling)
-    forward, output = type(loaded.model).forward, []
+    forward = type(loaded.model).forward
 
     def limited(self, lq):
         if lq.shape[-1] * lq.shape[-2] > 256:
@@ -36,7 +37,8 @@ def test_out_of_memory_continues_with_smaller_tiles(tmp_path: Path, monkeypatch)
         return forward(self, lq)
 
     monkeypatch.setattr(type(loaded.model), "forward", limited)
-    result = estimate(loaded.model, job, log=output.append)
+    with logged() as output:
+        result = estimate(loaded.model, job)
     small = Tiling(frames=5, height=16, width=16, overlap_frames=2, overlap=4)
     assert len(output) == 2 and result.tiles == small.calls((6, 40, 40)).total()
 

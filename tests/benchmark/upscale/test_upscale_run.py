@@ -22,6 +22,7 @@ import av
 import numpy as np
 import pytest
 import torch
+from messages import logged
 from mini_models import WAN, called_again, checkpoint, moving
 
 from oasis import load_model, networks
@@ -127,11 +128,12 @@ def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded:
 @pytest.mark.slow
 def test_of_a_video_that_grows_meanwhile_what_was_there_is_made(loaded: LoadedModel, tmp_path: Path) -> None:
     whole = clip(tmp_path / "whole.mkv", moving(23, 14, 20)).read_bytes()
-    source, output = tmp_path / "now.mkv", list[str]()
+    source = tmp_path / "now.mkv"
     source.write_bytes(whole[: len(whole) // 2])
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(whole)
-    assert upscale_clip(loaded, begun, log=output.append).new  # type: ignore[union-attr]
+    with logged() as output:
+        assert upscale_clip(loaded, begun).new  # type: ignore[union-attr]
     assert 0 < len(begun.times) == count_frames(tmp_path / "out.mkv") < 23
     assert output[-1].endswith("existed at the start")
     # One that was stopped goes on with all that is there now.
@@ -385,8 +387,8 @@ def test_out_of_memory_leads_to_smaller_tiles_said_and_recorded(
         return forward(self, lq)
 
     monkeypatch.setattr(type(loaded.model), "forward", limited)
-    output: list[str] = []
-    done = upscale_clip(loaded, job(source, tmp_path / "out.mkv", tiling=large), log=output.append)
+    with logged() as output:
+        done = upscale_clip(loaded, job(source, tmp_path / "out.mkv", tiling=large))
     assert done is not None and done.record["tiles"] == ["5x16x16"]
     assert len(output) == 2 and "5x32x32; retrying with tiles of 5x32x16" in output[0]
     assert torch.equal(pixels(tmp_path / "out.mkv"), pixels(tmp_path / "small.mkv"))
@@ -450,9 +452,8 @@ def test_what_is_no_image_ends_the_run_and_loses_nothing(
         return forward(self, lq) * (float("nan") if calls > 3 else 1)
 
     monkeypatch.setattr(type(loaded.model), "forward", broken)
-    output: list[str] = []
-    with pytest.raises(ValueError, match=r"in\.mkv: frame 9: .*NaN"):
-        upscale_clip(loaded, job(source, tmp_path / "out.mkv"), log=output.append)
+    with logged() as output, pytest.raises(ValueError, match=r"in\.mkv: frame 9: .*NaN"):
+        upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert len(output) == 1 and output[0].startswith(
         f"1 finished segment(s) are saved in {tmp_path / '.out.mkv.parts'};"
     )
@@ -615,9 +616,8 @@ def test_a_full_disk_keeps_finished_segments(
     bicubic = networks.load("bicubic")
     source = clip(tmp_path / "in.mkv", torch.cat([torch.full_like(noise, 90), noise]))
     upscale_clip(bicubic, job(source, tmp_path / "whole.mkv"))
-    output: list[str] = []
-    with file_size_limit(40_000), pytest.raises(OSError, match="File too large"):
-        upscale_clip(bicubic, job(source, tmp_path / "out.mkv"), log=output.append)
+    with logged() as output, file_size_limit(40_000), pytest.raises(OSError, match="File too large"):
+        upscale_clip(bicubic, job(source, tmp_path / "out.mkv"))
     assert "finished segment" in output[0] and finished(tmp_path / "out.mkv") > 0
     upscale_clip(bicubic, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()

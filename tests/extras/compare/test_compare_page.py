@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import logged
 from mini_models import moving
 
 from oasis import cli
@@ -104,10 +105,12 @@ def test_the_comparison_of_another_video_is_never_replaced_without_a_word(
     namesake = Path(shutil.copy(input_video, tmp_path))
     folder = Path("runs", f"compare-{input_video.stem}")  # as --out leaves it
     folder.mkdir(parents=True)
-    output: list[str] = []
-    excerpt.write_excerpt(describe_video(input_video), folder, {}, 0, log=output.append)
+    with logged() as output:
+        excerpt.write_excerpt(describe_video(input_video), folder, {}, 0)
+    assert not output
     assert [compare._default_folder(item).name for item in (namesake, input_video)] == [f"{folder.name}-2", folder.name]
-    excerpt.write_excerpt(describe_video(namesake), folder, {}, 0, log=output.append)
+    with logged() as output:
+        excerpt.write_excerpt(describe_video(namesake), folder, {}, 0)
     assert len(output) == 1 and f"other frames from {input_video}" in output[0]
 
 
@@ -115,13 +118,14 @@ def test_an_excerpt_is_cut_anew_when_an_image_of_its_video_has_changed(tmp_path:
     video_file, folder = tmp_path / "film", tmp_path / "out"
     write_clip(video_file, moving(2, 16, 16), 25)
     folder.mkdir()
-    output: list[str] = []
-    for _ in range(2):
-        excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
+    with logged() as output:
+        for _ in range(2):
+            excerpt.write_excerpt(describe_video(video_file), folder, {}, 0)
     assert not output
     first, second = sorted(video_file.iterdir())
     second.write_bytes(first.read_bytes())  # the time of the folder stays
-    written_excerpt = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
+    with logged() as output:
+        written_excerpt = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0)
     assert len(output) == 1 and np.array_equal(*frame_arrays(written_excerpt.clip))
 
 

@@ -17,7 +17,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from messages import assert_mentions, raises_about
+from messages import assert_mentions, logged, raises_about
 from mini_models import checkpoint, moving
 from mini_pipelines import pipeline
 from torch import Tensor
@@ -66,13 +66,12 @@ class Studied(NamedTuple):
         return harm.HarmRequest(model=self.request.model, cut=CUT, pairs=4)
 
     def again(self, **changes: object) -> list[str]:
-        """Run the study, or what is missing of it, on few pairs, draws and conditions, and return what it says."""
-        output: list[str] = []
-        with pytest.MonkeyPatch.context() as patch:
+        """Run the study, or what is missing of it, on few pairs, draws and conditions, and return its own notes."""
+        with pytest.MonkeyPatch.context() as patch, logged() as output:
             ask_for_little(patch, pairs=4, frames=5, crop=(16, 16))
             request = dataclasses.replace(self.request, **changes)
-            run.write_study(run.Report(request=request, work=self.work, out=self.report, report_progress=output.append))
-        return output
+            run.write_study(run.Report(request=request, work=self.work, out=self.report))
+        return [line for line in output if re.match(r"\w+: \d+ s$|the code has changed", line)]
 
 
 @pytest.fixture(scope="module")

@@ -54,10 +54,10 @@ def test_an_onnx_file_is_exact_in_memory_and_when_a_worker_has_made_every_other_
 
     write_clip(tmp_path / "in.mkv", FRAMES, 25)
     request = (tmp_path / "in.mkv", tmp_path / "out.mkv", UpscaleOptions(tiling=TILES, find_cuts=False))
-    job = plan_job(loaded.model, *request, print)
+    job = plan_job(loaded.model, *request)
     store = FinishedSegments.beside(job.out)
     store.folder.mkdir()
-    worker = SegmentWorker(loaded.model, job, store, ProcessRank(1, 2), lambda _: None, print)
+    worker = SegmentWorker(loaded.model, job, store, ProcessRank(1, 2), lambda _: None)
     worker.run(segments(job, window=loaded.capabilities.sliding_window))
     assert list(store.notes()) == [1, 3, 5]
     upscale_file(loaded, *request)
