@@ -1,6 +1,7 @@
 """Route the attention heads of your own model, and measure what that saves: `route(pipe.transformer, table)`."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import torch
@@ -8,8 +9,10 @@ from torch import nn
 
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.positions.records import keeping_positions
+from oasis.core.runs.arguments import check_arguments
+from oasis.core.runs.timing.rounds import wall_clock
 from oasis.heads.routed.routed import route, routing_of, unroute
-from oasis.heads.savings import Savings, compare_forwards
+from oasis.heads.savings import DENSE, Savings, count_forwards, median_of, rounds_against_dense
 from oasis.routing import RoutingTable
 
 __all__ = ["measure_savings", "route", "routing_of", "unroute"]
@@ -33,22 +36,36 @@ def measure_savings(
     Raises:
         UserError: For the reasons of `route`, or if `run` returns no tensor.
     """
+    check_arguments({"rounds": rounds})
     is_routed = False
 
-    def switch() -> None:
+    def set_up(routed: bool) -> Callable[[], Any]:
         nonlocal is_routed
         if is_routed:
             unroute(model, warn=False)
-        else:
+            is_routed = False
+        if routed:
             route(model, table, **options | {"check_weights": False})
-        is_routed = not is_routed
+            is_routed = True
+        return run
 
-    with keeping_positions(unwrap(model)):  # so that no timed call is traced
+    setups = {DENSE: partial(set_up, False), "routed": partial(set_up, True)}
+    with torch.no_grad(), keeping_positions(unwrap(model)):  # so that no timed call is traced
         route(model, table, **options)
         is_routed = True
         try:
             device = next(model.parameters(), torch.empty(0)).device
-            return compare_forwards(run, run, device=device, rounds=rounds, before_call=switch)
+            counts = count_forwards(*setups.values())
+            seconds, ratios = rounds_against_dense(setups, rounds, wall_clock(device))
         finally:
-            if is_routed:
-                unroute(model, warn=False)
+            set_up(False)
+    dense_time, ratio = median_of(seconds), median_of(ratios["routed"])
+    return Savings(
+        **counts,
+        dense_seconds=dense_time.value,
+        dense_spread=dense_time.spread,
+        time_ratio=ratio.value,
+        ratio_spread=ratio.spread,
+        rounds=rounds,
+        device=str(device),
+    )

@@ -29,8 +29,8 @@ from PIL import Image
 
 import oasis
 from oasis.core import files
-from oasis.core.runs.timing.comparison import Seconds
 from oasis.core.runs.timing.machine import processor_name
+from oasis.core.runs.timing.rounds import Seconds
 from oasis.data.video.tensors import from_network
 from oasis.networks.deploy.deployment import OPENVINO, Deployment
 from oasis.networks.reduced.graphs import frame_graph

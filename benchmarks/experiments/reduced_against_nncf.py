@@ -127,7 +127,7 @@ def compare(run: Path, gt: Path, work: Path) -> dict[str, Any]:
         changes = {
             group: mean_scores([row for row in scores if row["group"] == group])["psnr_change"] for group in unseen
         }
-        row = {"network": record["model"], "method": name, "speed": 1 / (times[name]["total"].ratio or 1)}
+        row = {"network": record["model"], "method": name, "speed": 1 / (times[name].ratio or 1)}
         row |= {"psnr_change": changes["held-out"], "psnr_change_smooth": changes["smooth"]}
         rows.append(row | {"tolerance_used": tolerance_used(scores), "threads": torch.get_num_threads()})
     return {"rows": rows}

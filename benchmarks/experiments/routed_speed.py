@@ -15,6 +15,7 @@ import itertools
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -25,7 +26,9 @@ from torch import Tensor, nn
 import oasis
 from oasis import adapters, heads
 from oasis.core import files
-from oasis.core.runs.timing.rounds import TOTAL, Clock, measure
+from oasis.core.runs.precision import exact_float32
+from oasis.core.runs.timing.results import TOTAL
+from oasis.core.runs.timing.rounds import Measurement, in_rounds
 from oasis.data.video.reading import read_clip
 from oasis.heads.models import load
 from oasis.routing import RoutingTable, decide
@@ -77,7 +80,7 @@ def choose_routing(case: Case, clip: Path, rule: str) -> RoutingTable:
         return decide.route_heads(read_heads(path), parse_rule(rule), heads_csv_sha256=files.sha256(path))
 
 
-def attention_clock(case: Case, hooks: contextlib.ExitStack) -> Clock:
+def attention_clock(case: Case, hooks: contextlib.ExitStack) -> Callable[[Callable[[], object]], dict[str, float]]:
     """Return a clock of CPU time that also reports the time inside the self-attention modules."""
     moments: list[float] = []
     for name, module in case.model.named_modules():
@@ -110,12 +113,19 @@ def report(name: str, case: Case, args: argparse.Namespace) -> None:
         return lambda: outputs.update({kind: case.model(**inputs)[0]})
 
     with contextlib.ExitStack() as hooks:
-        functions = {"routed": forward("routed"), "dense": forward("dense")}
+        hooks.enter_context(exact_float32())
         clock = attention_clock(case, hooks)
-        times = measure(functions, args.rounds, before_call=lambda: next(switches)(), warm_up=0, clock=clock)
+
+        def time_once(kind: str) -> dict[str, float]:
+            next(switches)()
+            return clock(forward(kind))
+
+        times = in_rounds({kind: partial(time_once, kind) for kind in ("routed", "dense")}, args.rounds)
     dense, routed = outputs["dense"], outputs["routed"]
     print(f"{summaries[-1]}\n  routing        {table.spread}, priced at {table.ratio:.3f} of dense attention FLOPs")
-    for phase, dense_time in times["dense"].items():
+    for phase in times["dense"][0]:
+        seconds = {kind: [phases[phase] for phases in rounds] for kind, rounds in times.items()}
+        dense_time = Measurement.of(seconds["dense"], seconds["routed"], "rounds")
         speedup = dense_time.ratio or float("nan")
         print(f"  {phase:14s} {1 / speedup:.3f} of dense ({dense_time.p50:.2f} s), {speedup:.2f} times as fast")
     print(f"  output change  {(routed - dense).norm() / dense.norm():.2%} (relative L2)")

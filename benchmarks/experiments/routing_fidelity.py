@@ -28,7 +28,7 @@ from oasis import adapters, heads
 from oasis.core import files
 from oasis.core.pages import plotting
 from oasis.core.runs.allocator import keep_freed_memory
-from oasis.core.runs.timing.rounds import TOTAL, measure, thread_clock
+from oasis.core.runs.timing.rounds import measure, thread_clock
 from oasis.data.degrade.stages import downscale_bicubic
 from oasis.data.video.reading import read_clip
 from oasis.data.video.tensors import frames_to_tensor
@@ -210,7 +210,7 @@ def judge(case: Tiny | Dinov2, tables: Mapping[str, RoutingTable | None], clip: 
     rows = []
     for name, table in tables.items():
         method, budget = name.split()
-        cost = {"flops": table.ratio if table else 1.0, "time": times[name][TOTAL].ratio}
+        cost = {"flops": table.ratio if table else 1.0, "time": times[name].ratio}
         rows.append({"method": method, "budget": float(budget), "clip": clip, **cost, **score(outputs[name])})
     return pd.DataFrame(rows)
 

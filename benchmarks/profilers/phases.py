@@ -4,18 +4,53 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from itertools import count
+from itertools import chain, count
+from statistics import median
 from typing import Any
 
 import torch
 
 from oasis.core.runs.sections import report_sections_to, section
-from oasis.core.runs.timing.rounds import TOTAL, Clock, clock_overhead
+from oasis.core.runs.timing.results import TOTAL
+from oasis.core.runs.timing.rounds import Measurement, StoppingRule, measure
+
+PhaseClock = Callable[[Callable[[], Any]], dict[str, float]]
+"""Calls a function and returns its seconds: `TOTAL`, and those of its phases."""
+
+
+def measure_phases(
+    functions: Mapping[str, Callable[[], Any]],
+    rounds: int | StoppingRule,
+    clock: PhaseClock,
+    before_call: Callable[[], object] | None = None,
+) -> dict[str, dict[str, Measurement]]:
+    """Return what `measure` does for each phase, `TOTAL` first. `before_call` runs outside the clock."""
+    calls: list[dict[str, float]] = []
+
+    def total_seconds(function: Callable[[], Any]) -> float:
+        if before_call:
+            before_call()
+        calls.append(clock(function))
+        return calls[-1][TOTAL]
+
+    totals = measure(functions, rounds, warm_up=1, clock=total_seconds)
+    timed = calls[len(functions) :]
+
+    def seconds(number: int, phase: str) -> list[float]:
+        return [call.get(phase, 0.0) for call in timed[number :: len(functions)]]
+
+    measurements = {}
+    for number, (name, total) in enumerate(totals.items()):
+        phases = dict.fromkeys(chain(*timed[number :: len(functions)]))
+        measurements[name] = {
+            phase: Measurement.of(seconds(number, phase), seconds(0, phase), total.stopped) for phase in phases
+        }
+    return measurements
 
 
 def section_clock(
     now: Callable[[], Any], seconds_between: Callable[[Any, Any], float], names: Collection[str] | None
-) -> Clock:
+) -> PhaseClock:
     """Return a clock that names sections by path, such as `dit/mlp`.
 
     `now` makes a mark, `seconds_between` turns two marks into seconds. Only sections in `names` are timed, by default
@@ -48,12 +83,14 @@ def section_clock(
     return clock
 
 
-def cpu_section_clock(*, names: Collection[str] | None = None, now: Callable[[], float] = time.perf_counter) -> Clock:
+def cpu_section_clock(
+    *, names: Collection[str] | None = None, now: Callable[[], float] = time.perf_counter
+) -> PhaseClock:
     """Return a clock for work on the CPU."""
     return section_clock(now, lambda start, stop: stop - start, names)
 
 
-def device_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> Clock:
+def device_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> PhaseClock:
     """Return the clock of a device: the CPU's, or that of events on the current CUDA stream, gaps included."""
     if torch.device(device).type != "cuda":
         return cpu_section_clock(names=names)
@@ -70,7 +107,7 @@ def device_section_clock(device: torch.device | str, *, names: Collection[str] |
     return section_clock(record_event, seconds_between, names)
 
 
-def wall_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> Clock:
+def wall_section_clock(device: torch.device | str, *, names: Collection[str] | None = None) -> PhaseClock:
     """Return a clock for work on both CPU and `device`, which is synchronised at both ends of every section."""
 
     def synchronised_time() -> float:
@@ -91,7 +128,7 @@ def exclusive_seconds(seconds: Mapping[str, float]) -> dict[str, float]:
     return exclusive
 
 
-def section_overhead(clock: Clock, function: Callable[[], Any]) -> float:
+def section_overhead(clock: PhaseClock, function: Callable[[], Any]) -> float:
     """Return the seconds that `clock` reports for as many empty sections as a function passes through."""
     marks = count()
     section_clock(lambda: next(marks), lambda start, stop: 0.0, None)(function)
@@ -102,4 +139,4 @@ def section_overhead(clock: Clock, function: Callable[[], Any]) -> float:
             with section("empty"):
                 pass
 
-    return clock_overhead(clock, pass_through_sections)
+    return median(clock(pass_through_sections)[TOTAL] for _ in range(200))

@@ -21,15 +21,15 @@ from typing import Any, TypeVar
 
 import torch
 import trends
-from phases import device_section_clock, exclusive_seconds
+from phases import PhaseClock, device_section_clock, exclusive_seconds
 from profiler import Profile, run_profiler
 from torch import Tensor, nn
 
 from oasis.attention.kernels import sdpa
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
-from oasis.core.runs.timing.results import TimingSetting
-from oasis.core.runs.timing.rounds import TOTAL, Clock, measure
+from oasis.core.runs.timing.results import TOTAL, TimingSetting
+from oasis.core.runs.timing.rounds import measure
 from oasis.model import cuda_graphs, fp8
 from oasis.model.loading import find_config, load_model, route
 from oasis.model.oasis import Oasis
@@ -141,7 +141,7 @@ def fastest_dense_backend(model: nn.Module, clip: Clip, setting: TimingSetting) 
         return sdpa.PLAIN
     calls = {name: upscaling_call(model, clip, setting, name) for name in sdpa.FUSED}
     times = measure(calls, 1, device=setting.device)
-    return min(times, key=lambda name: times[name][TOTAL].p50)
+    return min(times, key=lambda name: times[name].p50)
 
 
 def time_networks(timings: Profile, networks: Mapping[str, TimedNetwork], clips: Iterable[Clip]) -> Profile:
@@ -192,7 +192,7 @@ def case_name(clip: Clip) -> str:
     return "x".join(map(str, clip))
 
 
-def clock_with_rest(clock: Clock) -> Clock:
+def clock_with_rest(clock: PhaseClock) -> PhaseClock:
     """Return a clock that also reports the time outside all sections as `rest`, and that of `dit` alone as `dit/rest`.
 
     A replayed step has no sections, and then nothing is added.

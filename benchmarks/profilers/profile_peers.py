@@ -23,7 +23,7 @@ import torch.nn.functional as F
 import trends
 from einops import rearrange
 from jaxtyping import Float
-from phases import cpu_section_clock, device_section_clock
+from phases import PhaseClock, cpu_section_clock, device_section_clock
 from profile_model import Clip, build_with_random_weights, case_name, fastest_dense_backend, upscaling_call
 from profiler import Profile, run_profiler
 from torch import Tensor, nn
@@ -31,7 +31,6 @@ from torch import Tensor, nn
 from oasis.cli.values import parse_sizes
 from oasis.core.runs.sections import section
 from oasis.core.runs.timing.results import TimingSetting
-from oasis.core.runs.timing.rounds import Clock
 from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
@@ -232,7 +231,7 @@ def _calls_that_fit(
     return {name: call for name, call in calls.items() if call}
 
 
-def _clock_by_step(clock: Clock) -> Clock:
+def _clock_by_step(clock: PhaseClock) -> PhaseClock:
     """Return a clock that calls the sections of all networks alike."""
     return lambda function: {STEPS.get(name, name): seconds for name, seconds in clock(function).items()}
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import trends
-from phases import wall_section_clock
+from phases import PhaseClock, wall_section_clock
 from profile_model import (
     TimedNetwork,
     build_network,
@@ -33,7 +33,7 @@ from oasis.attention.kernels import sdpa
 from oasis.cli.options import NETWORK_BACKENDS
 from oasis.cli.values import parse_sizes
 from oasis.core.runs.sections import section
-from oasis.core.runs.timing.rounds import TOTAL, Clock
+from oasis.core.runs.timing.results import TOTAL
 from oasis.data import builtin
 from oasis.data.video.reading import frame_tensors
 from oasis.data.video.source import clip_info, count_frames
@@ -99,7 +99,7 @@ def time_pipeline(
     return timings
 
 
-def clock_with_separate_phases(clock: Clock) -> Clock:
+def clock_with_separate_phases(clock: PhaseClock) -> PhaseClock:
     """Return a clock that shows `decode`, `network` and `encode` side by side.
 
     Frames are pulled through, so that the encoder's section holds the network's, and the network's the decoder's.

@@ -24,7 +24,7 @@ from scripts import append_rows, run_script
 
 from oasis.cli.options import DEVICE_OPTION
 from oasis.core.runs.timing.machine import processor_name
-from oasis.core.runs.timing.rounds import TOTAL, measure
+from oasis.core.runs.timing.rounds import measure
 from oasis.score.devices import choose_device
 from oasis.train import shards
 from oasis.train.dataset import ClipCrops, Corpus, builtin_training_clips
@@ -47,7 +47,7 @@ def profile_training(preset: str, crops: int, steps: int, device: str | None, cs
         stored = Shards(Path(temporary) / "shards")
         corpora = {"on the fly": Corpus(clips, [size], seed=0), "shards": Corpus(stored, [size], seed=0)}
         batches = {name: partial(next, map(corpus.batch, itertools.count())) for name, corpus in corpora.items()}
-        seconds = {name: phases[TOTAL].p50 for name, phases in measure(batches, ROUNDS, warm_up=0).items()}
+        seconds = {name: time.p50 for name, time in measure(batches, ROUNDS, warm_up=0).items()}
         rows = [
             {"what": f"batch {name}", "seconds": median, "ratio": seconds["on the fly"] / median}
             for name, median in seconds.items()

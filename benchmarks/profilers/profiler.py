@@ -12,15 +12,16 @@ from typing import Any
 
 import pandas as pd
 import torch
-from phases import section_overhead
+from phases import PhaseClock, measure_phases, section_overhead
 from scripts import run_script
+from torch.profiler import ProfilerActivity
 
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.values import DTYPES
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing import machine
-from oasis.core.runs.timing.results import Timings, TimingSetting
-from oasis.core.runs.timing.rounds import TOTAL, Clock, Stopped, StoppingRule, device_clock, measure
+from oasis.core.runs.timing.results import TOTAL, Timings, TimingSetting
+from oasis.core.runs.timing.rounds import Stopped, StoppingRule, device_clock
 from oasis.score.devices import choose_device
 
 Build = tuple[Any, ...]
@@ -88,7 +89,7 @@ class Profile(Timings):
         calls: Mapping[str, Callable[[], Any]],
         extra_fields: Mapping[str, Mapping[str, Any]],
         builds: Mapping[str, Build],
-        clock: Clock | None = None,
+        clock: PhaseClock | None = None,
         **common_fields: Any,
     ) -> None:
         """Time calls in turns, the first of them the baseline, and append a row for each phase of each.
@@ -98,16 +99,16 @@ class Profile(Timings):
         the harness's overhead are noted, too.
         """
         device, first = self.setting.device, next(iter(calls.values()))
-        clock = clock or device_clock(device)
+        clock = clock or (lambda call: {TOTAL: device_clock(device)(call)})
         flush = cache_flusher(device) if self.setting.cold else None
         self.before = self.before or machine.machine_state(device, first)
-        measurements = measure(calls, self.setting.rounds, device=device, before_call=flush, clock=clock)
+        measurements = measure_phases(calls, self.setting.rounds, clock, flush)
         self.after = machine.machine_state(device, first)
         for name, phases in measurements.items():
             total, call = phases[TOTAL], calls[name]
             self.harness_overhead = max(self.harness_overhead, section_overhead(clock, call) / total.p50)
             self.endings[total.stopped] = max(total.spread, self.endings.get(total.stopped, 0))
-            self.kernels[name] = self.kernels.get(name) or machine.kernel_names(call, device)
+            self.kernels[name] = self.kernels.get(name) or kernel_names(call, device)
             measured = self.memory and name in builds
             peak = peak_memory_mib(*builds[name], device=device, built=call) if measured else None
             for phase, measurement in phases.items():
@@ -124,6 +125,27 @@ class Profile(Timings):
             "same round."
         )
         return f"{table.to_string(index=False, float_format='%.3f', na_rep='')}\n{note}"
+
+
+def kernel_names(function: Callable[[], Any], device: torch.device | str = "cpu") -> list[str]:
+    """Return the names of the kernels that take at least a hundredth of the time of a call, the longest first.
+
+    On CUDA these are the device's kernels, on the CPU torch's operators by their self time.
+    """
+    on_cuda = torch.device(device).type == "cuda"
+    activities = [ProfilerActivity.CPU, ProfilerActivity.CUDA] if on_cuda else [ProfilerActivity.CPU]
+    with torch.profiler.profile(activities=activities) as profiler:
+        function()
+        if on_cuda:
+            torch.cuda.synchronize(device)
+    events = profiler.key_averages()
+    if on_cuda:
+        seconds = {event.key: event.self_device_time_total for event in events if event.device_type.name == "CUDA"}
+    else:
+        seconds = {event.key: event.self_cpu_time_total for event in events}
+    total = sum(seconds.values())
+    longest = sorted(seconds, key=lambda name: (-seconds[name], name))
+    return [name for name in longest if seconds[name] >= 0.01 * total]
 
 
 def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -> None:

@@ -10,7 +10,7 @@ from profiler import Profile
 from scipy.stats import linregress
 
 from oasis.core.files.tables import Timing
-from oasis.core.runs.timing.rounds import TOTAL
+from oasis.core.runs.timing.results import TOTAL
 
 DENSE = "dense"
 PROBES = ("probe log-sum-exps", "probe all statistics")

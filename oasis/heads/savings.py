@@ -1,20 +1,18 @@
-"""Compare a dense and a routed forward pass in FLOPs, time and output. `rounds_against_dense` is the only timer."""
+"""Compare a dense and a routed forward pass in FLOPs, time and output."""
 
 import math
 import statistics
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
 from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
 
-from oasis.core.runs.arguments import check_arguments
 from oasis.core.runs.formatting import describe_rounds, format_measured
 from oasis.core.runs.precision import exact_float32
-from oasis.core.runs.timing.rounds import TOTAL, Clock, in_rounds, median_spread, wall_clock
+from oasis.core.runs.timing.rounds import Clock, in_rounds, median_spread, ratios_of
 from oasis.errors import UserError
 
 DENSE = "dense"
@@ -45,12 +43,11 @@ def rounds_against_dense(
     """
 
     def seconds_of(setup: Callable[[], Forward]) -> float:
-        return clock(setup())[TOTAL]
+        return clock(setup())
 
-    calls = {name: partial(seconds_of, setup) for name, setup in setups.items()}
-    times = list(islice(in_rounds(calls), rounds))
-    ratios = {name: [seconds[name] / (seconds[DENSE] or math.nan) for seconds in times] for name in setups}
-    return [seconds[DENSE] for seconds in times], ratios
+    seconds = in_rounds({name: partial(seconds_of, setup) for name, setup in setups.items()}, rounds)
+    dense = [time or math.nan for time in seconds[DENSE]]
+    return seconds[DENSE], {name: ratios_of(values, dense) for name, values in seconds.items()}
 
 
 def median_of(values: list[float]) -> Median:
@@ -100,51 +97,6 @@ class Savings:
             f"model time       {ratio} of dense ({seconds} s on {self.device}, {rounds})\n"
             f"output change    {self.error:.2%} (relative L2)"
         )
-
-
-@torch.no_grad()
-def compare_forwards(
-    dense: Callable[[], Any],
-    routed: Callable[[], Any],
-    *,
-    device: torch.device | str = "cpu",
-    rounds: int = 3,
-    before_call: Callable[[], None] = lambda: None,
-) -> Savings:
-    """Compare two forward passes in FLOPs, time and output.
-
-    Args:
-        dense: Runs the dense model and returns its output.
-        routed: Runs the routed model and returns its output.
-        device: Where they run.
-        rounds: The number of timed rounds, after one untimed round that counts FLOPs.
-        before_call: Runs before each call, outside the clock. Calls alternate, beginning with `dense`.
-
-    Returns:
-        The comparison.
-
-    Raises:
-        UserError: If `rounds` is less than 1, or a function returns no tensor.
-    """
-    check_arguments({"rounds": rounds})
-
-    def set_up(forward: Forward) -> Forward:
-        before_call()
-        return forward
-
-    setups = {DENSE: partial(set_up, dense), "routed": partial(set_up, routed)}
-    counts = count_forwards(*setups.values())
-    seconds, ratios = rounds_against_dense(setups, rounds, wall_clock(device))
-    dense_time, ratio = median_of(seconds), median_of(ratios["routed"])
-    return Savings(
-        **counts,
-        dense_seconds=dense_time.value,
-        dense_spread=dense_time.spread,
-        time_ratio=ratio.value,
-        ratio_spread=ratio.spread,
-        rounds=rounds,
-        device=str(device),
-    )
 
 
 @torch.no_grad()

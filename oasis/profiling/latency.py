@@ -13,7 +13,7 @@ from oasis.core.runs import limits
 from oasis.core.runs.precision import exact_float32, tf32_enabled
 from oasis.core.runs.sections import report_sections_to
 from oasis.core.runs.timing.machine import processor_name
-from oasis.core.runs.timing.rounds import TOTAL, StoppingRule, measure, wall_clock
+from oasis.core.runs.timing.rounds import StoppingRule, measure, wall_clock
 from oasis.errors import UserError
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling import breakdown
@@ -109,26 +109,26 @@ def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
     calls = {"clip": lambda: model(clip)}
     held = {tensor.data_ptr(): tensor.nbytes for tensor in (clip, *model.parameters(), *model.buffers())}
     clock = wall_clock(clip.device)
-    first_call: dict[str, float] = {}
-    peak = sum(held.values()) + _peak_allocation(lambda: first_call.update(clock(calls["clip"])), clip.device)
+    first_call: list[float] = []
+    peak = sum(held.values()) + _peak_allocation(lambda: first_call.append(clock(calls["clip"])), clip.device)
     if first_frame := _first_frame_call(model, clip):
         first_frame()
         calls["first"] = first_frame
     times = measure(calls, rounds, warm_up=0, clock=clock)
-    total = times["clip"][TOTAL]
+    total = times["clip"]
     threads = f" ({torch.get_num_threads()} threads)" if clip.device.type == "cpu" else ""
     return Latency(
         seconds=total.p50,
         seconds_p20=total.p20,
         seconds_p80=total.p80,
         frames_per_second=clip.shape[2] / total.p50,
-        first_frame_seconds=times.get("first", times["clip"])[TOTAL].p50,
+        first_frame_seconds=times.get("first", times["clip"]).p50,
         peak_bytes=None if any(map(is_external, model.modules())) else peak,
         rounds=total.rounds,
         hardware=processor_name(clip.device) + threads,
         dtype=str(clip.dtype).removeprefix("torch."),
         tf32=tf32_enabled(),
-        first_call_seconds=first_call[TOTAL],
+        first_call_seconds=first_call[0],
     )
 
 

@@ -11,7 +11,7 @@ import torch
 import torch.nn.functional as F
 
 from oasis.core.runs.limits import free_disk
-from oasis.core.runs.timing.rounds import TOTAL, StoppingRule, measure
+from oasis.core.runs.timing.rounds import StoppingRule, measure
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B, OasisConfig
 from oasis.model.cost.operations import OperationCount, SumLevel, sums_by_level
@@ -164,7 +164,7 @@ def matmul_speed(config: OasisConfig, device: str, bf16: bool) -> float:
     weight = torch.randn(config.dit.ffn_dim, config.dit.dim, device=device, dtype=dtype)
     rounds = StoppingRule(seconds=1.0, min_rounds=2)
     times = measure({"product": lambda: F.linear(tokens, weight)}, rounds, device=device)
-    return 2 * rows * weight.numel() / times["product"][TOTAL].p20
+    return 2 * rows * weight.numel() / times["product"].p20
 
 
 def _hours(hours: float) -> str:

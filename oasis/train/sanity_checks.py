@@ -17,7 +17,7 @@ from einops import reduce
 from oasis.core import files
 from oasis.core.progress import logger
 from oasis.core.runs import limits
-from oasis.core.runs.timing.rounds import TOTAL, wall_clock
+from oasis.core.runs.timing.rounds import wall_clock
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
@@ -160,7 +160,7 @@ def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
         trainer = Trainer(model, run, index, stage, None)
         trainer.train_step(0, batches[0])
         clock = wall_clock(run.processes.device)  # not `measure`, which turns off the TF32 that training uses
-        return fmean(clock(partial(trainer.train_step, 0, batch))[TOTAL] for batch in batches)
+        return fmean(clock(partial(trainer.train_step, 0, batch)) for batch in batches)
 
 
 @contextlib.contextmanager

@@ -8,7 +8,6 @@ import pytest
 import oasis
 from oasis.cli import main
 from oasis.core.runs.formatting import format_measured
-from oasis.core.runs.timing.rounds import TOTAL
 from oasis.heads.profile.answer import read_answer, routing_hash
 from oasis.heads.savings import DENSE, median_of, rounds_against_dense
 from oasis.routing import RoutingTable
@@ -18,7 +17,7 @@ def timed(dense: list[float], routed: list[float]):
     """Time forward passes that return their own seconds."""
     series = {"routed": iter(routed), DENSE: iter(dense)}
     setups = {name: lambda seconds=seconds: seconds.__next__ for name, seconds in series.items()}
-    seconds, ratios = rounds_against_dense(setups, len(dense), lambda forward: {TOTAL: forward()})
+    seconds, ratios = rounds_against_dense(setups, len(dense), lambda forward: forward())
     return median_of(seconds), {name: median_of(values) for name, values in ratios.items()}
 
 

@@ -7,7 +7,7 @@ import pytest
 from oasis.data import builtin
 from oasis.networks.deploy.dispatch import GraphCall
 from oasis.profiling.flops import count_flops
-from oasis.redundancy.executing import execution
+from oasis.redundancy.executing import timing
 from oasis.redundancy.inputs import generated_clips
 from oasis.redundancy.ranking import module_times
 from oasis.redundancy.reducing import reduction, verification
@@ -63,7 +63,7 @@ def counted_time():
         return 1.0 + known[key]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(execution, "seconds_of", seconds_of)
+        patch.setattr(timing, "seconds_of", seconds_of)
         patch.setattr(module_times, "time_shares", lambda *_: {})
         patch.setattr(of_tensors, "lpips_function", lambda device: None)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
@@ -77,11 +77,11 @@ def counted_time():
 @pytest.fixture(scope="module")
 def favour_openvino(counted_time):
     """Return a function that lets OpenVINO save a tenth of the counted time, for as long as a patch lasts."""
-    counted = execution.seconds_of
+    counted = timing.seconds_of
 
     def seconds_of(function, device):
         models = [value for value in (function.func, *function.args) if hasattr(value, "modules")]
         values = (value for model in models for module in model.modules() for value in vars(module).values())
         return counted(function, device) * (0.9 if any(isinstance(value, GraphCall) for value in values) else 1)
 
-    return lambda patch: patch.setattr(execution, "seconds_of", seconds_of)
+    return lambda patch: patch.setattr(timing, "seconds_of", seconds_of)

@@ -13,7 +13,7 @@ from torch import nn
 import oasis
 from oasis.errors import UserError
 from oasis.networks.reduced.wrappers import Autocast
-from oasis.redundancy.executing import execution
+from oasis.redundancy.executing import timing
 from oasis.redundancy.executing.aggregation import mean_scores
 from oasis.redundancy.inputs.samples import Cropping, Sample, load_samples
 from oasis.redundancy.options import Tolerance
@@ -132,14 +132,14 @@ def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("bfloat16_time", [1.0, 0.5])
 def test_a_lower_precision_joins_pruning_only_if_it_saves_time(bfloat16_time, monkeypatch):
-    counted = execution.seconds_of
+    counted = timing.seconds_of
 
     def seconds_of(function, device):
         models = [value for value in (function.func, *function.args) if isinstance(value, nn.Module)]
         is_lower = any(isinstance(module, Autocast) for model in models for module in model.modules())
         return counted(function, device) * (bfloat16_time if is_lower else 1)
 
-    monkeypatch.setattr(execution, "seconds_of", seconds_of)
+    monkeypatch.setattr(timing, "seconds_of", seconds_of)
     monkeypatch.setattr(precision, "has_kernels", lambda dtype, _: dtype == "bfloat16")
     report = analyze(planted.Net(dead_block=True), axes="precision,blocks")
     chosen = report.variants.query("axis == 'combined'").iloc[-1]

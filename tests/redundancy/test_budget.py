@@ -11,7 +11,7 @@ from oasis.core.runs.store import Store
 from oasis.networks import loader
 from oasis.networks.deploy.deployment import Deployment
 from oasis.redundancy.cache import Cache
-from oasis.redundancy.executing import execution, timing
+from oasis.redundancy.executing import timing
 from oasis.redundancy.executing.timing import Runnable, Timer
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Cropping, Sample
@@ -62,7 +62,7 @@ def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monk
     def quadratic(function, device):
         return (function.args[-1][0, 0].numel() / 1e4) ** 2
 
-    monkeypatch.setattr(execution, "seconds_of", quadratic)
+    monkeypatch.setattr(timing, "seconds_of", quadratic)
     _, height, width = timer_of(GlobalAttention(), tmp_path, (400, 400), budget=300).baseline["size"]
     assert 3 < (height * width / 1e4) ** 2 <= 300 / 60  # the small example alone predicts 0.4 s for the whole frame
 
@@ -71,8 +71,6 @@ def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monk
 def test_a_far_slower_variant_is_left_untimed(slowdown, rounds, tmp_path, monkeypatch):
     timer = timer_of(nn.Upsample(scale_factor=2), tmp_path, (40, 40), budget=1)
     variant = timer.network.copy()
-    monkeypatch.setattr(
-        execution, "seconds_of", lambda function, device: slowdown if function.args[0] is variant else 1
-    )
+    monkeypatch.setattr(timing, "seconds_of", lambda function, device: slowdown if function.args[0] is variant else 1)
     timed = timer.compare_with_both(Runnable(variant, Deployment()), final=False)
     assert timed.get("time_ratio_lossless", []) == [slowdown] * rounds

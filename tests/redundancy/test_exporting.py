@@ -14,7 +14,7 @@ from oasis.networks.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.deploy.runtime import GraphError
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.cache import Cache
-from oasis.redundancy.executing import execution, exporting
+from oasis.redundancy.executing import exporting, timing
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.inputs.original_model import OriginalModel
 from oasis.redundancy.inputs.samples import Sample
@@ -151,7 +151,7 @@ def test_a_failed_export_names_the_operator_and_prints_nothing(capfd):
     [(upscaler(3), OPENVINO), (nn.Sequential(nn.Conv2d(3, 3, 3, padding=1), Antialiased(3, 3, 1)), EAGER)],
 )
 def test_openvino_wins_a_tie_only_with_a_whole_graph(module, expected, monkeypatch, tmp_path):
-    monkeypatch.setattr(execution, "seconds_of", lambda function, device: 0.01)
+    monkeypatch.setattr(timing, "seconds_of", lambda function, device: 0.01)
     baseline = Timer(planned(module)[0], Cache(Store(tmp_path)), Workload(), (16, 16)).baseline
     assert OPENVINO in baseline["seconds"]
     assert baseline["mode"] == expected

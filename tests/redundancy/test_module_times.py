@@ -13,7 +13,7 @@ import oasis
 from oasis.networks.deploy.runtime import kernel_seconds
 from oasis.networks.inference import root_of
 from oasis.profiling.breakdown import Event
-from oasis.redundancy.executing import execution
+from oasis.redundancy.executing import timing
 from oasis.redundancy.executing.breakdown import cost_by_part
 from oasis.redundancy.executing.exporting import export_frame
 from oasis.redundancy.ranking import module_times
@@ -47,7 +47,7 @@ def test_of_two_blocks_with_equal_flops_the_slow_one_goes_although_it_matters_mo
         return {name: getattr(module, "seconds", 0) for name, module in network.root.named_modules()}
 
     monkeypatch.setattr(module_times, "self_seconds", self_seconds)
-    monkeypatch.setattr(execution, "seconds_of", seconds_of)
+    monkeypatch.setattr(timing, "seconds_of", seconds_of)
     monkeypatch.setattr("oasis.redundancy.reducing.verification.GENERATED_SIZE", (20, 28))
     blocks = Block(0.006, 1e-5), Block(0.007, 9e-5), Block(-0.2, 1e-5)
     report = oasis.analyze(
@@ -103,7 +103,7 @@ def on_a_gpu(monkeypatch, *kernels):
     """Return a network that takes 4 seconds, and 10 under the profiler."""
     events = [Event("module: ", 0, 10**10), Event("module: 0", 1, 2, number=1), *kernels]
     monkeypatch.setattr(module_times.breakdown, "profile_module", lambda *_: events)
-    monkeypatch.setattr(module_times, "wall_clock", lambda _: lambda _: {module_times.TOTAL: 4.0})
+    monkeypatch.setattr(module_times, "seconds_of", lambda *_: 4.0)
     monkeypatch.setattr("oasis.redundancy.executing.breakdown._parts", lambda _: ["0"])
     costs = {"count": SimpleNamespace(total=2), "flops": {"0": 1}, "options": SimpleNamespace(device="cuda")}
     return SimpleNamespace(model=None, example=None, root=nn.Sequential(nn.Identity()), **costs)

@@ -30,7 +30,7 @@ from oasis.networks.deploy import runtime
 from oasis.networks.deploy.dispatch import GraphCall
 from oasis.networks.deploy.runtime import Session
 from oasis.networks.inference import forward_clip
-from oasis.redundancy.executing import execution
+from oasis.redundancy.executing import execution, timing
 from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing import fresh_process, search
@@ -65,7 +65,7 @@ def count_int8_layers(graph):
 @pytest.fixture(scope="module")
 def int8_is_faster(counted_time):
     """Let every int8 layer save a tenth of the counted time."""
-    counted = execution.seconds_of
+    counted = timing.seconds_of
 
     def seconds_of(function, device):
         modules = [
@@ -80,7 +80,7 @@ def int8_is_faster(counted_time):
         return counted(function, device) * 0.9 ** sum(map(count_int8_layers, graphs))
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(execution, "seconds_of", seconds_of)
+        patch.setattr(timing, "seconds_of", seconds_of)
         yield
 
 
@@ -186,7 +186,7 @@ def test_a_clip_network_runs_in_parts_and_exports_at_one_size(int8_is_faster, tm
 
 
 def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypatch, tmp_path):
-    monkeypatch.setattr(execution, "seconds_of", lambda function, device: 1e6)
+    monkeypatch.setattr(timing, "seconds_of", lambda function, device: 1e6)
     model = planted.Window()
     for weight in model.body[0].conv2.parameters():
         nn.init.zeros_(weight)

@@ -22,7 +22,7 @@ from oasis.errors import UserError
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.upscaler import load_network
 from oasis.redundancy.cache import Cache
-from oasis.redundancy.executing import execution, exporting
+from oasis.redundancy.executing import exporting, timing
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.reducing import fresh_process
 
@@ -171,8 +171,8 @@ def test_a_clip_that_cannot_be_verified_is_named_and_most_clips_must_be(failing)
 @pytest.mark.slow
 @pytest.mark.usefixtures("counted_time")
 def test_a_noisy_machine_gets_a_warning(monkeypatch):
-    counted, generator = execution.seconds_of, np.random.default_rng(0)
-    monkeypatch.setattr(execution, "seconds_of", lambda *call: 1e-9 * counted(*call) * generator.lognormal(0, 3))
+    counted, generator = timing.seconds_of, np.random.default_rng(0)
+    monkeypatch.setattr(timing, "seconds_of", lambda *call: 1e-9 * counted(*call) * generator.lognormal(0, 3))
     with pytest.warns(UserWarning, match="noisy"):
         report = oasis.analyze(planted.Net(dead_block=True), LQ, **SMALL, runtime="torch")
     assert report.findings["warning"].count("noisy") == 1 and "64 rounds" in report.findings["warning"]

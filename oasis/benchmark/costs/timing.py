@@ -28,7 +28,7 @@ from oasis.core.files import tables
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.timing import rounds
 from oasis.core.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.core.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
+from oasis.core.runs.timing.rounds import MIN_ROUNDS, measure
 from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
@@ -156,11 +156,11 @@ def time_calls(calls: Calls, turns: int, device: str) -> list[TimedCall]:
     wall_clock = rounds.wall_clock(device)
     timed_calls: list[TimedCall] = []
 
-    def clock_with_load(call: Callable[[], Any]) -> dict[str, float]:
+    def clock_with_load(call: Callable[[], Any]) -> float:
         turn = len(timed_calls) // len(calls) - 1  # negative during the warm-up
         stopwatch = Stopwatch()
         seconds = wall_clock(call)
-        timed_calls.append(replace(calls[call], turn=turn, seconds=seconds[TOTAL], busy=stopwatch.elapsed().busy))
+        timed_calls.append(replace(calls[call], turn=turn, seconds=seconds, busy=stopwatch.elapsed().busy))
         return seconds
 
     measure({str(index): call for index, call in enumerate(calls)}, turns, warm_up=1, clock=clock_with_load)

@@ -24,7 +24,7 @@ from oasis.benchmark.upscale.processes import SINGLE_PROCESS
 from oasis.benchmark.upscale.recurrent import feature_bytes
 from oasis.benchmark.upscale.run import peak_memory_mib
 from oasis.benchmark.upscale.worker import SegmentWorker
-from oasis.core.runs.timing.rounds import TOTAL, measure, wall_clock
+from oasis.core.runs.timing.rounds import measure, seconds_of, wall_clock
 from oasis.data.video.random_access import read_frames
 from oasis.data.video.source import Source
 from oasis.data.video.upright import Pixels
@@ -204,7 +204,7 @@ def _write_frames(model: Network, job: Job, sample_frames: int) -> tuple[float, 
         sample_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=sample_frames)
         store = FinishedSegments(Path(folder))
         worker = SegmentWorker(model, sample_job, store, SINGLE_PROCESS, progress=lambda count: None)
-        seconds = wall_clock(model.device)(lambda: worker.run(segments(sample_job)))[TOTAL]
+        seconds = seconds_of(lambda: worker.run(segments(sample_job)), model.device)
         return seconds / sample_frames, worker.tiling
 
 
@@ -230,10 +230,10 @@ def computed_share(model: Network, source: Source, previews: Iterable[Sequence[P
 def _time_calls(call: Callable[[], Tensor], device: torch.device) -> float:
     """Return the median duration of several calls in seconds, or that of a single call if it is slow."""
     clock = wall_clock(device)
-    first = clock(call)[TOTAL]
+    first = clock(call)
     if first > _LONG_CALL:
         return first
-    return measure({"call": call}, CALLS, warm_up=0, clock=clock)["call"][TOTAL].p50
+    return measure({"call": call}, CALLS, warm_up=0, clock=clock)["call"].p50
 
 
 class _TimedNetwork(PublishedNetwork):

@@ -5,14 +5,13 @@ from functools import partial
 
 import torch
 
-from oasis.core.runs.timing.rounds import MIN_ROUNDS, TOTAL, measure
+from oasis.core.runs.timing.rounds import MIN_ROUNDS, measure
 from oasis.networks.loading.trial import trial_clip
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.state import copy_module
 from oasis.networks.upscaler import Network
 from oasis.score.metrics.psnr import psnr_from_mse
 
-ROUNDS = MIN_ROUNDS
 TRIAL_SIZE = (3, 96, 96)
 """Frames, rows and columns on which both precisions are timed."""
 MAX_COPIED_PARAMETERS = 200_000_000
@@ -65,7 +64,7 @@ def measured_gain(model: Network) -> str | None:
     if not math.isfinite(mse):
         return f"{model.name} returns NaN or infinity with --dtype bfloat16"
     calls = {"bfloat16": partial(reduced, lq.bfloat16()), "float32": partial(model, lq)}
-    gain = measure(calls, ROUNDS, warm_up=0)["float32"][TOTAL].ratio or 1.0
+    gain = measure(calls, MIN_ROUNDS, warm_up=0)["float32"].ratio or 1.0
     measured = f"measured here on a {TRIAL_SIZE[2]}x{TRIAL_SIZE[1]} clip"
     if gain < MIN_SPEEDUP:
         return f"--dtype bfloat16 is not worthwhile: it is {gain:.2f} times as fast as float32 ({measured})"

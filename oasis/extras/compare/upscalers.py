@@ -12,7 +12,7 @@ from oasis.benchmark.upscale.defaults import REASON, RECOMMENDED
 from oasis.benchmark.upscale.estimate import computed_share
 from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.core.pages.html import file_name
-from oasis.core.runs.timing.rounds import TOTAL, wall_clock
+from oasis.core.runs.timing.rounds import seconds_of
 from oasis.data import weights
 from oasis.data.video.source import describe_source
 from oasis.data.video.upright import Pixels
@@ -52,7 +52,7 @@ def estimate_seconds(model: Network, excerpt: Excerpt) -> float:
     trial = torch.zeros(_TRIAL_SHAPE, device=model.device, dtype=model.dtype)
     with torch.inference_mode():
         model(trial[:, :, :1])  # the first call takes longer
-        seconds = wall_clock(model.device)(lambda: model(trial))[TOTAL]
+        seconds = seconds_of(lambda: model(trial), model.device)
     return seconds * _processed_pixels(model, len(clip.times), clip.height, clip.width) / (trial.numel() / 3)
 
 

@@ -7,9 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from oasis.core.runs.timing.comparison import ratios_of
 from oasis.core.runs.timing.machine import processor_name
-from oasis.core.runs.timing.rounds import MIN_ROUNDS, in_rounds, median_bounds
+from oasis.core.runs.timing.rounds import MIN_ROUNDS, in_rounds, median_bounds, ratios_of
 from oasis.profiling.scripts.jobs import Job, Reports
 from oasis.profiling.scripts.times import ScriptTimes, TimingPlan
 from oasis.routing import RoutingTable
@@ -126,9 +125,7 @@ def time_rounds(
     # Each round starts one variant later. The given job must end the last round, so that its outputs remain.
     order = deque(jobs)
     order.rotate(rounds - 1)
-    all_rounds = in_rounds({variant: partial(time_once, variant) for variant in order}, rotate=True)
-    for _ in range(rounds):
-        reports = next(all_rounds)[given]
+    reports = in_rounds({variant: partial(time_once, variant) for variant in order}, rounds, rotate=True)[given][-1]
     return Rounds(times, reports, reports.differs_from_trace(job.positions))
 
 

@@ -1,7 +1,7 @@
 """Build variants and score them on crops of clips."""
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -10,7 +10,6 @@ from torch import Tensor, nn
 
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.core.runs.seeding import seeded
-from oasis.core.runs.timing.rounds import TOTAL, wall_clock
 from oasis.networks.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.profiling.flops import count_flops
@@ -105,11 +104,6 @@ def _failure(error: BaseException) -> Result:
     if is_out_of_memory(error):
         return {"error": NO_MEMORY}
     return {"error": f"{type(error).__name__}: {error}".splitlines()[0][:200]}
-
-
-def seconds_of(function: Callable[[], object], device: str) -> float:
-    """Return the wall time of one call, with the device synchronised."""
-    return wall_clock(device)(function)[TOTAL]
 
 
 def build(network: OriginalModel, variant: Variant) -> nn.Module:

@@ -18,7 +18,7 @@ from torch import Tensor, nn
 from oasis.core.runs import failures
 from oasis.core.runs.seeding import seeded
 from oasis.core.runs.timing import comparison
-from oasis.core.runs.timing.comparison import Seconds, ratios_of
+from oasis.core.runs.timing.rounds import Seconds, ratios_of, seconds_of
 from oasis.core.runs.user_code import describe_error
 from oasis.data.video.regions import WORTHWHILE
 from oasis.data.video.tensors import to_network
@@ -32,7 +32,7 @@ from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.stack.build import upscale_frames
 from oasis.networks.stack.capabilities import Model, capabilities_of
 from oasis.redundancy.cache import Cache
-from oasis.redundancy.executing import execution, exporting
+from oasis.redundancy.executing import exporting
 from oasis.redundancy.executing.exporting import ExportPlan
 from oasis.redundancy.inputs.original_model import OriginalModel, has_convolutions, is_lossless
 from oasis.redundancy.inputs.samples import Frames
@@ -413,7 +413,7 @@ class Timer:
 
         with installed(), seeded(), failures.noting_out_of_memory():
             timed = (call if repeats == 1 else functools.partial(repeated, call) for call in calls)
-            return sum(execution.seconds_of(call, self.network.options.device) for call in timed) / repeats
+            return sum(seconds_of(call, self.network.options.device) for call in timed) / repeats
 
 
 def _upscale(model: nn.Module, lq: Float[Tensor, "1 3 t h w"] | Frames, **options: Any) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from oasis.core.runs.timing.rounds import TOTAL, wall_clock
+from oasis.core.runs.timing.rounds import seconds_of
 from oasis.networks.deploy.runtime import kernel_seconds
 from oasis.networks.inference import forward_clip
 from oasis.profiling import breakdown
@@ -66,7 +66,7 @@ def self_seconds(network: OriginalModel, lq: Tensor) -> Mapping[str, float]:
     events = breakdown.profile_module(call, network.root)
     split = breakdown.split_time(events)
     if breakdown.has_kernels(events):
-        split = breakdown.without_overhead(split, wall_clock(device)(call)[TOTAL])
+        split = breakdown.without_overhead(split, seconds_of(call, device))
     elif device.type == "cuda" or not events:
         reason = NO_KERNELS if events else "the model compiled or another profiler was running"
         warnings.warn(f"modules are not timed, and removals are priced by FLOPs, because {reason}", stacklevel=2)

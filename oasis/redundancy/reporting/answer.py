@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from oasis.core.runs.formatting import counted
-from oasis.core.runs.timing.comparison import ratios_of, verdict
+from oasis.core.runs.timing.comparison import verdict
+from oasis.core.runs.timing.rounds import ratios_of
 from oasis.networks.deploy.deployment import EAGER
 from oasis.networks.reduced.graphs import MODEL_FILE
 from oasis.redundancy.executing.aggregation import mean_scores

@@ -7,7 +7,8 @@ from typing import Any
 import pandas as pd
 
 from oasis.core.runs.formatting import counted, list_names
-from oasis.core.runs.timing.comparison import median_with_interval, ratios_of
+from oasis.core.runs.timing.comparison import median_with_interval
+from oasis.core.runs.timing.rounds import ratios_of
 from oasis.networks.deploy import export, runtime
 from oasis.networks.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE

@@ -22,7 +22,7 @@ from oasis.core.provenance import code_version
 from oasis.core.runs import legacy
 from oasis.core.runs.store import SETTINGS_FILE, Store
 from oasis.core.runs.timing import machine
-from oasis.core.runs.timing.rounds import TOTAL, measure
+from oasis.core.runs.timing.rounds import measure
 from oasis.data import prepare
 from oasis.data.video.reading import read_clip
 from oasis.errors import UserError
@@ -239,7 +239,7 @@ def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path)
         lq = read_clip(first_clip).frames[: request.frames]
         networks = {arm.name: arm.load(request.device) for arm in arms}
         calls = {name: functools.partial(quality.upscale_clip, network, lq) for name, network in networks.items()}
-        return {name: phases[TOTAL].ratio for name, phases in measure(calls, ROUNDS, device=request.device).items()}
+        return {name: time.ratio for name, time in measure(calls, ROUNDS, device=request.device).items()}
 
     return Store(work).record("seconds", measure_ratios)
 

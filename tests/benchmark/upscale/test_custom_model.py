@@ -54,8 +54,8 @@ def test_the_output_is_that_of_plain_torch_and_follows_edits(capsys: pytest.Capt
 @pytest.mark.slow
 @pytest.mark.parametrize(("command", "label"), [("upscale", "estimated"), ("estimate", "measured")])
 def test_bfloat16_is_suggested_only_where_it_is_native(command: str, label: str, monkeypatch, capsys) -> None:
-    def clock(call: partial) -> dict[str, float]:
-        return {"total": 1.0 if call.args[0].dtype == torch.bfloat16 else 1.75}
+    def clock(call: partial) -> float:
+        return 1.0 if call.args[0].dtype == torch.bfloat16 else 1.75
 
     monkeypatch.setattr(precision, "measure", partial(precision.measure, clock=clock))
     for native, options, is_suggested in ((True, [], True), (True, ["--dtype", "float32"], False), (False, [], False)):

@@ -11,7 +11,7 @@ from messages import assert_mentions
 from mini_models import checkpoint, moving
 
 from oasis.core.files import tables
-from oasis.core.runs.timing.rounds import TOTAL
+from oasis.core.runs.timing.results import TOTAL
 from oasis.data.video.target import write_clip
 from oasis.model import cost
 from oasis.model.cost.operations import SumLevel, sums_by_level

@@ -22,8 +22,7 @@ from torch.utils.flop_counter import FlopCounterMode
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
-from oasis.core.runs.timing.results import TimingSetting
-from oasis.core.runs.timing.rounds import TOTAL
+from oasis.core.runs.timing.results import TOTAL, TimingSetting
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME
 from oasis.routing.rules import Choices, quota

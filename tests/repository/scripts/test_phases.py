@@ -1,14 +1,16 @@
 import time
+from collections.abc import Callable
 
 import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 from mini_models import network
-from phases import cpu_section_clock, exclusive_seconds, section_overhead
+from phases import cpu_section_clock, exclusive_seconds, measure_phases, section_overhead
 
 from oasis.core.runs.sections import section
-from oasis.core.runs.timing.rounds import TOTAL, clock_overhead, wall_clock
+from oasis.core.runs.timing.results import TOTAL
+from oasis.core.runs.timing.rounds import wall_clock
 
 NETWORK = ["unshuffle", "dit", "dit/self-attention", "dit/cross-attention", "dit/mlp", "skip", "decoder", "bicubic"]
 Tree = dict[str, "Tree"]
@@ -78,11 +80,33 @@ def test_compiled_code_is_one_piece() -> None:
 
 
 def test_the_wall_clock_is_that_of_the_cpu() -> None:
-    assert wall_clock("cpu")(lambda: time.sleep(0.01))[TOTAL] >= 0.01
+    assert wall_clock("cpu")(lambda: time.sleep(0.01)) >= 0.01
 
 
 def test_overhead_is_that_of_as_many_empty_sections() -> None:
     now = iter(range(10**6))
     clock = cpu_section_clock(now=lambda: float(next(now)))  # a tick each time it is asked
-    assert clock_overhead(clock) == 1
+    assert section_overhead(clock, lambda: None) == 1
     assert section_overhead(clock, lambda: Ticks().run({"a": {"b": {}}, "c": {}})) == 7
+
+
+def test_caches_can_be_flushed_before_every_call_and_outside_the_clock() -> None:
+    events: list[str] = []
+
+    def clock(function: Callable[[], None]) -> dict[str, float]:
+        events.append("start")
+        function()
+        events.append("stop")
+        return {TOTAL: 1.0}
+
+    flush = lambda: events.append("flush")  # noqa: E731
+    measure_phases({"a": lambda: events.append("call")}, 2, clock, flush)
+    assert events == ["flush", "start", "call", "stop"] * 3
+
+
+def test_each_phase_is_compared_with_that_of_the_first_candidate() -> None:
+    first = iter([{TOTAL: 9.0, "warm-up": 9.0}, {TOTAL: 2.0, "part": 1.0}, {TOTAL: 4.0, "part": 2.0}])
+    other = iter([{TOTAL: 9.0}, {TOTAL: 4.0, "part": 3.0}, {TOTAL: 8.0, "part": 6.0, "own": 1.0}])
+    result = measure_phases({"first": first.__next__, "other": other.__next__}, 2, lambda function: function())
+    assert {phase: time.p50 for phase, time in result["first"].items()} == {TOTAL: 3, "part": 1.5}
+    assert {phase: time.ratio for phase, time in result["other"].items()} == {TOTAL: 2, "part": 3, "own": None}

@@ -13,15 +13,14 @@ import torch
 import trends
 from messages import raises_about
 from mini_models import checkpoint, moving
-from profiler import Profile
+from profiler import Profile, kernel_names
 from torch import Tensor
 from trends import fit_growth
 
 from oasis.attention.patterns.grid import Grid
 from oasis.core.files import tables
 from oasis.core.runs import sections
-from oasis.core.runs.timing.results import TimingSetting
-from oasis.core.runs.timing.rounds import TOTAL
+from oasis.core.runs.timing.results import TOTAL, TimingSetting
 from oasis.data.video.target import write_clip
 from oasis.model import fp8
 from oasis.model.oasis import Oasis
@@ -152,3 +151,11 @@ def test_designs_that_were_trained_for_other_steps_are_refused(tmp_path: Path, m
         designs.train_designs({}, 2, tmp_path, "cpu")
     with raises_about("steps 2 3"):
         designs.train_designs({}, 3, tmp_path, "cpu")
+
+
+def test_the_kernels_of_attention_are_named() -> None:
+    q, k, v = torch.randn(3, 1, 4, 256, 32)
+    assert any(
+        "attention" in name for name in kernel_names(lambda: torch.nn.functional.scaled_dot_product_attention(q, k, v))
+    )
+    assert all("attention" not in name for name in kernel_names(lambda: q @ k.mT))

@@ -2,11 +2,11 @@
 
 import math
 import statistics
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Literal
 
 from oasis.core.runs.precision import exact_float32
-from oasis.core.runs.timing.rounds import in_rounds, median_bounds
+from oasis.core.runs.timing.rounds import Seconds, in_rounds, median_bounds
 
 LOOKS = (8, 16, 32, 64)
 """The numbers of rounds after which timing may stop. They share the 5 % of a confidence interval, so that it holds
@@ -16,8 +16,6 @@ MAX_TIME_RATIO = 0.97
 PRECISE = 1.06
 """An interval whose bounds are within this factor needs no more rounds."""
 Verdict = Literal["faster", "no faster", "unclear"]
-Seconds = dict[str, list[float]]
-"""The time of every round, by name."""
 
 
 def median_with_interval(values: Sequence[float]) -> tuple[float, float, float]:
@@ -39,11 +37,6 @@ def verdict(ratios: Sequence[float]) -> Verdict:
     return "no faster" if low > MAX_TIME_RATIO or is_precise(ratios) else "unclear"
 
 
-def ratios_of(seconds: Iterable[float], reference: Iterable[float]) -> list[float]:
-    """Return the ratio of two times in every round, which cancels the slow drift of a machine."""
-    return [time / other for time, other in zip(seconds, reference, strict=True)]
-
-
 @exact_float32()
 def time_in_turns(calls: Mapping[str, Callable[[], float]], allowance: Callable[[Seconds], float]) -> Seconds:
     """Call functions in rounds, and return the seconds that each call reported. TF32 is off.
@@ -53,10 +46,9 @@ def time_in_turns(calls: Mapping[str, Callable[[], float]], allowance: Callable[
         allowance: Gets the times so far at each of `LOOKS`, and returns how many seconds all rounds may take. Timing
             stops unless the next look fits.
     """
-    rounds, seconds = in_rounds(calls, rotate=True), {name: list[float]() for name in calls}
-    for number in range(LOOKS[-1]):
-        if number in LOOKS and 2 * sum(map(sum, seconds.values())) > allowance(seconds):
-            break
-        for name, time in next(rounds).items():
-            seconds[name].append(time)
-    return seconds
+
+    def is_done(seconds: Seconds) -> bool:
+        number = len(next(iter(seconds.values())))
+        return number == LOOKS[-1] or (number in LOOKS and 2 * sum(map(sum, seconds.values())) > allowance(seconds))
+
+    return in_rounds(calls, is_done, rotate=True)

@@ -1,4 +1,4 @@
-"""Record the context of a timing: hardware and clock rates, peak memory, and the kernels that ran."""
+"""Record the context of a timing: the hardware, its clock rates and its throttling."""
 
 import contextlib
 import functools
@@ -16,7 +16,6 @@ from typing import Any
 
 import psutil
 import torch
-from torch.profiler import ProfilerActivity
 
 import oasis
 
@@ -118,24 +117,3 @@ def _query_nvidia_smi(device: torch.device | str, fields: str) -> list[float]:
         return [float(text.split()[0]) for text in process.stdout.split(",")]
     except (OSError, subprocess.SubprocessError, ValueError, IndexError):
         return []
-
-
-def kernel_names(function: Callable[[], Any], device: torch.device | str = "cpu") -> list[str]:
-    """Return the names of the kernels that take at least a hundredth of the time of a call, the longest first.
-
-    On CUDA these are the device's kernels, on the CPU torch's operators by their self time.
-    """
-    on_cuda = torch.device(device).type == "cuda"
-    activities = [ProfilerActivity.CPU, ProfilerActivity.CUDA] if on_cuda else [ProfilerActivity.CPU]
-    with torch.profiler.profile(activities=activities) as profiler:
-        function()
-        if on_cuda:
-            torch.cuda.synchronize(device)
-    events = profiler.key_averages()
-    if on_cuda:
-        seconds = {event.key: event.self_device_time_total for event in events if event.device_type.name == "CUDA"}
-    else:
-        seconds = {event.key: event.self_cpu_time_total for event in events}
-    total = sum(seconds.values())
-    longest = sorted(seconds, key=lambda name: (-seconds[name], name))
-    return [name for name in longest if seconds[name] >= 0.01 * total]

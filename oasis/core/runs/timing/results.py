@@ -10,8 +10,11 @@ import torch
 from oasis.core.files import tables
 from oasis.core.files.tables import Timing
 from oasis.core.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.core.runs.timing.rounds import TOTAL, Clock, Measurement, StoppingRule, measure
+from oasis.core.runs.timing.rounds import Clock, Measurement, StoppingRule, measure
 from oasis.errors import UserError
+
+TOTAL = "total"
+"""The phase of a row that covers a whole call."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,6 +82,6 @@ def time_functions(
         timings.before = machine_state(device, calls[baseline])
         measurements = measure(calls, rounds, device=device, clock=clock)
         timings.after = machine_state(device, calls[baseline])
-    for name, phases in measurements.items():
-        timings.add(phases[TOTAL], subject=name, phase=TOTAL, baseline=baseline, peak_mib=None, **row)
+    for name, measurement in measurements.items():
+        timings.add(measurement, subject=name, phase=TOTAL, baseline=baseline, peak_mib=None, **row)
     return timings

@@ -5,7 +5,7 @@ import math
 import statistics
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
@@ -17,29 +17,32 @@ from tqdm import tqdm
 from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError
 
-TOTAL = "total"
 MIN_ROUNDS = 6
 """The fewest values whose range is a 95 % confidence interval of the median."""
-Clock = Callable[[Callable[[], Any]], dict[str, float]]
-"""Calls a function and returns its seconds: `total`, and those of its phases if the clock knows any."""
+Clock = Callable[[Callable[[], Any]], float]
+"""Calls a function and returns its seconds."""
+Seconds = dict[str, list[float]]
+"""The time of every round, by name."""
 Stopped = Literal["rounds", "spread", "seconds"]
 T = TypeVar("T")
 
 
-def wall_clock(device: torch.device | str) -> Clock:
-    """Return a clock for work on both CPU and `device`, which is synchronised before and after."""
+def seconds_of(function: Callable[[], Any], device: torch.device | str) -> float:
+    """Return the wall time of one call that works on both CPU and `device`, which is synchronised before and after."""
 
     def now() -> float:
         if torch.device(device).type == "cuda":
             torch.cuda.synchronize(device)
         return time.perf_counter()
 
-    def clock(function: Callable[[], Any]) -> dict[str, float]:
-        start = now()
-        function()
-        return {TOTAL: now() - start}
+    start = now()
+    function()
+    return now() - start
 
-    return clock
+
+def wall_clock(device: torch.device | str) -> Clock:
+    """Return a clock that reads `seconds_of`."""
+    return partial(seconds_of, device=device)
 
 
 def device_clock(device: torch.device | str) -> Clock:
@@ -47,34 +50,29 @@ def device_clock(device: torch.device | str) -> Clock:
     if torch.device(device).type != "cuda":
         return wall_clock(device)
 
-    def clock(function: Callable[[], Any]) -> dict[str, float]:
+    def clock(function: Callable[[], Any]) -> float:
         start, stop = torch.cuda.Event(enable_timing=True), torch.cuda.Event(enable_timing=True)
         start.record()
         function()
         stop.record()
         stop.synchronize()
-        return {TOTAL: start.elapsed_time(stop) / 1000}  # milliseconds
+        return start.elapsed_time(stop) / 1000  # milliseconds
 
     return clock
 
 
-def thread_clock(function: Callable[[], Any]) -> dict[str, float]:
+def thread_clock(function: Callable[[], Any]) -> float:
     """Return this thread's CPU time. It takes part in all of torch's work, and other processes do not count."""
     start = time.thread_time()
     function()
-    return {TOTAL: time.thread_time() - start}
-
-
-def clock_overhead(clock: Clock, function: Callable[[], Any] = lambda: None) -> float:
-    """Return the median seconds that `clock` reports for a function that does nothing."""
-    return statistics.median(clock(function)[TOTAL] for _ in range(200))
+    return time.thread_time() - start
 
 
 @dataclass(frozen=True, kw_only=True)
 class StoppingRule:
     """Repeat until every median is known to `spread` (see `median_spread`), or `seconds` of measured time are used up.
 
-    At least `min_rounds` rounds are run. Warm-up and flushes are not measured time.
+    At least `min_rounds` rounds are run. Warm-up is not measured time.
     """
 
     spread: float = 0.02
@@ -88,11 +86,11 @@ class StoppingRule:
 
 @dataclass(frozen=True, kw_only=True)
 class Measurement:
-    """Timing statistics of one candidate, or of one of its phases, over all rounds.
+    """Timing statistics of one candidate over all rounds.
 
     `p20` to `p80` are quantiles in seconds. `ratio` is the median over rounds of its time divided by the first
-    candidate's in the same phase and round, which cancels slow drift; it is None if the first candidate lacks the
-    phase. `spread` is the `median_spread`, and `stopped` the reason for stopping.
+    candidate's in the same round, which cancels slow drift; it is None if the first candidate took no time.
+    `spread` is the `median_spread`, and `stopped` the reason for stopping.
     """
 
     p20: float
@@ -103,20 +101,34 @@ class Measurement:
     rounds: int
     stopped: Stopped
 
+    @classmethod
+    def of(cls, seconds: list[float], first: list[float], stopped: Stopped) -> "Measurement":
+        """Summarise the seconds of some rounds; `first` are those of the first candidate."""
+        p20, p50, p80 = np.quantile(seconds, (0.2, 0.5, 0.8)).tolist()
+        ratio = statistics.median(ratios_of(seconds, first)) if all(first) else None
+        spread = median_spread(seconds)
+        return cls(p20=p20, p50=p50, p80=p80, ratio=ratio, spread=spread, rounds=len(seconds), stopped=stopped)
+
 
 def in_rounds(
-    calls: Mapping[str, Callable[[], T]], before_call: Callable[[], None] | None = None, *, rotate: bool = False
-) -> Iterator[dict[str, T]]:
-    """Yield the result of every call by name, round after round. With `rotate`, each round starts one call later."""
+    calls: Mapping[str, Callable[[], T]], until: int | Callable[[dict[str, list[T]]], object], *, rotate: bool = False
+) -> dict[str, list[T]]:
+    """Call functions in turns, and return the result of every call by name. All timings use this loop.
+
+    Args:
+        calls: Functions that time one call each.
+        until: The number of rounds, or a rule that gets the results after each round and says whether to stop.
+        rotate: Start each round one call later, so that none gains from the order.
+    """
+    results: dict[str, list[T]] = {name: [] for name in calls}
     names = deque(calls)
-    while True:
-        results = {}
+    for _ in itertools.count() if callable(until) else range(until):
         for name in names:
-            if before_call:
-                before_call()
-            results[name] = calls[name]()
-        yield results
+            results[name].append(calls[name]())
+        if callable(until) and until(results):
+            break
         names.rotate(-1 if rotate else 0)
+    return results
 
 
 @exact_float32()
@@ -125,36 +137,32 @@ def measure(
     rounds: int | StoppingRule,
     *,
     device: torch.device | str = "cpu",
-    before_call: Callable[[], None] | None = None,
     warm_up: int = 1,
     clock: Clock | None = None,
-) -> dict[str, dict[str, Measurement]]:
-    """Call every function once per round; return the measurements by name and phase (`total` first).
+) -> dict[str, Measurement]:
+    """Call every function once per round, and return the measurements by name.
 
-    `ratio` refers to the first function. `before_call` runs before each call, outside the clock. `warm_up` rounds are
-    run first and not counted. `clock`: by default the CPU's or, on CUDA, that of events on the current stream.
-    TF32 is off, so that a timing in float32 is one.
+    `ratio` refers to the first function. `warm_up` rounds are run first and not counted. `clock`: by default the
+    CPU's or, on CUDA, that of events on the current stream. TF32 is off, so that a timing in float32 is one.
     """
-    clock = clock or device_clock(device)
-    timed_rounds = in_rounds({name: partial(clock, function) for name, function in functions.items()}, before_call)
-    seconds_of_calls: dict[str, list[dict[str, float]]] = {name: [] for name in functions}
-    stopped: Stopped | None = None
+    calls = {name: partial(clock or device_clock(device), function) for name, function in functions.items()}
     total = rounds if isinstance(rounds, int) else None
     with tqdm(total=total, desc="timing", unit="round", disable=None, leave=False) as bar:
-        for _ in range(warm_up):
-            next(timed_rounds)
-        while stopped is None:
-            for name, phases in next(timed_rounds).items():
-                seconds_of_calls[name].append(phases)
+
+        def after_round(seconds: Seconds) -> Stopped | None:
             bar.update()
-            totals = {name: [phases[TOTAL] for phases in calls] for name, calls in seconds_of_calls.items()}
-            stopped = _stop_reason(rounds, totals)
-    first = next(iter(seconds_of_calls.values()))
-    measurements = {}
-    for name, calls in seconds_of_calls.items():
-        names_of_phases = dict.fromkeys(itertools.chain(*calls))
-        measurements[name] = {phase: _summarise_phase(phase, calls, first, stopped) for phase in names_of_phases}
-    return measurements
+            return _stop_reason(rounds, seconds)
+
+        in_rounds(calls, warm_up)
+        seconds = in_rounds(calls, after_round)
+    first, stopped = next(iter(seconds.values())), _stop_reason(rounds, seconds)
+    assert stopped is not None
+    return {name: Measurement.of(values, first, stopped) for name, values in seconds.items()}
+
+
+def ratios_of(seconds: Iterable[float], reference: Iterable[float]) -> list[float]:
+    """Return the ratio of two times in every round, which cancels the slow drift of a machine."""
+    return [time / other for time, other in zip(seconds, reference, strict=True)]
 
 
 def median_bounds(values: Sequence[float], confidence: float = 0.95) -> tuple[float, float]:
@@ -175,7 +183,7 @@ def median_spread(values: list[float]) -> float:
     return (high - low) / 2 / middle if middle and not math.isnan(low) else math.inf
 
 
-def _stop_reason(rounds: int | StoppingRule, seconds: Mapping[str, list[float]]) -> Stopped | None:
+def _stop_reason(rounds: int | StoppingRule, seconds: Seconds) -> Stopped | None:
     rounds_done = len(next(iter(seconds.values())))
     if isinstance(rounds, int):
         return "rounds" if rounds_done == rounds else None
@@ -184,15 +192,3 @@ def _stop_reason(rounds: int | StoppingRule, seconds: Mapping[str, list[float]])
     if all(median_spread(values) <= rounds.spread for values in seconds.values()):
         return "spread"
     return "seconds" if sum(map(sum, seconds.values())) >= rounds.seconds else None
-
-
-def _summarise_phase(
-    phase: str, calls: list[dict[str, float]], first: list[dict[str, float]], stopped: Stopped
-) -> Measurement:
-    seconds, first_seconds = ([call.get(phase, 0.0) for call in series] for series in (calls, first))
-    p20, p50, p80 = np.quantile(seconds, (0.2, 0.5, 0.8)).tolist()
-    ratio = None
-    if all(first_seconds):
-        ratio = statistics.median(value / other for value, other in zip(seconds, first_seconds, strict=True))
-    spread = median_spread(seconds)
-    return Measurement(p20=p20, p50=p50, p80=p80, ratio=ratio, spread=spread, rounds=len(calls), stopped=stopped)

@@ -7,7 +7,7 @@ import pytest
 from scipy.stats import binom
 
 from oasis.core.runs.timing import comparison
-from oasis.core.runs.timing.rounds import median_bounds
+from oasis.core.runs.timing.rounds import median_bounds, ratios_of
 
 
 def simulate(ratio, noise, generator):
@@ -21,7 +21,7 @@ def simulate(ratio, noise, generator):
         return seconds * np.exp(drift + noise * generator.normal()) * (generator.uniform(1.2, 2) if is_busy else 1)
 
     def ratios(seconds):
-        return comparison.ratios_of(seconds["variant"], seconds["baseline"])
+        return ratios_of(seconds["variant"], seconds["baseline"])
 
     calls = {"baseline": lambda: call(1.0), "variant": lambda: call(ratio)}
     return ratios(

@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from oasis.core.runs.timing import machine
-from oasis.core.runs.timing.machine import MachineState, kernel_names, was_throttled
+from oasis.core.runs.timing.machine import MachineState, was_throttled
 
 
 def test_throttling_is_seen_not_seen_or_unknown() -> None:
@@ -20,14 +20,6 @@ def test_the_fingerprint_says_what_the_machine_is() -> None:
     assert result["torch"] == torch.__version__ and result["threads"] == torch.get_num_threads()
     assert result["harness_overhead"] == 0.00012 and result["kernels"] == {"dense": ["kernel"]}
     assert result["memory_gib"] > 0 and result["processor"] and result["clocks_mhz"] == [now.clocks_mhz] * 2
-
-
-def test_the_kernels_of_attention_are_named() -> None:
-    q, k, v = torch.randn(3, 1, 4, 256, 32)
-    assert any(
-        "attention" in name for name in kernel_names(lambda: torch.nn.functional.scaled_dot_product_attention(q, k, v))
-    )
-    assert all("attention" not in name for name in kernel_names(lambda: q @ k.mT))
 
 
 @pytest.mark.gpu
