@@ -72,7 +72,9 @@ def write_full_size_page(folder: Path) -> None:
     rows[KEY_COLUMNS] = keys.to_frame(index=False)
     rows[["T", "H", "W"]] = GRID
     storage.write_recordings(folder / storage.FOLDER, [full_size_recording()])
-    explorer = page.Explorer("full size", [page.layer_group(rows, "")], storage.read_maps(folder / storage.FOLDER))
+    explorer = page.Explorer(
+        "full size", [page.layer_groups(rows, "")[0] | {"name": ""}], storage.read_maps(folder / storage.FOLDER)
+    )
     (folder / "index.html").write_text(page.standalone_page(explorer.fitted()), encoding="utf-8")
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pandas as pd
 import torch
+import torch.nn.functional as F
 from jaxtyping import Float, UInt8
 from scripts import run_script
 from torch import Tensor
@@ -32,6 +33,16 @@ from oasis.score.metrics.pixel import psnr_y
 
 NUMBER_FORMATS = ("float32", "fp8", "bfloat16", "bfloat16 with fp8")
 """float32 first: it is what the others are compared with."""
+
+
+class Rounded(fp8.Fp8Linear):
+    """The reference: weights and every token's activations rounded to fp8, then an ordinary product in float32."""
+
+    def forward(self, x: Float[Tensor, "*rows i"]) -> Float[Tensor, "*rows o"]:
+        """Map the last axis; the output has the dtype of `x`."""
+        rows = fp8.quantise_rows(x)
+        product = F.linear(rows.values.float() * rows.scale, self.weight.float() * self.scale, self.bias.float())
+        return product.to(x.dtype)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,7 +65,7 @@ class Row:
 
 def load_network(name: str, kind: str, device: str) -> Oasis:
     model = load_model(name).model.to(device, torch.bfloat16 if kind.startswith("bfloat16") else torch.float32)
-    return fp8.replace_linear_layers(model, fp8.Rounded) if kind.endswith("fp8") else model
+    return fp8.replace_linear_layers(model, Rounded) if kind.endswith("fp8") else model
 
 
 @torch.no_grad()

@@ -35,8 +35,10 @@ from oasis.model.configs import WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.dit import Probe
 from oasis.model.oasis import Oasis
 from oasis.networks.published.dove import Dove
-from oasis.profiling.flops import count_recorded, recording
+from oasis.profiling.flops import recording
 from oasis.profiling.recording.recorder import Recorder
+from oasis.profiling.trace.counts import count_run
+from oasis.profiling.trace.model import Recording
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.train.encoder import WanEncoder
 
@@ -183,7 +185,8 @@ def flops_by_step(call: Callable[[], Any]) -> dict[str, int]:
     """Return the FLOPs of a call by step, counted while it runs."""
     recorder = Recorder()
     with recording(recorder):
-        counted = _clock_by_step(cpu_section_clock(names=STEPS, now=lambda: count_recorded(recorder).total))(call)
+        clock = cpu_section_clock(names=STEPS, now=lambda: count_run(Recording(recorder.journal.records).run).total)
+        counted = _clock_by_step(clock)(call)
     return {name: int(number) for name, number in counted.items()}
 
 

@@ -8,6 +8,7 @@ Arguments:
     --out OUT=runs/gpu-forecast      cache of hollow weights and traces; delete it after changing the recorder
 """
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,9 +21,9 @@ from torch import nn
 import oasis
 from oasis import networks
 from oasis.model.configs import WAN_1_3B, WAN_1_3B_FAST
-from oasis.profiling.efficiency.rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES, path_of_trace
+from oasis.profiling.efficiency.rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES
 from oasis.profiling.presets import preset_without_values
-from oasis.profiling.trace.file import save_trace
+from oasis.profiling.trace.file import SUFFIX, save_trace
 from oasis.profiling.trace.model import Trace
 from oasis.routing.shares import THIRDS, read_or_build_table
 
@@ -42,6 +43,11 @@ SCRIPTS: dict[str, dict[str, Any]] = {
     "STAR": {"recipe": "star", "added": "--steps 2 --solver_mode normal"},
 }
 """A sampler runs few steps, which `oasis.profiling.efficiency.rows.REPEATS` multiplies."""
+
+
+def path_of_trace(folder: Path, method: str, size: str) -> Path:
+    """Return the file of a method's trace at one of the `SIZES`."""
+    return folder / f"{re.sub(r'[^a-z0-9]+', '-', method.lower())}-{size}{SUFFIX}"
 
 
 def trace_module(module: nn.Module, size: tuple[int, ...]) -> Trace:

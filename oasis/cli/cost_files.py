@@ -54,11 +54,12 @@ class CostFiles:
             logger.info(f"wrote {self.saved_trace}; pass it as --model to ask further questions")
         if not (self.plot and (costs.total.seconds or costs.total.estimated_seconds)):
             return
-        from oasis.profiling.figure import save_figure
+        from oasis.core.pages.plotting import save_figure
+        from oasis.profiling.figure import draw_costs
         from oasis.profiling.table import save_trace
 
         with errors_as_warnings(self.plot.name):
-            save_figure(costs, self.plot)
+            save_figure(draw_costs(costs), self.plot)
             logger.info(f"wrote {self.plot}")
         if self.trace:
             save_trace(events, self.trace)

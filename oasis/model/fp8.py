@@ -1,15 +1,10 @@
-"""FP8 (E4M3) linear layers with row-wise scales.
-
-`Rounded` is the reference and runs everywhere: round weights and activations to fp8, then multiply. `Scaled` is
-the fast path: one matrix product in fp8 hardware.
-"""
+"""FP8 (E4M3) linear layers with row-wise scales: one matrix product in fp8 hardware."""
 
 import functools
 from collections.abc import Callable
 from typing import NamedTuple
 
 import torch
-import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
@@ -46,7 +41,7 @@ def quantise_rows(x: Float[Tensor, "*rows c"]) -> Quantised:
 
 
 class Fp8Linear(nn.Module):
-    """Parameters of both kinds of layer: weights in fp8 with a scale for each output, and the unchanged bias."""
+    """The parameters of a layer: weights in fp8 with a scale for each output, and the unchanged bias."""
 
     weight: Float[Tensor, "o i"]
     scale: Float[Tensor, "o 1"]
@@ -59,18 +54,8 @@ class Fp8Linear(nn.Module):
         self.bias = linear.bias
 
 
-class Rounded(Fp8Linear):
-    """The reference: weights and every token's activations rounded to fp8, then an ordinary product in float32."""
-
-    def forward(self, x: Float[Tensor, "*rows i"]) -> Float[Tensor, "*rows o"]:
-        """Map the last axis; the output has the dtype of `x`."""
-        rows = quantise_rows(x)
-        product = F.linear(rows.values.float() * rows.scale, self.weight.float() * self.scale, self.bias.float())
-        return product.to(x.dtype)
-
-
 class Scaled(Fp8Linear):
-    """The fast path, through `torch._scaled_mm`; for inference in bfloat16."""
+    """Multiplies through `torch._scaled_mm`; for inference in bfloat16."""
 
     def forward(self, x: Float[Tensor, "*rows i"]) -> Float[Tensor, "*rows o"]:
         """Map the last axis; the output is bfloat16."""

@@ -23,13 +23,12 @@ class FeatureCache:
     """The state during a step: convolutions take their past from `before` and leave the next step's in `after`.
 
     Args:
-        before: The state before the step. It is None at the start of a clip, whose past is zeros.
-        in_place: Whether the tensors of `before` are overwritten, so that only one state is in memory.
+        before: The state before the step. It is None at the start of a clip, whose past is zeros. Its tensors
+            are overwritten, so that only one state is in memory.
     """
 
-    def __init__(self, before: State | None, *, in_place: bool = False) -> None:
+    def __init__(self, before: State | None) -> None:
         self.before = before
-        self.in_place = in_place
         self.after: list[Tensor] = []
 
     def prepend_past(self, x: Float[Tensor, "b t h w c"]) -> Float[Tensor, "b s h w c"]:
@@ -40,7 +39,8 @@ class FeatureCache:
         past = x.new_zeros(x.shape[0], PAST, *x.shape[2:]) if self.before is None else self.before[len(self.after)]
         frames = torch.cat([past, x], dim=1)
         latest = frames[:, -PAST:]
-        self.after.append(past.copy_(latest) if self.in_place else latest.clone(memory_format=torch.contiguous_format))
+        is_first = self.before is None
+        self.after.append(latest.clone(memory_format=torch.contiguous_format) if is_first else past.copy_(latest))
         return frames
 
 
@@ -221,20 +221,13 @@ class WanDecoder(nn.Module):
         """Return the frame of a clip's first latent frame, in the latents' own scale, and the state after it."""
         return self._decode_frame(latent, FeatureCache(None))
 
-    def step(self, latent: Float[Tensor, "b c h w"], state: State) -> tuple[Float[Tensor, "b 3 4 y x"], State]:
+    def step_in_place(self, latent: Float[Tensor, "b c h w"], state: State) -> tuple[Float[Tensor, "b 3 4 y x"], State]:
         """Return the four frames of a later latent frame, in the latents' own scale, and the state after it.
 
         Shapes are those of every other step and nothing depends on values, so that all steps are one graph: for
-        torch.compile, for CUDA graphs, and for checkpointing. The given state stays unchanged.
+        torch.compile and for CUDA graphs. The given state is overwritten; gradients pass through it.
         """
         return self._decode_frame(latent, FeatureCache(state))
-
-    def step_in_place(self, latent: Float[Tensor, "b c h w"], state: State) -> tuple[Float[Tensor, "b 3 4 y x"], State]:
-        """Return what `step` does, but overwrite the given state instead of allocating a second one.
-
-        `decode` and `decode_stream` call this method. Gradients pass through it, but checkpointing needs `step`.
-        """
-        return self._decode_frame(latent, FeatureCache(state, in_place=True))
 
     def _decode_frame(
         self, latent: Float[Tensor, "b c h w"], cache: FeatureCache

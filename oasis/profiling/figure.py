@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 import matplotlib
 from matplotlib.axes import Axes
@@ -16,11 +15,6 @@ from oasis.profiling.table import CostRow, CostTable
 MAX_PARTS = 8
 OTHERS = "rest of the model"
 KIND_COLORS = {**dict(zip(kinds.KINDS, matplotlib.color_sequences["Set2"], strict=False)), kinds.OTHER: GREY}
-
-
-def save_figure(table: CostTable, path: Path) -> None:
-    """Write the figure of a table that has times as PNG."""
-    plotting.save_figure(draw_costs(table), path)
 
 
 @matplotlib.rc_context(plotting.STYLE)

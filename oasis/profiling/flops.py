@@ -43,11 +43,6 @@ def count_flops(model: nn.Module, *inputs: Any, **keywords: Any) -> FlopCount:
     return count_run(record_call(Recorder(), model, inputs, keywords).run)
 
 
-def count_recorded(recorder: Recorder) -> FlopCount:
-    """Return the count of all that a recorder has seen so far."""
-    return count_run(Recording(recorder.journal.records).run)
-
-
 def record_call(
     recorder: Recorder,
     model: nn.Module,

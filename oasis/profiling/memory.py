@@ -11,7 +11,7 @@ from oasis.profiling.gpu.api import record_on_gpu
 from oasis.profiling.gpu.device import SimulatedGpu
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.gpu.estimate import Launches
-from oasis.profiling.gpu.kernels import is_channels_last
+from oasis.profiling.gpu.kernels import has_channels_last
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.records import Operator
 from oasis.profiling.trace.steps import Run, Storage
@@ -29,7 +29,7 @@ def _cpu_workspace(operator: Operator) -> int:
         return 0
     image, weight = operator.operands[:2]
     is_pointwise = weight.ndim == 4 and (weight.shape[1] == 1 or weight.shape[2:] == (1, 1))  # both layouts are equal
-    has_layout = is_pointwise or (weight.ndim == 4 and is_channels_last(weight.shape, weight.strides))
+    has_layout = is_pointwise or (weight.ndim == 4 and has_channels_last(weight))
     return 0 if has_layout else image.bytes + operator.results[0].bytes
 
 

@@ -1,17 +1,11 @@
-"""The keys that a pattern allows, per token and per FlexAttention block, as NumPy arrays."""
+"""The keys that a pattern allows, per token, as NumPy arrays."""
 
 import numpy as np
 from jaxtyping import Bool, Int
 
-from oasis.attention.patterns import blocks
 from oasis.attention.patterns.axes import Axis, pattern_axes
 from oasis.attention.patterns.grid import Grid
 from oasis.routing import Pattern
-
-
-def needed_blocks(pattern: Pattern, grid: Grid) -> Bool[np.ndarray, "2 rows columns"]:
-    """Return `oasis.attention.patterns.blocks.needed_blocks` as an array."""
-    return np.array(blocks.needed_blocks(pattern, grid))
 
 
 def visible_keys(pattern: Pattern, grid: Grid, queries: Int[np.ndarray, "r"]) -> Bool[np.ndarray, "r n"]:

@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from statistics import fmean
-from typing import NamedTuple
 
 import torch
 import torch.nn.functional as F
@@ -26,13 +25,6 @@ from oasis.train.stages import CropSize, Preset, Stage, sizes_of, sizes_without_
 UTILISATION = 0.4
 """Assumed share of a plain matrix product's speed that a whole step reaches."""
 _VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # forward, per pixel: VGG-16 features, Wan2.1's encoder
-
-
-class StepCost(NamedTuple):
-    """The FLOPs of a step, and the bytes that one process needs beyond weights, gradients and optimiser state."""
-
-    flops: float
-    activations: float
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,11 +57,9 @@ class Forecast:
             for stage in self.stages
         }
 
-    def step_cost(self, stage: Stage) -> StepCost:
-        """Return the mean FLOPs of a stage's steps, and the activations of its largest."""
-        peaks = self.peak_bytes if stage in self.stages else replace(self, stages=[stage]).peak_bytes
-        weights = memory_estimate.weight_bytes(self.config, stage, self.processes).device
-        return StepCost(fmean(self._flops(stage, size) for size in stage.sizes), peaks[stage.name] - weights)
+    def step_flops(self, stage: Stage) -> float:
+        """Return the mean FLOPs of a stage's steps."""
+        return fmean(self._flops(stage, size) for size in stage.sizes)
 
     def _flops(self, stage: Stage, size: CropSize) -> float:
         config = self.config
@@ -109,15 +99,15 @@ class Forecast:
         hours = 0.0
         repeats = repeats_per_crop(self.stages, self.crops or {})
         for stage in self.stages:
-            step = self.step_cost(stage)
-            stage_hours = stage.steps * step.flops / (UTILISATION * speed * self.processes.world) / 3600
+            flops = self.step_flops(stage)
+            stage_hours = stage.steps * flops / (UTILISATION * speed * self.processes.world) / 3600
             hours += stage_hours
             memory = gigabytes(self.peak_bytes[stage.name])
             size = max(stage.sizes, key=lambda size: size.pixels)
             times = f"{repeats[size.name]:.1f}x" if size.name in repeats else "once"
             yield (
                 f"{stage.name:12}{stage.steps:8,}  {f'{size.batch} of {size.name}':18}{times:>10}"
-                f"{step.flops / 1e12:12.3g}{_hours(stage_hours):>10}{memory:>10}"
+                f"{flops / 1e12:12.3g}{_hours(stage_hours):>10}{memory:>10}"
             )
         yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
         yield from self._resource_lines(folder, device)

@@ -17,7 +17,7 @@ from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import to_network
 from oasis.heads.models import load
 from oasis.heads.profile.comparison import find_sample
-from oasis.heads.profile.plan import ProfileRequest, make_plans
+from oasis.heads.profile.plan import ProfileRequest, make_plan
 from oasis.heads.studies.stability import conditions
 from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.published import dove
@@ -56,7 +56,7 @@ def test_profiled_and_held_out_frames_are_what_dove_encodes_when_it_upscales(fol
     request = ProfileRequest(
         model=f"diffusers:{folder}", data=str(tmp_path / "lq.mkv"), frames=5, crop=crop, patterns=("window-1x1",)
     )
-    (plan,) = make_plans(request, None)
+    plan = make_plan(request, None)
     held_out = find_sample(request.data, request.cut, plan.explored, clean=False, enlarge=True)
     measured = torch.cat([plan.clips[0][1], held_out.frames])
     torch.testing.assert_close(measured.float(), expected, rtol=0, atol=0.501)

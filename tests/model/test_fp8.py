@@ -5,6 +5,7 @@ import torch
 from hypothesis import example, given
 from hypothesis import strategies as st
 from mini_models import network
+from profile_fp8 import Rounded
 from small_models import small_oasis
 from torch import Tensor, nn
 
@@ -64,7 +65,7 @@ def test_every_number_becomes_the_nearest_under_its_row_s_scale(row: list[float]
 
 def test_the_specification_is_a_product_of_rounded_numbers() -> None:
     linear, x = layer(48, 32, dtype=torch.float32), tokens(2, 5, 48, dtype=torch.float32)
-    result = fp8.Rounded(linear)(x)
+    result = Rounded(linear)(x)
     assert result.shape == (2, 5, 32) and result.dtype == torch.float32
     for clip in range(2):
         for token in range(5):
@@ -80,7 +81,7 @@ def test_the_specification_is_a_product_of_rounded_numbers() -> None:
 
 
 def equal_up_to_bfloat16(linear: nn.Linear, x: Tensor) -> None:
-    fast, plain = fp8.Scaled(linear)(x), fp8.Rounded(linear)(x.float())
+    fast, plain = fp8.Scaled(linear)(x), Rounded(linear)(x.float())
     assert fast.dtype == torch.bfloat16 and fast.shape == plain.shape
     scale = nn.functional.linear(x.abs().float(), linear.weight.abs().float(), linear.bias.abs().float())
     assert ((fast.float() - plain).abs() <= 2.0**-8 * plain.abs() + 1e-4 * scale).all()
@@ -95,7 +96,7 @@ def test_the_fast_path_is_the_specification_in_bfloat16(shape: tuple[int, ...]) 
 def test_layers_that_read_tokens_are_replaced_and_no_others() -> None:
     model = build(small_oasis()).requires_grad_(False)
     before = {name for name, part in model.dit.named_modules() if isinstance(part, nn.Linear)}
-    assert not fp8.uses_fp8(model) and fp8.uses_fp8(fp8.replace_linear_layers(model, fp8.Rounded))
+    assert not fp8.uses_fp8(model) and fp8.uses_fp8(fp8.replace_linear_layers(model, Rounded))
     left = {name for name, part in model.dit.named_modules() if isinstance(part, nn.Linear)}
     gone = [
         *(f"self_attention.{name}" for name in ("query", "key", "value", "output")),
@@ -109,7 +110,7 @@ def test_a_network_in_fp8_is_near_itself() -> None:
     model = network(layers=2).requires_grad_(False)
     lq = torch.rand(1, 3, 5, 8, 12, generator=torch.Generator().manual_seed(0)) * 2 - 1
     exact = model.latents(lq)
-    result = fp8.replace_linear_layers(model, fp8.Rounded).latents(lq)
+    result = fp8.replace_linear_layers(model, Rounded).latents(lq)
     error = (result - exact).std() / exact.std()
     assert 1e-4 < error < 0.1
 
@@ -141,7 +142,7 @@ def test_a_whole_network_in_fp8_on_cuda() -> None:
     lq = (torch.rand(1, 3, 5, 8, 12, generator=torch.Generator().manual_seed(0)) * 2 - 1).to("cuda", torch.bfloat16)
     plain, fast = (build(small_oasis()).requires_grad_(False) for _ in range(2))
     fast.load_state_dict(plain.state_dict())
-    fp8.replace_linear_layers(plain.to("cuda", torch.bfloat16), fp8.Rounded)
+    fp8.replace_linear_layers(plain.to("cuda", torch.bfloat16), Rounded)
     fp8.use_fp8(fast.to("cuda", torch.bfloat16))
     expected, result = plain(lq), fast(lq)
     assert (result - expected).float().abs().mean() < 0.05 * expected.float().std()

@@ -62,12 +62,12 @@ def test_a_rotary_table_is_made_once_and_serves_inference_and_training() -> None
 @pytest.mark.slow
 def test_later_steps_of_the_wan_decoder_are_one_graph(compiled) -> None:
     decoder = randomised(WanDecoder(WAN)).requires_grad_(False)
-    step = torch.compile(decoder.step, fullgraph=True, dynamic=False, backend=compiled)
+    step = torch.compile(decoder.step_in_place, fullgraph=True, dynamic=False, backend=compiled)
     z = torch.randn(4, 1, 16, 1, 2, generator=torch.Generator().manual_seed(0))
     _, state = decoder.decode_first(z[0])
-    again = state
+    again = tuple(item.clone() for item in state)
     for latent in z[1:]:
-        expected, state = decoder.step(latent, state)
+        expected, state = decoder.step_in_place(latent, state)
         result, again = step(latent, again)
         assert torch.equal(result, expected)
     assert compiled.frame_count == 1

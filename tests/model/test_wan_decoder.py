@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from small_models import randomised
 from torch import Tensor
 from torch.nn.attention import SDPBackend
-from torch.utils.checkpoint import checkpoint
 
 from oasis.model.configs import VAEConfig
 from oasis.model.feather import blending_weights, tile_spans
@@ -82,26 +81,25 @@ def test_frames_come_as_latents_go_in_and_only_the_state_stays() -> None:
     assert torch.equal(torch.cat(clip, dim=2), decoder.decode(z))
 
 
+def step(decoder: WanDecoder, latent: Tensor, state: State) -> tuple[Tensor, State]:
+    return decoder.step_in_place(latent, tuple(item.clone() for item in state))
+
+
 def steps(decoder: WanDecoder, z: Tensor) -> list[State]:
     states = []
     for latent in z.unbind(2):
-        _, state = decoder.step(latent, states[-1]) if states else decoder.decode_first(latent)
+        _, state = step(decoder, latent, states[-1]) if states else decoder.decode_first(latent)
         states.append(state)
     return states
 
 
-def test_states_are_copies_of_one_size_that_a_step_leaves_alone() -> None:
+def test_states_are_copies_of_one_size() -> None:
     decoder = PAIRS[2][0]
     states = steps(decoder, latents(4, 2, 3))
     sizes = [[tuple(item.shape) for item in state] for state in states]
     assert sizes[0] == sizes[1] == sizes[2] and len(sizes[0]) == 2 + 2 * (2 + 4 * 3) + 2
     for state in states:
         assert all(item.untyped_storage().nbytes() == item.numel() * item.element_size() for item in state)
-    before = [item.clone() for item in states[1]]
-    latent = latents(1, 2, 3, seed=9)[:, :, 0]
-    once, twice = (decoder.step(latent, states[1])[0] for _ in range(2))
-    assert torch.equal(once, twice)
-    assert all(torch.equal(one, other) for one, other in zip(before, states[1], strict=True))
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
@@ -112,7 +110,7 @@ def test_decoding_in_place_is_bit_identical_to_steps_that_keep_their_states(dtyp
     pixels, state = decoder.decode_first(first)
     frames = [pixels]
     for latent in later:
-        pixels, state = decoder.step(latent, state)
+        pixels, state = step(decoder, latent, state)
         frames.append(pixels)
     assert torch.equal(decoder.decode(z), torch.cat(frames, dim=2))
     assert all(new is old for new, old in zip(decoder.step_in_place(first, state)[1], state, strict=True))
@@ -133,27 +131,6 @@ def test_gradients_are_those_of_diffusers() -> None:
             gradient = reference_tensors[name].grad
             assert tensor.grad is not None and gradient is not None and gradient.abs().max() > 0
             assert (tensor.grad - gradient).abs().max() < 1e-4 * gradient.abs().max(), name
-
-
-def test_checkpointed_steps_have_the_same_gradients() -> None:
-    decoder, z = ours().double().requires_grad_(True), latents(3, 2, 2).double()
-
-    def gradients(checkpointed: bool) -> list[Tensor]:
-        decoder.zero_grad()
-        pixels, state = decoder.decode_first(z[:, :, 0])
-        loss = pixels.square().sum()
-        for latent in z[:, :, 1:].unbind(2):
-            if checkpointed:
-                pixels, state = checkpoint(decoder.step, latent, state, use_reentrant=False)
-            else:
-                pixels, state = decoder.step(latent, state)
-            loss = loss + pixels.square().sum()
-        loss.backward()
-        return [tensor.grad for tensor in decoder.parameters() if tensor.grad is not None]
-
-    plain, again = gradients(False), gradients(True)
-    assert len(plain) == len(list(decoder.parameters()))
-    assert all(torch.allclose(one, other, rtol=1e-10, atol=1e-12) for one, other in zip(plain, again, strict=True))
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from torch import nn
 from oasis import networks
 from oasis.profiling.flops import record_call
 from oasis.profiling.idle.findings import find_idle_memory
-from oasis.profiling.idle.spans import CONVERTED, IDLE_WEIGHTS, KINDS, PARTLY_READ, SAVED_FOR_BACKWARD, idle_spans
+from oasis.profiling.idle.spans import CONVERTED, IDLE_WEIGHTS, KINDS, PARTLY_READ, SAVED_FOR_BACKWARD, Usages
 from oasis.profiling.idle.stages import Stages
 from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.meta_device import is_view
@@ -115,7 +115,7 @@ def prove(build, clip):
     trace = Trace(Metadata(), [recording])
     scope = scope_of(trace.metadata, recording.run)
     memory = find_idle_memory(trace, [scope])
-    spans = idle_spans(scope, Stages(scope)) if memory.needed_bytes < memory.peak_bytes else []
+    spans = Usages(scope, Stages(scope)).spans() if memory.needed_bytes < memory.peak_bytes else []
     second = Freeing(recording.run, spans, first.views)
     run(second)
     assert outputs[0].isfinite().all() and outputs[0].equal(outputs[1])

@@ -87,8 +87,8 @@ def test_forecast_flops_are_near_what_torch_counts(
     objective = Objective(build(WAN_SMALL), stage)
     with FlopCounterMode(display=False) as counter:
         objective.weighted_sum(objective(batch, [0, 1])).backward()
-    forecast = Forecast(preset=SMALL, stages=STAGES, table=None, crops=COUNTS).step_cost(stage)
-    assert forecast.flops == pytest.approx(counter.get_total_flops(), rel=0.1)
+    forecast = Forecast(preset=SMALL, stages=STAGES, table=None, crops=COUNTS)
+    assert forecast.step_flops(stage) == pytest.approx(counter.get_total_flops(), rel=0.1)
 
 
 @pytest.mark.slow

@@ -18,13 +18,12 @@ Record = dict[Hashable, Location]
 KEPT_RECORDS = weakref.WeakKeyDictionary[nn.Module, MutableMapping[Hashable, Record]]()
 
 
-def keep_positions(model: nn.Module, records: MutableMapping[Hashable, Record] | None = None) -> None:
+def keep_positions(model: nn.Module) -> None:
     """Let all later `watch` blocks and routings of a model share their traces. Its code must not change after this.
 
     This is for timing and ablation: even the windows of a model are then taken to stay where they are.
-    `records` is where they are kept, and may hold those of another process.
     """
-    KEPT_RECORDS.setdefault(model, {} if records is None else records)
+    KEPT_RECORDS.setdefault(model, {})
 
 
 @contextlib.contextmanager

@@ -93,11 +93,6 @@ def layer_groups(
     return groups
 
 
-def layer_group(heads: pd.DataFrame, heads_csv_sha256: str, *, name: str = "", **options: Any) -> dict[str, Any]:
-    """Return the one result of `layer_groups` for layers of one shape, under a name."""
-    return layer_groups(heads, heads_csv_sha256, **options)[0] | {"name": name}
-
-
 def _patterns_in(table: RoutingTable, choices: Choices, layers: list[int]) -> dict[str, Any]:
     chosen = choices.indices_of(table)[layers][choices.exists[layers]]
     return {"patterns": chosen.tolist(), "letters": "".join(table.layers[layer] for layer in layers)}

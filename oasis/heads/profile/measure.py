@@ -33,7 +33,7 @@ from oasis.heads.models.pipelines import DiffusersAdapter
 from oasis.heads.models.upscalers import UpscalerAdapter
 from oasis.heads.profile import comparison, savings, summaries
 from oasis.heads.profile.pipeline import write_profile
-from oasis.heads.profile.plan import ProfilePlan, ProfileRequest, make_plans
+from oasis.heads.profile.plan import ProfilePlan, ProfileRequest, make_plan
 from oasis.heads.profile.recording import MapRecorder
 from oasis.heads.profile.startup import RenderedClips
 from oasis.heads.profile.typical_heads import TypicalMaps
@@ -69,8 +69,7 @@ def profile(
         ValueError: If the request is invalid.
         OSError: If a file cannot be read or written.
     """
-    (plan,) = make_plans(request, pool, rendered)
-    return write_profile(_ModelProfiler(plan, pool), out)
+    return write_profile(_ModelProfiler(make_plan(request, pool, rendered), pool), out)
 
 
 def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
@@ -78,7 +77,7 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 
     It is up to date if the weights, pixels and settings are unchanged, and neither it nor routing.json was edited.
     """
-    plan, paths = make_plans(request, None, every_grid=False)[0], (folder / "heads.csv", folder / "routing.json")
+    plan, paths = make_plan(request, None, every_grid=False), (folder / "heads.csv", folder / "routing.json")
 
     def write() -> None:
         write_profile(_ModelProfiler(plan, None), folder)

@@ -118,7 +118,6 @@ class ProfilePlan:
     adapter: ModelAdapter
     clips: Sequence[tuple[str, Tensor]]
     patterns: Sequence[Pattern]
-    grid: Grid
     rule: Rule
     run_timesteps: Sequence[float]
     started: float
@@ -151,12 +150,12 @@ def _sha256_of_pixels(frames: Tensor) -> str:
     return hashlib.sha256(frames.contiguous().numpy().tobytes()).hexdigest()
 
 
-def make_plans(
+def make_plan(
     request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: RenderedClips = dict, *, every_grid: bool = True
-) -> list[ProfilePlan]:
-    """Load the model and clips, and validate the request before anything is measured. There is one plan.
+) -> ProfilePlan:
+    """Load the model and clips, and validate the request before anything is measured.
 
-    Without `every_grid`, it has only the layers of a network's most common token grid, as the ablations do.
+    Without `every_grid`, the plan has only the layers of a network's most common token grid, as the ablations do.
     """
     started = time.monotonic()
     rule = None if request.rule is None else parse_rule(request.rule)
@@ -185,7 +184,6 @@ def make_plans(
         adapter=adapter,
         clips=cropped,
         patterns=patterns,
-        grid=grid,
         rule=rule or Rule(name="budget", parameters={"ratio": DEFAULT_BUDGET}),
         run_timesteps=run_timesteps,
         started=started,
@@ -194,7 +192,7 @@ def make_plans(
     )
     if request.summaries:
         summaries.check(adapter, cropped[0][1], patterns, plan.rule, plan.run_grid)
-    return [plan]
+    return plan
 
 
 def _run_grid(request: ProfileRequest, adapter: ModelAdapter) -> Grid | None:

@@ -9,13 +9,14 @@ import functools
 import inspect
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
+from oasis.core.observer.patching import patched
 from oasis.networks.deploy.export import ExportError, check_graph, export_graph
 from oasis.networks.deploy.runtime import Session
 
@@ -183,22 +184,10 @@ def _record_calls(root: nn.Module, keys: Sequence[_Key], probes: Sequence[Callab
     with contextlib.ExitStack() as patches:
         for key in keys:
             module = root.get_submodule(key[0])
-            patches.enter_context(_patched(module, key[1], recording(key, getattr(module, key[1]))))
+            patches.enter_context(patched(module, {key[1]: recording(key, getattr(module, key[1]))}))
         for probe in probes:
             probe()
     return {key: record for key, record in records.items() if record.calls}
-
-
-@contextlib.contextmanager
-def _patched(module: nn.Module, name: str, value: object) -> Iterator[None]:
-    before = vars(module).get(name)
-    vars(module)[name] = value
-    try:
-        yield
-    finally:
-        del vars(module)[name]
-        if before is not None:
-            vars(module)[name] = before
 
 
 def arguments_by_key(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[int | str, Any]:

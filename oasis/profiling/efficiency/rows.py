@@ -37,11 +37,6 @@ REPEATS = {"Upscale-A-Video": 30, "STAR": 7}
 """How often the denoiser in a method's trace counts. The steps of a sampler have equal shapes, so few are recorded."""
 
 
-def path_of_trace(folder: Path, method: str, size: str) -> Path:
-    """Return the file of a method's trace at one of the `SIZES`."""
-    return folder / f"{re.sub(r'[^a-z0-9]+', '-', method.lower())}-{size}{SUFFIX}"
-
-
 def rows_of_traces(folder: Path) -> list[dict[str, Any]]:
     """Return a row for each trace in a folder. Raises UserError if one is damaged."""
     rows = []

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from oasis.profiling import kinds
 from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.kernels import Kernel, has_rule, kernels_of, stored_scores
-from oasis.profiling.gpu.rates import RATES, Rates, kernel_seconds, seconds_of
+from oasis.profiling.gpu.rates import kernel_seconds, seconds_of
 from oasis.profiling.gpu.support import AMPERE, Platform, elements_under_limit, has_no_kernel, on_platform
 from oasis.profiling.names import joined
 from oasis.profiling.trace.counts import FlopCount
@@ -142,7 +142,7 @@ def launch_queues_of(scope: Scope, launches: Launches) -> list[Counter[tuple[Loc
     return [+queue for queue in queues]
 
 
-def estimate_run(scope: Scope, count: FlopCount, gpu: Gpu, rates: Rates = RATES) -> GpuCount:
+def estimate_run(scope: Scope, count: FlopCount, gpu: Gpu) -> GpuCount:
     """Return the count of a run with its estimate for a GPU."""
     launches = Launches(gpu, scope.run)
     queues = launch_queues_of(scope, launches)
@@ -159,7 +159,7 @@ def estimate_run(scope: Scope, count: FlopCount, gpu: Gpu, rates: Rates = RATES)
     return GpuCount(
         **vars(count),
         nanoseconds={
-            (*location, kind): round(1e9 * time) for (location, kind), time in seconds_of(queues, gpu, rates).items()
+            (*location, kind): round(1e9 * time) for (location, kind), time in seconds_of(queues, gpu).items()
         },
         routable_nanoseconds=_nanoseconds(_routable_kernels(scope, steps, launches), gpu),
         transfer_nanoseconds=_nanoseconds(_transfers_between_calls(scope, steps, launches), gpu),

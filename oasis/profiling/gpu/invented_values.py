@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import math
 import sys
+import traceback
 import weakref
 from collections.abc import Callable, Collection, Sequence
-from types import FrameType
 from typing import Any
 
 import torch
@@ -83,11 +83,9 @@ def fill_with_zeros(tensor: Tensor) -> None:
 
 
 def _running_site() -> str:
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None:
-        if line := line_of(frame, frame.f_lineno):
+    for frame, number in traceback.walk_stack(sys._getframe(1)):
+        if line := line_of(frame, number):
             return f"{line}+{frame.f_lasti}"
-        frame = frame.f_back
     return ""
 
 

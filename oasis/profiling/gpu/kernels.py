@@ -100,7 +100,8 @@ def is_channels_last(shape: Sequence[int], strides: Sequence[int]) -> bool:
     return True
 
 
-def _is_channels_last(tensor: Layout) -> bool:
+def has_channels_last(tensor: Layout) -> bool:
+    """Return `is_channels_last` for a recorded tensor."""
     return is_channels_last(tensor.shape, tensor.strides)
 
 
@@ -144,7 +145,7 @@ def _elementwise(operator: Operator, kind: str) -> Kernel:
     result = operator.results[0]
     operands = [operand for operand in operator.operands if operand.elements > 1]
     if operator.name == "cat":
-        is_plain = all(map(_is_dense_along, operands)) or all(map(_is_channels_last, operands))
+        is_plain = all(map(_is_dense_along, operands)) or all(map(has_channels_last, operands))
         return Kernel(kind, operator.moved_bytes, "strided", 0 if is_plain else result.elements)
     whole = (operand for operand in operands if operand.shape == result.shape and all(operand.strides))
     if any(_innermost_axis(operand) != _innermost_axis(result) for operand in whole):
@@ -175,7 +176,7 @@ def _convolution(operator: Operator) -> list[Kernel]:
     (groups,) = operator.option("groups")
     kind = kinds.CONVOLUTION
     uses_cudnn = CUDNN in operator.traits or operator.name == "cudnn_convolution"
-    channels_last = uses_cudnn and (_is_channels_last(image) or _is_channels_last(weight))
+    channels_last = uses_cudnn and (has_channels_last(image) or has_channels_last(weight))
     kernels = _contiguous(image, kind, 1 if channels_last else -1)
     if image.shape[1] == groups > 1:
         unit = "depthwise_last" if channels_last else "depthwise"
@@ -338,7 +339,7 @@ def _group_norm(operator: Operator) -> list[Kernel]:
     kind = kinds.NORMALISATION
     (groups,) = operator.option("group")
     return [
-        *_contiguous(x, kind, 1 if _is_channels_last(operator.results[0]) else -1),
+        *_contiguous(x, kind, 1 if has_channels_last(operator.results[0]) else -1),
         Kernel(kind, x.bytes, "moments", x.elements, blocks=x.shape[0] * groups),
         Kernel(kind, 2 * x.bytes, "strided", x.elements),
     ]

@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from oasis.profiling.gpu.kernels import SCORES_IN_FLOAT32, is_channels_last
-from oasis.profiling.trace.records import ATTENTION, CUDNN, EFFICIENT, FLASH, GPU, MATH, Layout, Operator
+from oasis.profiling.gpu.kernels import SCORES_IN_FLOAT32, has_channels_last
+from oasis.profiling.trace.records import ATTENTION, CUDNN, EFFICIENT, FLASH, GPU, MATH, Operator
 
 MAX_INDEX = 2**31 - 1
 """The most elements of a tensor in a kernel with 32-bit indices."""
@@ -73,19 +73,15 @@ def has_no_kernel(operator: Operator, platform: Platform) -> bool:
     return bool(_NEEDS_AMPERE.search(operator.name)) or (is_of_xformers and platform.lacks_dtype_of(operator))
 
 
-def _is_channels_last(tensor: Layout) -> bool:
-    return is_channels_last(tensor.shape, tensor.strides)
-
-
 def _is_native_depthwise(operator: Operator) -> bool:
     """Return whether a convolution runs in torch's own depthwise kernel, and never in cuDNN's."""
     image, weight = operator.operands[:2]
     is_depthwise = image.ndim == 4 and operator.option("groups") == (image.shape[1],) != (1,)
-    return is_depthwise and image.dtype != "float16" and not (_is_channels_last(image) or _is_channels_last(weight))
+    return is_depthwise and image.dtype != "float16" and not (has_channels_last(image) or has_channels_last(weight))
 
 
 def _is_wide_channels_last(operator: Operator) -> bool:
-    return _is_channels_last(operator.operands[0]) and operator.operands[0].shape[1] >= 16
+    return has_channels_last(operator.operands[0]) and operator.operands[0].shape[1] >= 16
 
 
 class _IndexLimit(NamedTuple):
@@ -102,7 +98,7 @@ _INDEX_LIMITS = {
     "upsample_nearest1d": _IndexLimit(covers_output=True),
     "upsample_nearest3d": _IndexLimit(covers_output=True, lifted_in=(2, 7)),
     "upsample_bilinear2d": _IndexLimit(covers_output=True, lifted_in=(2, 16), applies_to=_is_wide_channels_last),
-    "_adaptive_avg_pool2d": _IndexLimit(applies_to=lambda operator: _is_channels_last(operator.operands[0])),
+    "_adaptive_avg_pool2d": _IndexLimit(applies_to=lambda operator: has_channels_last(operator.operands[0])),
     "convolution": _IndexLimit(covers_output=True, lifted_in=(2, 10), applies_to=_is_native_depthwise),
 }
 """A limit counts as lifted from the first release in whose library the check was found to be gone."""

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from oasis.core.files import tables
+from oasis.core.runs.formatting import list_names
 from oasis.profiling import kinds
 from oasis.profiling.gpu import estimate
 from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of
@@ -398,8 +399,7 @@ def _shown(module: str, prefix: str) -> str:
 
 
 def _some(items: Sequence[object]) -> str:
-    more = f" and {len(items) - MAX_LINES} more" if len(items) > MAX_LINES else ""
-    return ", ".join(map(str, items[:MAX_LINES])) + more
+    return list_names(list(map(str, items)), MAX_LINES)
 
 
 def _rounded(value: float) -> float:

@@ -329,11 +329,6 @@ _RULES: tuple[tuple[Callable[[Usages, Usage], bool], Callable[[Usages, Usage], I
 )
 
 
-def idle_spans(scope: Scope, stages: Stages) -> list[Span]:
-    """Return when the storages on the run's device are idle."""
-    return Usages(scope, stages).spans()
-
-
 def is_loaded(storage: Storage) -> bool:
     """Return whether a storage holds parameters or a buffer, and no module computed it, as under autocast."""
     maker = storage.maker

@@ -154,7 +154,11 @@ class ExactRedundancy:
 
     def describe_remedy(self, finding: Finding) -> str:
         """Return what to change, and what that costs beside the model's own time."""
-        return describe_remedy(finding, self.estimates[0][0].seconds if self.estimates else None)
+        if not finding.transfer_seconds:
+            return finding.advice
+        seconds = self.estimates[0][0].seconds if self.estimates else None
+        beside = f", beside the model's {float(f'{seconds:.2g}'):g} s" if seconds else ""
+        return f"{finding.advice} That costs about {finding.transfer_seconds:.2g} s for each clip{beside}."
 
     def on_time(self) -> Iterator[str]:
         """Yield where the time goes, and how much of it is redundant."""
@@ -262,11 +266,3 @@ def _describe_lines(finding: Finding) -> str:
 
 def _with_user_line(line: Line, user_line: Line | None) -> str:
     return f"{short_line(line)} (from {short_line(user_line)})" if user_line and user_line != line else short_line(line)
-
-
-def describe_remedy(finding: Finding, model_seconds: float | None = None) -> str:
-    """Return what to change, and what that costs."""
-    if not finding.transfer_seconds:
-        return finding.advice
-    beside = f", beside the model's {float(f'{model_seconds:.2g}'):g} s" if model_seconds else ""
-    return f"{finding.advice} That costs about {finding.transfer_seconds:.2g} s for each clip{beside}."

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+import traceback
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from types import FrameType
@@ -173,12 +174,10 @@ class _Search:
 def _frames_of_program() -> tuple[list[FrameType], bool]:
     """Return the running frames, the innermost first, and whether they are a script's rather than a module's."""
     frames: list[FrameType] = []
-    frame: FrameType | None = sys._getframe(2)
-    while frame is not None:
+    for frame, _ in traceback.walk_stack(sys._getframe(2)):
         if (name := frame.f_globals.get("__name__")) in (_RECORDS_A_MODULE, _STARTS_A_SCRIPT):
             return frames, name == _STARTS_A_SCRIPT
         frames.append(frame)
-        frame = frame.f_back
     return frames, True
 
 

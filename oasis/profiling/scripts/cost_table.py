@@ -175,11 +175,6 @@ class ScriptCost:
             cost = replace(cost, conclusion=cost.costs.as_routed(count.saved_flops).conclusion)
         return replace(cost, forecasts=forecast_script(model, count, gpus))
 
-    @property
-    def forecast(self) -> Forecast | None:
-        """The estimate for the first GPU."""
-        return self.forecasts[0] if self.forecasts else None
-
     def rows(self, depth: int) -> Iterator[CostRow]:
         """Yield every part, each followed by its attention and by its modules down to a depth."""
         for name in dict.fromkeys([*self.count.parts, *(self.times.seconds if self.times else ())]):
@@ -286,10 +281,6 @@ class ScriptCost:
         """Return the table and its notes. A model that is a single part is shown with its top-level modules."""
         costs = self.costs
         return costs.text(sys.maxsize if per_layer else costs.depth, is_brief=is_brief)
-
-    def routing_bound(self) -> str:
-        """Return a sentence on what routing could gain."""
-        return self.costs.routing_bound()
 
     def save(self, path: Path) -> None:
         """Write the total and then every row as CSV. The fingerprint has the seconds of all rounds."""

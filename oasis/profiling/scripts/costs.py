@@ -49,11 +49,6 @@ class PartCount:
         return sum(self.count.attention_by_kind.values())
 
     @property
-    def sparse_attention(self) -> int:
-        """The FLOPs of its kernels with a sparse mask of their own."""
-        return self.count.attention_by_kind.get("sparse", 0)
-
-    @property
     def calls(self) -> int | None:
         """How often it was called, or else the least called of its layers."""
         calls = self.count.calls_by_module

@@ -13,11 +13,10 @@ from oasis.attention.kernels.folded import attend_in_cells
 from oasis.attention.kernels.masked import pattern_mask
 from oasis.attention.patterns import GLOBAL, window
 from oasis.attention.patterns.axes import Tile
-from oasis.attention.patterns.blocks import BLOCK
+from oasis.attention.patterns.blocks import BLOCK, needed_blocks
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import EXACT, attended_pairs, executed_pairs, folded_calls, padded_pairs
 from oasis.routing import FRAME, Pattern
-from oasis.routing.blocks import needed_blocks
 
 CPU = torch.device("cpu")
 larger = st.builds(Grid, st.integers(1, 5), st.integers(1, 13), st.integers(1, 13))
@@ -55,7 +54,7 @@ def test_flex_visits_the_blocks_that_hold_an_allowed_pair(pattern: Pattern, grid
     padded = torch.zeros(count * BLOCK, count * BLOCK, dtype=torch.bool)
     padded[: grid.tokens, : grid.tokens] = mask
     needed = int(padded.unflatten(0, (count, -1)).unflatten(2, (count, -1)).any(dim=3).any(dim=1).sum())
-    assert needed_blocks(pattern, grid)[0].sum() == needed
+    assert sum(map(sum, needed_blocks(pattern, grid)[0])) == needed
     listed = block_mask((pattern,), grid, CPU)
     assert listed.full_kv_num_blocks is not None
     assert needed == int(listed.kv_num_blocks.sum()) + int(listed.full_kv_num_blocks.sum())

@@ -78,7 +78,7 @@ def test_a_stream_is_counted_by_part_and_for_the_pairs_of_its_mask(warm_script_p
         "pipe.dit": (2 * 512 * 16 * 48 + attention, 17 * 48),
         "pipe": (2 * 256 * 16 * 3, 0),
     }
-    assert parts["pipe.dit"].sparse_attention == attention
+    assert parts["pipe.dit"].count.attention_by_kind.get("sparse", 0) == attention
 
 
 def test_a_stream_is_measured_by_chunk_and_gains_nothing(warm_script_python: str) -> None:

@@ -180,7 +180,7 @@ WRAPPED_WEIGHT = """
 def test_a_wrapped_weight_moves_to_the_gpu_and_takes_the_memory_of_its_parts():
     cost = measure_cost(script(WRAPPED_WEIGHT), ON_SHAPES, time=False)
     assert cost.count.parameters == 12 + 1024**2
-    assert cost.forecast.peak_bytes == pytest.approx((1 + 4) * 1024**2, rel=0.01)  # it is converted for its product
+    assert cost.forecasts[0].peak_bytes == pytest.approx((1 + 4) * 1024**2, rel=0.01)  # it is converted for its product
 
 
 def test_a_checkpoint_is_not_taken_for_frames():

@@ -151,8 +151,8 @@ def test_a_schedule_keeps_its_values_and_other_reads_are_stated():
         assert not y.cpu().numpy().any()""")
     last = len(Path("infer.py").read_text().splitlines())
     assert cost.count.parts["net"].calls == 2
-    assert cost.forecast.count.mixed_devices == (f"infer.py:{last - 2}",)
-    assert cost.forecast.verdict == "fails"
+    assert cost.forecasts[0].count.mixed_devices == (f"infer.py:{last - 2}",)
+    assert cost.forecasts[0].verdict == "fails"
     assert f"infer.py:{last - 2}" in cost.table(is_brief=True)
     assert f"infer.py:{last}" not in cost.table(is_brief=True) and f"infer.py:{last}" in cost.table()
 

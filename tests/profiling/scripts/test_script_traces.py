@@ -116,7 +116,7 @@ def test_the_peak_covers_loading_and_transfers_have_their_own_rows():
     first.cpu()
     second(x)
     """)
-    forecast = cost.forecast
+    forecast = cost.forecasts[0]
     assert (forecast.peak_bytes, forecast.count.peak_operator[0]) == (12 * GIB, "loading")
     assert forecast.transfer_seconds == pytest.approx(4 * GIB / 12e9)
     seconds = {row.module: row.estimated_seconds for row in cost.costs.rows}
@@ -140,8 +140,8 @@ def test_processes_add_their_peaks_if_they_share_the_gpu(is_parallel, processes)
     for worker in workers:
         worker.join()
     """)
-    assert cost.forecast.peak_bytes == pytest.approx(processes * 14 * GIB, rel=0.01)
-    assert cost.forecast.fits != is_parallel
+    assert cost.forecasts[0].peak_bytes == pytest.approx(processes * 14 * GIB, rel=0.01)
+    assert cost.forecasts[0].fits != is_parallel
 
 
 def test_torchscript_triton_and_the_compiler_are_followed_or_named():

@@ -9,7 +9,7 @@ from gpu_scripts import HOLLOW
 from safetensors.torch import load_file
 
 from oasis.profiling.efficiency.page import KINDS, OTHER, STAGES, split_seconds
-from oasis.profiling.efficiency.rows import REPEATS, figures_of, path_of_trace, row_of
+from oasis.profiling.efficiency.rows import REPEATS, figures_of, row_of
 from oasis.profiling.table import CardRow, CostRow, CostTable
 from oasis.profiling.trace.file import load_trace
 
@@ -27,7 +27,7 @@ def test_one_step_of_a_sampler_counts_for_all():
 
 @pytest.mark.slow
 def test_the_stored_trace_of_dove_has_its_reported_parameters_and_is_split_completely():
-    row = row_of(load_trace(path_of_trace(efficiency.TRACES, "DOVE", "720p")))
+    row = row_of(load_trace(efficiency.path_of_trace(efficiency.TRACES, "DOVE", "720p")))
     assert row["parameters"] == pytest.approx(5787.19e6, rel=1e-3)
     for names in (STAGES, KINDS):
         assert sum(row[f"estimated_{name}"] for name in names) == pytest.approx(row["estimated_seconds"], rel=0.02)
@@ -36,7 +36,7 @@ def test_the_stored_trace_of_dove_has_its_reported_parameters_and_is_split_compl
 @pytest.mark.slow
 @pytest.mark.parametrize("method", REPEATS)
 def test_the_denoiser_is_found_in_the_stored_trace_of_a_sampler(method):
-    row = row_of(load_trace(path_of_trace(efficiency.TRACES, method, "720p")))
+    row = row_of(load_trace(efficiency.path_of_trace(efficiency.TRACES, method, "720p")))
     assert row["estimated_denoiser"] > 0.8 * row["estimated_seconds"]
 
 

@@ -13,11 +13,9 @@ from tqdm import tqdm
 import oasis
 from oasis import heads
 from oasis.core import files
-from oasis.core.files import records
 from oasis.core.pages.sections import Section
 from oasis.data import builtin, clips
 from oasis.data.video.tensors import frames_to_tensor
-from oasis.errors import UserError
 from oasis.heads.models import load
 from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.studies.degraded import degrade
@@ -62,20 +60,6 @@ def degrade_builtin_clips(selection: clips.ClipSelection, seed: int) -> Iterator
         lq, bad = degrade(clean, RECIPE, name, seed, mixed=selection.frames)
         clip = clips.LoadedClip(name=name, lq=lq, hr=frames_to_tensor(clean), fps=builtin.FPS)
         yield clips.crop_clip(clip, selection, clean=False), bad[: selection.frames]
-
-
-def read_degraded_clips(lq: Path, selection: clips.ClipSelection) -> Iterator[UnevenClip]:
-    """Yield videos written by `oasis degrade --recipe uneven`; raise `UserError` for another recipe."""
-    paths = clips.find_clips(lq)
-    for clip in clips.load_selected_clips(str(lq), selection):
-        path = paths[clip.name].with_name(f"{paths[clip.name].name}.json")
-        recipe = records.parse_file(path, lambda file: file.value)["recipe"]
-        if recipe["name"] != RECIPE:
-            raise UserError(
-                f"{path}: the recipe is {recipe['name']!r}, but this study needs damaged frames. "
-                f"Degrade the videos with `oasis degrade --recipe {RECIPE}`."
-            )
-        yield clip, recipe["drawn"]["bad"][: len(clip.lq)]
 
 
 @torch.inference_mode()

@@ -12,6 +12,7 @@ import gc
 import itertools
 import sys
 import threading
+import traceback
 import weakref
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -185,17 +186,9 @@ class PartFinder:
             return next(name for name in numbered if name not in self._roots and self._classes.get(name, kind) == kind)
 
 
-def calling_frames() -> Iterator[FrameType]:
-    """Yield the frames of this thread, the innermost first."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
 def script_frames() -> Iterator[FrameType]:
     """Yield the frames of the script and its libraries, the innermost first, up to the start of a worker."""
-    for frame in calling_frames():
+    for frame, _ in traceback.walk_stack(sys._getframe()):
         name = str(frame.f_globals.get("__name__"))
         if name in STARTS_WORKERS:
             return

@@ -10,6 +10,8 @@ from typing import Any
 
 from torch import nn
 
+from oasis.profiling.names import joined
+
 from ....attention.calls import Observer
 from ....attention.capture.watching import Watcher, watcher_of
 from ....attention.capture.wrappers import unwrap
@@ -54,7 +56,7 @@ class WatchingHandler(ABC):
         result = call()
         for path in self._watched[model]:
             if watcher := watcher_of(unwrap(model.get_submodule(path))):
-                self.after_call(_joined(location.model_name, path), watcher, is_whole=module is model)
+                self.after_call(joined(location.model_name, path), watcher, is_whole=module is model)
         return result
 
     def _start(self, name: str, model: nn.Module) -> Iterator[str]:
@@ -65,7 +67,7 @@ class WatchingHandler(ABC):
             module = unwrap(model.get_submodule(path))
             for earlier in filter(None, map(watcher_of, module.modules())):
                 earlier.stop()
-            watcher = _PartWatcher(module, self.observer_for(_joined(name, path), module))
+            watcher = _PartWatcher(module, self.observer_for(joined(name, path), module))
             watcher.locator = self.locator_for(module) or watcher.locator
             watcher.locator.traces_every_pass = True
             watcher.start()
@@ -76,7 +78,7 @@ class WatchingHandler(ABC):
         wanted = self.settings.get("part")
         if not wanted:
             return [""] if may_attend(name, model) else []
-        names = {path: (_joined(name, path), type(module).__name__) for path, module in model.named_modules()}
+        names = {path: (joined(name, path), type(module).__name__) for path, module in model.named_modules()}
         return [path for path, (full, kind) in names.items() if kind == wanted or f".{wanted}." in f".{full}."][:1]
 
     @abstractmethod
@@ -111,7 +113,3 @@ def _words_of(kind: type) -> Iterator[str]:
         for function in vars(base).values():
             if isinstance(function, FunctionType):
                 yield from function.__code__.co_names
-
-
-def _joined(name: str, path: str) -> str:
-    return f"{name}.{path}" if path else name
