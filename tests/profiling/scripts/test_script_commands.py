@@ -173,7 +173,7 @@ def test_processes_are_timed_for_as_long_as_any_runs_the_model(spans, seconds) -
 @pytest.mark.parametrize(("sparse", "facts"), [(0, "75.0% 4.00x"), (25, "50.0% 2.00x sparse"), (75, "nothing")])
 def test_the_bound_of_routing_leaves_out_sparse_kernels(sparse: int, facts: str) -> None:
     table = CostTable(rows=[], total=CostRow("total", flops=100), attention={"routable": 75 - sparse, "sparse": sparse})
-    assert_mentions(table.costs.routing_bound(), facts)
+    assert_mentions(table.routing_bound(), facts)
 
 
 @pytest.mark.slow
