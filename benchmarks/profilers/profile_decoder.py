@@ -91,7 +91,8 @@ def decoding_call(candidate: DecoderCandidate, size: Size) -> Callable[[], Any]:
     if candidate.mode == "diffusers":
         return _diffusers_decoding_call(network, z)
     if candidate.mode == "compiled":
-        setattr(network, "step", torch.compile(network.step, dynamic=False))  # noqa: B010 (a method, to mypy)
+        compiled = torch.compile(network.step_in_place, dynamic=False)
+        setattr(network, "step_in_place", compiled)  # noqa: B010 (a method, to mypy)
     if candidate.mode == "graphed":
         cuda_graphs.capture_decoder_steps(network)
 
