@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from oasis.core.files.markdown import escape_with_backslashes, markdown_table
+from oasis.core.files.markdown import markdown_table
+from oasis.core.pages.escaping import escape_markdown
 from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
@@ -86,9 +87,9 @@ def _try_faults(args: argparse.Namespace, prompts: Sequence[Prompt], sketched: S
 
 
 def _markdown_of_faults(trials: Sequence[faults.Trial]) -> str:
-    rows = [[*map(escape_with_backslashes, (trial.good.prompt, *row))] for trial in trials for row in trial.rows()]
+    rows = [[*map(escape_markdown, (trial.good.prompt, *row))] for trial in trials for row in trial.rows()]
     table = markdown_table(["Prompt", "Fault", "Caught", "Asks for more references", "Missed"], rows)
-    return "\n\n".join([table, *(escape_with_backslashes(str(trial)) for trial in trials)])
+    return "\n\n".join([table, *(escape_markdown(str(trial)) for trial in trials)])
 
 
 def _distance_kinds(
@@ -140,8 +141,8 @@ def _markdown(report: Report) -> str:
     """Return a table for a pull request."""
     rows = []
     for finding in report.findings:
-        prompt, reason = escape_with_backslashes(finding.prompt), escape_with_backslashes(finding.why)
+        prompt, reason = escape_markdown(finding.prompt), escape_markdown(finding.why)
         answer = f"**{finding.answer}**" + (f", record {finding.more} more" if finding.more else "")
         rows.append([prompt, answer, finding.references, reason])
     table = markdown_table(["Prompt", "Answer", "References", "Why"], rows)
-    return f"{table}\n\n{escape_with_backslashes(str(report))}"
+    return f"{table}\n\n{escape_markdown(str(report))}"

@@ -6,7 +6,8 @@ from pathlib import Path
 
 from oasis.core import files
 from oasis.core.files import cells, tables
-from oasis.core.files.markdown import escape_with_backslashes, markdown_table
+from oasis.core.files.markdown import markdown_table
+from oasis.core.pages.escaping import escape_markdown
 from oasis.errors import UserError
 from oasis.score import registry, significance, undefined_frames
 from oasis.score.scoring import ScoredMethod
@@ -43,10 +44,10 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
     """Write the table as Markdown, or as CSV with all digits, where a mean that lacks clips is left empty."""
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.suffix.lower() == ".md":
-        header, *escaped = ([escape_with_backslashes(cell) for cell in row] for row in _rows(scored))
+        header, *escaped = ([escape_markdown(cell) for cell in row] for row in _rows(scored))
         protocols = "; ".join(f"{title} is {name}" for name, title in _titles(scored).items()) + "."
         notes = [protocols, *undefined_frames.notes(row for result in scored for row in result.outcome.scores)]
-        paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_with_backslashes, notes)]
+        paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_markdown, notes)]
         files.write_text(path, "\n\n".join(paragraphs) + "\n")
         return
     values = [[one.plan.method, one.plan.card.name, *(mean.mean for mean in one.outcome.means)] for one in scored]

@@ -20,9 +20,6 @@ from oasis.score import execution, fetch, hub_export
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method
 
-BACKUP_FOLDER = "earlier"
-"""The subfolder to which the tables of previous runs are moved, numbered."""
-
 
 @dataclass(frozen=True, kw_only=True)
 class ScoredMethod:
@@ -166,7 +163,7 @@ def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
 
 @contextlib.contextmanager
 def backing_up_scores(folder: Path, table: Path | None = None, *, per_frame: bool = False) -> Iterator[None]:
-    """Back up a folder's tables to `BACKUP_FOLDER`, with a message, if the enclosed run replaces any of their values.
+    """Back up a folder's tables to replaced-N, with a message, if the enclosed run replaces any of their values.
 
     A run that only adds values needs no backup. `table` is a copy of scores.csv elsewhere. Without `per_frame`, an
     existing frames.csv is kept only if the scores are unchanged.
@@ -206,7 +203,7 @@ def _means(summary: bytes) -> set[tuple[bytes, ...]]:
 
 
 def _back_up(folder: Path, contents: dict[Path, bytes]) -> None:
-    backup = files.first_unused_path(folder / BACKUP_FOLDER, prefix="")
+    backup = files.first_unused_path(folder)
     with files.replacing_folder(backup) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)

@@ -174,7 +174,7 @@ def test_a_locked_work_folder_is_rejected(run: BenchRun) -> None:
     ("arguments", "facts"),
     [
         (["--clips", "0"], "--clips 0 1"),
-        (["--frames", "1"], "--limit 1 2"),
+        (["--limit", "1"], "--limit 1 2"),
         (["--methods", "oasis,bycubic"], "--methods bycubic oasis tiny"),
         (["--data", "nowhere"], "nowhere"),
         (["--sets", "reds4"], "--sets reds4"),

@@ -47,25 +47,25 @@ for script in sys.argv[1:]:
     print(script, output.getvalue().startswith("usage:"), "torch" in sys.modules)
 """
 TORCH_FREE = [
+    "benchmark.leaderboard.checks",
+    "benchmark.leaderboard.site",
+    "benchmark.leaderboard.terminal",
+    "benchmark.leaderboard.writing",
+    "benchmark.store.aggregate",
+    "benchmark.store.store",
     "cli.heads",
+    "core.files.tables",
+    "core.pages.sections",
     "data.cards",
     "data.weights",
-    "files.tables",
     "heads.profile.page",
+    "heads.studies.frontier.page",
+    "heads.studies.stability.page",
     "model.configs",
     "model.cost",
     "model.tiling",
-    "report.board.checks",
-    "report.board.site",
-    "report.board.terminal",
-    "report.leaderboard",
-    "report.sections",
-    "results.aggregate",
-    "results.store",
     "routing.decide",
-    "score.measures",
-    "studies.frontier.page",
-    "studies.stability.page",
+    "score.registry",
 ]
 
 

@@ -172,7 +172,7 @@ def test_a_metric_in_a_file_resumes_until_it_changes(
     assert score(*command) == 0
     assert_mentions(capsys.readouterr().err, "3 6 cached")
     Path("My Measure.py").unlink()  # tables are read without it
-    assert main(["verify", "out/earlier/1/scores.csv", "out/scores.csv"]) == 3
+    assert main(["verify", "out/replaced-1/scores.csv", "out/scores.csv"]) == 3
     assert_mentions(capsys.readouterr().out, "error@own-lower code")
 
 

@@ -135,8 +135,8 @@ def test_no_run_replaces_the_values_of_another_silently(
     assert score(f"{first} --gt truth --out scores") == 0
     before = {path.name: path.read_bytes() for path in Path("scores").glob("*.csv")}
     assert score(f"{second} --gt truth --out scores") == 0
-    assert ("scores/earlier/1" in capsys.readouterr().err) == is_backed_up
-    assert {path.name: path.read_bytes() for path in Path("scores").glob("earlier/1/*")} == (
+    assert ("scores/replaced-1" in capsys.readouterr().err) == is_backed_up
+    assert {path.name: path.read_bytes() for path in Path("scores").glob("replaced-1/*")} == (
         before if is_backed_up else {}
     )
     assert not Path("scores/frames.csv").exists()

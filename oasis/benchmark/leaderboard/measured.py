@@ -3,7 +3,7 @@
 from functools import lru_cache
 
 from oasis.benchmark.leaderboard import datasets
-from oasis.benchmark.leaderboard.cells import BoardTable, Column
+from oasis.benchmark.leaderboard.cells import BoardTable
 from oasis.benchmark.leaderboard.estimated import EstimatedDataset
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.benchmark.leaderboard.scored_dataset import ScoredDataset
@@ -37,8 +37,3 @@ def scored_datasets(rows: Rows) -> dict[str, ScoredDataset]:
     for scored in ordered:
         scored.is_aside &= has_main
     return {scored.dataset: scored for scored in sorted(ordered, key=lambda scored: scored.is_aside)}
-
-
-def sort_column_of(rows: Rows, dataset: str) -> Column | None:
-    """Return the column that sorts a dataset's table, or None if no column is suitable."""
-    return ScoredDataset(rows, dataset).sort_column

@@ -13,8 +13,6 @@ from oasis.profiling.scripts.model_rule import ScriptModel
 from oasis.profiling.scripts.part_names import PartChoice
 from oasis.profiling.scripts.times import ScriptTimes
 
-PROBE = "oasis.profiling.scripts.inside.start"
-"""The module that starts all code of OASIS that runs in the process of a script."""
 _ON_COSTS = ("has ", "saves ")
 """How the remarks on a count begin."""
 

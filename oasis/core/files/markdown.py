@@ -1,6 +1,5 @@
 """Write Markdown tables."""
 
-import re
 from collections.abc import Iterable, Sequence
 
 _RULES = {"l": "---", "r": "---:"}
@@ -24,8 +23,3 @@ def markdown_table(
 
 def _format_row(cells: Sequence[object]) -> str:
     return f"| {' | '.join(map(str, cells))} |"
-
-
-def escape_with_backslashes(text: str) -> str:
-    """Escape text, such as a file name, for one line of Markdown that may also be read in a terminal."""
-    return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))

@@ -121,11 +121,6 @@ def draw_damaged_strengths(generator: np.random.Generator, frames: int, height: 
     }
 
 
-def degrade_array(recipe: Recipe, clip: UInt8[ndarray, "t h w 3"], seed: int) -> UInt8[ndarray, "t h/scale w/scale 3"]:
-    """Degrade a clip; equal arguments give equal bytes."""
-    return np.stack(list(degrade_frames(_repeat_strengths(recipe, len(clip)), clip, seed)))
-
-
 def degrade_frames(
     strengths: Mapping[str, Any],
     clip: Iterable[UInt8[ndarray, "h w 3"]],

@@ -9,8 +9,8 @@ import pandas as pd
 from matplotlib.figure import Figure
 
 from oasis.core import files
-from oasis.core.files.markdown import escape_with_backslashes
 from oasis.core.pages import plotting
+from oasis.core.pages.escaping import escape_markdown
 from oasis.core.pages.html import render_template
 from oasis.core.pages.stacked_bars import GREY, Bars, draw_stacked
 from oasis.profiling.efficiency import accuracy
@@ -39,7 +39,7 @@ def write_efficiency(folder: Path, out: Path, methods: Sequence[Mapping[str, Any
     page = render_template(
         "profiling/efficiency/efficiency.md.j2",
         str,
-        text=escape_with_backslashes,
+        text=escape_markdown,
         sizes={size: rows[rows["size"] == size].set_index("method") for size in ("720p", "1080p")},
         memory=_with_memory(rows).to_dict("records"),
         reported=reported.fillna(0).to_dict("records"),

@@ -38,17 +38,6 @@ def caching_in(folder: Path) -> Iterator[None]:
         yield
 
 
-@contextlib.contextmanager
-def caching_features(folder: Path) -> Iterator[None]:
-    """Cache features in a hidden subfolder of `folder`, also in child processes, and remove that subfolder on exit."""
-    folder = folder / ".oasis-features"
-    try:
-        with caching_in(folder):
-            yield
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-
-
 def cached_arrays(name: str, inputs: Sequence[ndarray], compute: Compute, size: int) -> Iterator[ndarray]:
     """Yield the arrays of `compute`, one at a time. One process computes them, and the others wait for it.
 

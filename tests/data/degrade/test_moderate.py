@@ -9,7 +9,7 @@ from messages import raises_about
 from test_classic import contributions
 
 from oasis.data.degrade import stages, strengths
-from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS, Recipe, degrade_array, draw_recipe
+from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS, Recipe, draw_recipe
 
 LISTS = tuple(LIMITS)
 
@@ -20,6 +20,10 @@ def drawn(seed, frames=8, inconsistent=True):
 
 def applied(sampled, frames, seed):
     return np.stack(list(strengths.degrade_frames(sampled, frames, seed)))
+
+
+def degrade_array(recipe, frames, seed):
+    return applied(strengths._repeat_strengths(recipe, len(frames)), frames, seed)
 
 
 def clip(frames=3, height=24, width=32, seed=0):

@@ -101,12 +101,11 @@ def test_dists_equals_the_reference_also_with_cached_features(
     monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
     with (
         mock.patch.object(cpu_networks, "run_layers", wraps=cpu_networks.run_layers) as passes,
-        feature_cache.caching_features(folder),
+        feature_cache.caching_in(folder / "features"),
     ):
         for _ in range(3):
             assert measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"] == result
     assert passes.call_count == (3 + 1) * len(inputs["gt_u8"])  # the ground truth once
-    assert not list(folder.glob(".oasis*"))
 
 
 def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared) -> None:

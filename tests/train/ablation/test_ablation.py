@@ -53,7 +53,7 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def ablate(workspace: Path, study: str, *options: str) -> int:
     arguments = ["--shards", str(workspace / "shards"), "--stages", str(workspace / "plan.json"), *OPTIONS]
-    return main(["ablate", study, str(workspace / "work"), *arguments, *options])
+    return main(["ablate", study, "--work", str(workspace / "work"), *arguments, *options])
 
 
 @pytest.mark.slow
