@@ -91,8 +91,9 @@ def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_rev
 @pytest.mark.slow
 def test_a_script_is_counted_again_after_an_edit_to_the_counter_and_keeps_its_outputs(monkeypatch):
     def flops(counter):
+        count = SizeCount(flops=int(counter), table_flops=int(counter))
         monkeypatch.setattr(script_profiler, "hash_of_counter", lambda: counter)
-        monkeypatch.setattr(script_profiler.ScriptProfiler, "count", lambda *_: SizeCount(flops=int(counter)))
+        monkeypatch.setattr(script_profiler.ScriptProfiler, "count", lambda *_: count)
         result = oasis.bench({"mine": "run.sh {input} {output}"}, data="pairs", metrics="psnr", timing=False)
         (conditions,) = result.rows.conditions.values()
         return conditions.flops

@@ -1,5 +1,6 @@
 """One table and one routing for a UNet with a ControlNet. CI runs the script on torch 2.0, and times it on 1.12."""
 
+import contextlib
 import json
 import os
 import re
@@ -53,7 +54,8 @@ def profiled(clip: Path, warm_script_python: str) -> Path:
     out = clip.with_name("run")
     options = ["--device", "cpu", "--patterns", ",".join(PATTERNS), "--explorer-detail", "0.01", "--summaries"]
     command = script(clip, clip.with_name("dense"), warm_script_python)
-    assert main(["profile", "--out", str(out), *options, "--", *command.arguments]) == 0
+    with clip.with_name("printed.txt").open("w") as printed, contextlib.redirect_stdout(printed):
+        assert main(["profile", "--out", str(out), *options, "--", *command.arguments]) == 0
     return out
 
 
@@ -104,7 +106,8 @@ def test_the_printed_command_compares_on_other_frames_and_notices_noise(
     profiled: Path, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = frames_in(clip.with_name("dense"))
-    _, *command, _summaries = shlex.split(json.loads((profiled / "run.json").read_bytes())["compare"])
+    printed = clip.with_name("printed.txt").read_text().splitlines()
+    _, *command, _summaries = shlex.split(next(line for line in printed if line.strip().startswith("oasis profile")))
     monkeypatch.setenv("NOISE", "2")
     assert main([*command, "--frames", "2", "--explorer-detail", "0", "--out", str(tmp_path)]) == 0
     comparison = json.loads((tmp_path / "run.json").read_bytes())["comparison"]
