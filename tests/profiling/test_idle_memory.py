@@ -249,7 +249,7 @@ def test_a_script_is_analysed_on_a_real_run_and_on_shapes(is_on_gpu):
     Path("infer.py").write_text(SCRIPT)
     on_gpu = ["--model", f"{sys.executable} infer.py {{input}}", "--size", "1x8x8", "--gpu", "a100"]
     real = ["--device", "cpu", "--", "SEED=1", sys.executable, "infer.py"]
-    assert main(["redundancy", "--out", "out", *(on_gpu if is_on_gpu else real)]) == 0
+    assert main(["memory", "--out", "out", *(on_gpu if is_on_gpu else real)]) == 0
     unused, held, _ = rows_of("out")
     assert (unused["kind"], unused["part"], int(unused["bytes"]) // MIB) == (NEVER_READ, "Linear", 8)
     assert (held["kind"], held["file"], held["line"], held["last_read_line"]) == (HELD, "infer.py", "11", "13")
@@ -292,7 +292,7 @@ def test_the_advice_on_a_careless_script_gives_the_promised_peak():
     torch.save({"model": model.state_dict(), "optimizer": torch.zeros(3 * MIB)}, "checkpoint.pth")
     options = ["--model", f"{sys.executable} infer.py {{input}}", "--size", "1x8x8", "--gpu", "a100"]
     Path("infer.py").write_text(CARELESS_SCRIPT)
-    assert main(["redundancy", "--out", "out", *options]) == 0
+    assert main(["memory", "--out", "out", *options]) == 0
     graph, checkpoint, original, metric = rows_of("out")
     assert_mentions(graph["advice"], "no_grad")
     assert_mentions(checkpoint["advice"], "map_location")
