@@ -25,7 +25,7 @@ from oasis.core.runs.timing.machine import processor_name
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("small_traced_clip")]
 
 FRAMES = 5
 

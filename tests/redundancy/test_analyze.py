@@ -22,7 +22,7 @@ from oasis.redundancy.ranking import planning
 from oasis.redundancy.ranking.axes import precision
 from oasis.redundancy.reporting.axis_findings import strongest_within_tolerance
 
-pytestmark = pytest.mark.usefixtures("counted_time")
+pytestmark = pytest.mark.usefixtures("clips_made_once", "counted_time")
 CONVENTION = {
     "layout": "btchw",
     "value_range": "0..1",

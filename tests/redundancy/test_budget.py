@@ -18,7 +18,7 @@ from oasis.redundancy.inputs.samples import Cropping, Sample
 from oasis.redundancy.options import Options, Workload
 from oasis.redundancy.reducing import verification
 
-pytestmark = pytest.mark.usefixtures("undrawn")
+pytestmark = pytest.mark.usefixtures("clips_made_once", "undrawn")
 
 
 def whole_clips(sizes, budget):

@@ -21,7 +21,10 @@ from oasis.redundancy import quality
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reducing import verification
 
-pytestmark = [pytest.mark.usefixtures("undrawn"), pytest.mark.filterwarnings("ignore::DeprecationWarning")]
+pytestmark = [
+    pytest.mark.usefixtures("clips_made_once", "undrawn"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),
+]
 SOURCE = """
 import torch
 from torch import nn

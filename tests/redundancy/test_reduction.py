@@ -35,7 +35,7 @@ from oasis.redundancy.executing.timing import Timer
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.reducing import fresh_process, search
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("counted_time", "undrawn", "warm_module")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("clips_made_once", "counted_time", "undrawn", "warm_module")]
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
 SMALL |= {"value_range": "0..1", "stateful": False}
 LQ = planted.clips(3, frames=4, side=24)

@@ -23,7 +23,7 @@ from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import analysis
 
-pytestmark = pytest.mark.usefixtures("counted_time")
+pytestmark = pytest.mark.usefixtures("clips_made_once", "counted_time")
 COMMAND = shlex.split(
     "redundancy --model my_net.py:Net --weights net.pth --data lq --calibration clean --crop 16x16 --frames 2 "
     "--axes blocks,frames --seeds 1 --layout btchw --value-range 0..1 --stateless"

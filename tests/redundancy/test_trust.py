@@ -26,7 +26,7 @@ from oasis.redundancy.executing import exporting, timing
 from oasis.redundancy.inputs import samples
 from oasis.redundancy.reducing import fresh_process
 
-pytestmark = pytest.mark.usefixtures("undrawn")
+pytestmark = pytest.mark.usefixtures("clips_made_once", "undrawn")
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
 SMALL |= {"value_range": "0..1", "stateful": False, "layout": "btchw", "axes": "blocks"}
 LQ = planted.clips(3, frames=4, side=24)
