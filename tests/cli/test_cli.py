@@ -362,7 +362,7 @@ def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monk
     assert [line.split()[0] for line in output[:4]] == ["model", "dense", "routed", "random"]
     assert [line[:1] for line in output[-6:-3]] == ["G", "F", "W"] and output[-3].startswith("attention FLOPs  ")
     assert output[-2:] == ["", f"Results: {out}"]  # without a page
-    assert {path.name for path in out.iterdir()} == {
+    assert {path.name for path in out.glob("[!.]*")} == {
         "explorer",
         "heads.csv",
         "looks.npz",

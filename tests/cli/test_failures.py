@@ -39,7 +39,6 @@ def fail_in_doctor(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> Non
         raise error
 
     monkeypatch.setattr(cli, "_doctor", doctor)
-    monkeypatch.setattr(cli, "_MainParser", cli._MainParser.__wrapped__)  # the cached one has the real command
 
 
 @pytest.mark.slow

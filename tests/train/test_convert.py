@@ -226,8 +226,8 @@ def test_the_command_reports_its_result_and_gives_short_errors(
         f"{out}  bfloat16, not trained for super-resolution\n"
     )
 
-    def error_of(*arguments: Any) -> str:
-        assert main(["convert", *map(str, arguments)]) == 2
+    def error_of(source: Path, out: Path, *arguments: Any) -> str:
+        assert main(["convert", str(source), "--out", str(out), *map(str, arguments)]) == 2
         error = capsys.readouterr().err.splitlines()[-1]
         assert {path.name for path in tmp_path.iterdir()} <= {"wan", "out", "alone.safetensors"}
         return error
