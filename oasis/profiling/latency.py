@@ -1,6 +1,7 @@
 """Latency, throughput, time to first frame and peak memory of a video model, on CPU and CUDA."""
 
 import contextlib
+import gc
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -153,6 +154,7 @@ def _first_frame_call(model: Any, clip: Tensor) -> Callable[[], Any] | None:
 
 def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
     """Return the most bytes that torch's allocator holds for a call at any time."""
+    gc.collect()  # or earlier tensors that are freed during the call would lower its peak
     if device.type == "cuda":
         torch.cuda.synchronize(device)
         torch.cuda.reset_peak_memory_stats(device)
