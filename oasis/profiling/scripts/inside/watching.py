@@ -10,14 +10,13 @@ from typing import Any
 
 from torch import nn
 
-from oasis.profiling.names import joined
-
 from ....attention.calls import Observer
 from ....attention.capture.watching import Watcher, watcher_of
 from ....attention.capture.wrappers import unwrap
 from ....attention.positions.locator import Locator
 from ....core.versions.pytorch import WeakIdKeyDictionary
 from ...kinds import AUTOENCODER
+from ...names import joined
 from .parts import ModulePlace
 from .reporting import Settings, report
 from .spans import Call
