@@ -176,9 +176,9 @@ def short_timed_clip(speeds: Any) -> None:
     change(speeds, SIZE=(2, 24, 32), TURNS=1, LENGTHS=(1, 2), FRAME=(4, 6))
 
 
-@shrinks("oasis.benchmark.costs.method_profiling")
-def small_traced_clip(profiling: Any) -> None:
-    change(profiling, SMALL=(5, 16, 24))
+@shrinks("oasis.benchmark.costs.counting")
+def small_traced_clip(counting: Any) -> None:
+    change(counting, SMALL=(5, 16, 24))
 
 
 @shrinks("oasis.benchmark.costs.routing_fidelity")
