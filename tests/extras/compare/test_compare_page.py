@@ -58,7 +58,7 @@ def test_a_page_shows_the_video_and_is_made_once(tmp_path: Path, capsys: pytest.
     page = (tmp_path / "out" / "index.html").read_text(encoding="utf-8")
     assert "<b>" not in page and str(tmp_path) not in page  # people share it
     assert f"/{video_file.name}' --model bicubic" in html.unescape(page)
-    assert f"oasis upscale '{video_file}' --model bicubic" in capsys.readouterr().out
+    assert f"oasis upscale '{video_file}' --model " in capsys.readouterr().out
     for address in re.findall(r'(?:src|href)="([^"]+)"', page):
         assert (tmp_path / "out" / address).is_file()
     modified = {

@@ -81,8 +81,8 @@ def test_routings_are_scored_before_and_after_training(
     assert metadata["judged_on"] == ["chelsea-zoom"] and metadata["profiled_on"] == ["astronaut-zoom"]
     trained = load_model(workspace / "work" / "trained" / "uniform-frame-seed-0" / "model")
     assert trained.trained and trained.weights_sha256 != load_model("tiny").weights_sha256
-    output = capsys.readouterr().out
-    assert str(workspace / "work" / "routing-kl.png") in output and "ewarp@true-flow-x1000: chelsea-zoom" in output
+    output, notes = capsys.readouterr()
+    assert str(workspace / "work" / "routing-kl.png") in output and "ewarp@true-flow-x1000: chelsea-zoom" in notes
 
     before = (workspace / "work" / "routing.csv").read_bytes()
     assert ablate(workspace, "routing") == 0
