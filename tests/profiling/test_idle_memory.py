@@ -203,6 +203,12 @@ def test_options_without_an_effect_are_refused(options, words, capsys):
     assert not Path("runs").exists()
 
 
+@pytest.mark.parametrize("model", [str(TRACES / "dove-720p.trace"), "python infer.py {input} {output}"])
+def test_redundancy_points_to_memory_for_a_trace_or_a_script(model, capsys):
+    assert main(["redundancy", "--model", model]) == 2
+    assert "`oasis memory`" in capsys.readouterr().err
+
+
 @pytest.mark.slow
 def test_dove_needs_less_than_half_of_its_peak(capsys):
     trace = str(TRACES / "dove-720p.trace")
