@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 
 class UserError(ValueError):
@@ -17,6 +18,12 @@ class UserError(ValueError):
 def one_line(error: BaseException, max_length: int | None = None) -> str:
     """Return the message of an error without line breaks, truncated to `max_length` characters."""
     return " ".join(str(error).split())[:max_length]
+
+
+def suggest_word(word: str, choices: Iterable[str]) -> str:
+    """Return " (did you mean ...?)" with the closest known word, or "" if none is close."""
+    matches = difflib.get_close_matches(word, choices, n=1)
+    return f" (did you mean {matches[0]}?)" if matches else ""
 
 
 @contextlib.contextmanager

@@ -1,39 +1,42 @@
 """`oasis.bench`: the benchmark as one Python call."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
-from oasis.benchmark.request import BenchRequest, MethodSource, parse_budget
+from oasis.benchmark.entries import MethodEntry, MethodSource
+from oasis.benchmark.experiment.opening import opened_request
+from oasis.benchmark.method_loading import default_title
+from oasis.benchmark.methods.network_choices import OASIS_MODELS, TITLES
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
-from oasis.core import files
-from oasis.core.runs.arguments import check_arguments
 from oasis.core.runs.dist import Engine
 from oasis.errors import UserError
 from oasis.networks.loader import Routing
 from oasis.score.api_arguments import Metrics, parse_metrics
-from oasis.score.devices import choose_device
 
+Methods: TypeAlias = "Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None"
 Routings: TypeAlias = Routing | Sequence[Routing]
 
 
 def bench(
-    methods: Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None = None,
+    methods: Methods = None,
     *,
+    config: Path | str | None = None,
     data: Path | str | None = None,
     sets: Sequence[str] | str | None = None,
     limit: int | None = None,
     clips: int | None = None,
     metrics: Metrics | None = None,
-    align: str = "",
-    out: Path | str = "runs/bench",
+    align: str | None = None,
+    out: Path | str | None = None,
     device: str | None = None,
     fetch: bool = False,
     workers: int = 1,
     version: str | Mapping[str, str] | None = None,
     cache: bool = True,
-    timing: bool = True,
+    timing: bool | None = None,
     reported: Path | str | None = None,
     figure: Sequence[str] | str = (),
     dtype: str | Mapping[str, str] | None = None,
@@ -42,9 +45,11 @@ def bench(
     delete_outputs: bool = False,
     sample: int | None = None,
     budget: str | float | None = None,
-    seed: int = 0,
+    seed: int | None = None,
     names: Sequence[str] | str | Mapping[str, Sequence[str] | str] = (),
     routing: Routings | Mapping[str, Routings] | None = None,
+    vary: Mapping[str, Sequence[str | float]] | None = None,
+    controls: int | None = None,
     keep_versions: int = 2,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
@@ -62,6 +67,7 @@ def bench(
         methods: The methods by name. Each is a function or torch module, ``"file.py:Name"``, a `ModelSpec` (which
             adds a checkpoint and a calling convention), the result of `oasis.load_model`, a published name such as
             ``"bicubic"``, a folder of outputs, a command with ``{input}`` and ``{output}``, or a `ScriptSpec`.
+        config: An experiment's file. The other arguments override it, and `methods` are added to it.
         data: A folder of test sets or of plain clips. Defaults to the built-in clips.
         sets: Use only these test sets of the folder.
         limit: Use only the first frames of each clip.
@@ -69,7 +75,8 @@ def bench(
         metrics: Replaces the standard metrics of each test set. It takes names and custom metrics, as
             `oasis.evaluate` does.
         align: Allowed differences between output and ground truth, as in `oasis score`.
-        out: The folder for the tables and the cache, from which an interrupted run resumes.
+        out: The folder for the tables and the cache, from which an interrupted run resumes. Defaults to
+            runs/bench, or to the folder of the run whose experiment `config` is.
         device: Defaults to CUDA if available.
         fetch: Download missing weights first.
         workers: The most jobs at a time, so at least the number of GPUs to use. With more than one, a script needs
@@ -86,10 +93,12 @@ def bench(
         delete_outputs: Delete each output that the benchmark made, once it is scored and previewed.
         sample: Score only this many random frames of each clip, and show estimates with their sampling error.
         budget: Enlarge the sample until this time is spent: seconds, or a text such as "30m".
-        seed: The seed of the sample.
+        seed: The seed of the sample and of the controls; by default 0.
         names: How outputs are named, such as ``"{clip}_x4"`` or ``"result=calendar"``: for all methods, or by name.
-        routing: A routing.json, a `RoutingTable` or ``"none"``, for all models or by name. A list gives a row for each.
-            By default a model runs with the routing that it was trained with, if any.
+        routing: A routing.json, ``"HEADS.csv:RULE"``, a `RoutingTable` or ``"none"``, for all models or by name. A list
+            gives a row for each. By default a model runs with the routing that it was trained with, if any.
+        vary: The values of each ``{NAME}`` in the methods and their options. Each combination gives a row.
+        controls: The number of random routings of equal cost that each routing is compared with.
         keep_versions: Keep the outputs of this many versions of each name. The scores of all versions are kept.
 
     Returns:
@@ -99,77 +108,63 @@ def bench(
         UserError: If a method, the data or an option is invalid.
         FileNotFoundError: If a path does not exist.
     """
-    check_arguments({name: value for name, value in locals().items() if name != "budget"})
-    if out is None:
-        raise UserError("out is None; the benchmark needs a folder")
-    folder = Path(out).expanduser()
-    files.check_file_or_folder(folder, folder=True)
-    metric_names, functions = parse_metrics(metrics or None, workers)
-    if functions and engine != "local":
-        raise UserError("an in-memory metric cannot be sent to a cluster; pass it as 'FILE.py:FUNCTION'")
-    request = BenchRequest(
-        data=_existing(data),
-        methods=None if methods is None else (),
-        named=_with_names(methods),
-        sets=tuple(map(str.strip, sets.split(",") if isinstance(sets, str) else sets)) if sets else None,
-        clips=clips,
-        frames=limit,
-        metrics=metric_names,
-        functions=functions,
-        align=align,
-        device=device if device and device != "cuda" else choose_device(device or None),
-        scripts_on_cpu=device == "cpu",
-        may_download=fetch,
-        cache=cache,
-        timed=timing,
-        versions=_by_method(version),
-        dtypes=tuple((name, value.removeprefix("torch.")) for name, value in _by_method(dtype)),
-        tiles=_by_method(tile),
-        names=tuple(_naming_rules(names)),
-        routings=tuple(_routings(routing)),
-        engine=engine,
-        sample=sample and int(sample),
-        budget=parse_budget(budget),
-        seed=int(seed or 0),
-        delete_outputs=delete_outputs,
-        keep_versions=int(keep_versions),
-        reported=_existing(reported),
-        figure=(figure,) if isinstance(figure, str) else tuple(figure or ()),
-    )
-    return Bench(request, folder, folder / "work", workers).run()
+    names_of_metrics, functions = parse_metrics(metrics or None, workers if isinstance(workers, int) else 1)
+    entries = _entries(methods)
+    shared: dict[str, Any] = {}
+    for name, value in {"dtype": dtype, "tile": tile, "names": names, "routing": routing, "version": version}.items():
+        if isinstance(value, Mapping):
+            entries = _with_option(entries, name, value)
+        elif value and name != "version":
+            shared[name] = _plain(name, value)
+        elif value is not None and name == "version":
+            entries = [replace(entry, version=str(value)) for entry in entries]
+    options = {
+        **{"data": data, "sets": sets, "limit": limit, "clips": clips, "metrics": names_of_metrics, "align": align},
+        **{"sample": sample, "budget": budget, "seed": seed, "timing": timing, "device": device and str(device)},
+        **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
+        **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},
+        **{"delete_outputs": delete_outputs, "keep_versions": keep_versions},
+    }
+    with opened_request(config, options | shared, entries) as request:
+        return Bench(request).run()
 
 
-def _by_method(option: str | Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:
-    if isinstance(option, Mapping):
-        return tuple((str(name), str(value)) for name, value in option.items())
-    return () if option is None else (("", str(option)),)
-
-
-def _naming_rules(names: Sequence[str] | str | Mapping[str, Sequence[str] | str]) -> Iterator[tuple[str, str]]:
-    for method, rules in (names if isinstance(names, Mapping) else {"": names}).items():
-        check_arguments({"names": rules})
-        yield from ((method, rule) for rule in ([rules] if isinstance(rules, str) else rules or ()))
-
-
-def _routings(option: Routings | Mapping[str, Routings] | None) -> Iterator[tuple[str, Routing]]:
-    for method, chosen in (option if isinstance(option, Mapping) else {"": option}).items():
-        for routing in chosen if isinstance(chosen, list | tuple) else filter(None, [chosen]):
-            if not isinstance(routing, Routing):
-                raise UserError(f"routing is {routing!r:.80}; pass a routing.json, a RoutingTable or 'none'")
-            yield method, routing
-
-
-def _existing(path: Path | str | None) -> Path | None:
-    return None if path is None else files.existing_path(Path(path).expanduser())
-
-
-def _with_names(
-    methods: Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None,
-) -> tuple[tuple[str, MethodSource], ...]:
+def _entries(methods: Methods) -> list[MethodEntry]:
     if methods is None:
-        return ()
+        return []
     if isinstance(methods, Mapping):
-        return tuple((str(name), source) for name, source in methods.items())
-    if isinstance(methods, str) or not isinstance(methods, Sequence):
-        return (("", methods),)
-    return tuple(("", source) for source in methods)
+        entries = [MethodEntry.of(source, title=str(title)) for title, source in methods.items()]
+    else:
+        is_single = isinstance(methods, str) or not isinstance(methods, Sequence)
+        entries = [MethodEntry.of(source) for source in ([methods] if is_single else methods)]  # type: ignore[arg-type,union-attr]
+    if not entries:
+        raise UserError("no method was given; name at least one")
+    unnamed = (entry.kind == "object" and not entry.title for entry in entries)
+    return [
+        replace(entry, title=default_title(entry.source)) if needs_title else entry
+        for entry, needs_title in zip(entries, unnamed, strict=True)
+    ]
+
+
+def _with_option(entries: list[MethodEntry], name: str, by_method: Mapping[str, Any]) -> list[MethodEntry]:
+    """Return the entries with the values of an option, whose keys are their titles or their sources."""
+    entries = list(entries)
+    for key, value in by_method.items():
+        if not (matching := [index for index, entry in enumerate(entries) if key in _names_of(entry)]):
+            known = ", ".join(entry.title or entry.source for entry in entries) or "those that you pass as `methods`"
+            raise UserError(f"{name} has the key {key!r}, which is not a method; use one of {known}")
+        for index in matching if value not in (None, (), []) else ():
+            entries[index] = replace(entries[index], **{name: _plain(name, value)})
+    return entries
+
+
+def _names_of(entry: MethodEntry) -> list[str]:
+    if entry.title:
+        return [entry.title]
+    source = entry.source
+    return [source, default_title(source), TITLES.get(source, source), *OASIS_MODELS.get(source, ())]
+
+
+def _plain(name: str, value: Any) -> Any:
+    """Return the text of a version or of a torch dtype, and other values as they are."""
+    return str(value).removeprefix("torch." if name == "dtype" else "") if name in ("dtype", "version") else value

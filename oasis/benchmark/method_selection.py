@@ -1,44 +1,74 @@
-"""Resolve the methods that the user specified into `Method` objects."""
+"""Turn the methods of a request into the rows of its tables: one for each setting, routing and control."""
 
-import contextlib
-import json
-import os
+import re
 from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import replace
-from functools import partial
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from oasis import networks
+from oasis.benchmark import method_loading
+from oasis.benchmark.entries import DENSE, MethodEntry
+from oasis.benchmark.experiment import variables
 from oasis.benchmark.leaderboard.site import GT_NAME
 from oasis.benchmark.methods import exclusive_gpus, network_choices
 from oasis.benchmark.methods.base import Method
-from oasis.benchmark.methods.command import INPUT, OUTPUT, CommandMethod
+from oasis.benchmark.methods.command import CommandMethod
 from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
-from oasis.benchmark.methods.outputs import OutputsMethod
-from oasis.benchmark.methods.python import FunctionMethod, IsolatedMethod
 from oasis.benchmark.methods.routing_notes import routed_title
-from oasis.benchmark.methods.script_spec import RECIPES, ScriptSpec, is_script
-from oasis.benchmark.request import BenchRequest, MethodSource
+from oasis.benchmark.request import BenchRequest
+from oasis.benchmark.row_routings import RoutingReader, RowRouting
 from oasis.benchmark.store.store import ResultStore
+from oasis.core import vary
 from oasis.core.pages.html import file_name
-from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError
-from oasis.model.loading import NO_ROUTING
-from oasis.networks.loader import LoadedModel, Routing
-from oasis.networks.reduced.stored_code import require_consent
-from oasis.networks.spec import ModelSpec
+from oasis.routing import RoutingTable
+
+PAIR = "oasis"
+"""The method that stands for two: the request's `model`, dense and routed."""
 
 
-def has_python_objects(request: BenchRequest) -> bool:
-    """Return whether a method or a metric is an object in the caller's memory."""
-    is_named = (isinstance(source, str | Path | ModelSpec | ScriptSpec) for _, source in request.named)
-    return bool(request.functions) or not all(is_named)
+@dataclass(frozen=True, kw_only=True)
+class Variant:
+    """How a row comes from the request.
+
+    Attributes:
+        entry: The index of its method there.
+        base: That method in the row's setting, without title and routing.
+        base_title: Its title without setting and routing.
+        setting: Its values of --vary, as tables may show them.
+        routing: The routing that was chosen for it.
+        is_asked: False for a control, and for a dense model that was added to compare with.
+        control_of: The row whose cost a control has.
+    """
+
+    entry: int
+    base: MethodEntry
+    base_title: str = ""
+    setting: vary.Setting = field(default_factory=dict)
+    routing: RowRouting | None = None
+    is_asked: bool = True
+    control_of: Method | None = None
 
 
-def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None = None) -> list[Method]:
-    """Return all methods of a request, built-in ones first. User code is loaded and tried; networks are not yet.
+def routing_of(method: Method) -> RoutingTable | None:
+    """Return the routing with which a method runs."""
+    return method.routing if isinstance(method, ModelMethod | CommandMethod) else None
+
+
+def with_all_methods(request: BenchRequest) -> BenchRequest:
+    """Return a request that names the default methods if it had none, and the kind of each."""
+    names = network_choices.default_networks(will_download=request.fetch)
+    entries = request.methods or [MethodEntry(source=name) for name in names]
+    methods = []
+    for entry in entries:
+        first = {name: values[0] for name, values in request.vary.items()}
+        methods.append(replace(entry, kind=method_loading.kind_of(_in_setting(entry, first))))
+    return replace(request, methods=tuple(methods), study_heads=request.study_heads or request.studies_heads)
+
+
+def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None = None) -> dict[Method, Variant]:
+    """Return the rows of a request in its order. User code is loaded and tried; networks are not yet.
 
     Args:
         request: The methods and their options.
@@ -48,224 +78,138 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
     """
-    names = () if request.methods is None and request.named else request.methods  # None selects the defaults
-    code = [name for name in names or () if split_reference(name) or is_script(name) or _is_reduced_user_code(name)]
-    builtin_names = None if names is None else [name for name in names if name not in code]
-    choices = network_choices.choose_networks(builtin_names, request.model, heads)
-    methods = []
-    for choice in choices:
-        methods += _for_each_routing(partial(_networks, [choice], store=store), request, [choice.model], "")
-    for name in code:
-        methods += _for_each_routing(partial(_resolve, "", name, heads=heads, store=store), request, [name], "")
-    for index, (title, source) in enumerate(request.named):
-        resolve = partial(_resolve, title, source, heads=heads, store=store)
-        rows = _for_each_routing(resolve, _with_overrides_of(request, index, title), [index, title or source], title)
-        for method in rows:
-            _set_naming_rules(method, index, request)
-        _check_overrides(rows[-1], index, request)
-        _state_routing(rows, title, request.routings_of([index, title, ""]))
-        methods += rows
-    for method in methods:
+    builder = _Builder(request, heads, store)
+    rows = {}
+    for index, entry in enumerate(request.methods):
+        rows |= builder.asked_rows(index, entry)
+    rows = dict(builder.with_comparisons(rows))
+    for method in rows:
         method.uses_cache = request.cache
         method.may_lack_frames = not request.can_sample
         if isinstance(method, CommandMethod):
-            exclusive_gpus.check_free(request.device, method.title)
-            method.on_cpu = request.scripts_on_cpu
-    _check_names(methods, request)
-    return methods
-
-
-def _state_routing(rows: Sequence[Method], title: str, given: Sequence[Routing]) -> None:
-    """Add the budget of a routing that the user gave to the title that the user chose for a single row."""
-    method, *others = rows
-    if title and given and not others and isinstance(method, ModelMethod | CommandMethod) and method.routing:
-        method.title = routed_title(method.title, method.routing)
-
-
-def _check_overrides(method: Method, index: int, request: BenchRequest) -> None:
-    is_command = isinstance(method, CommandMethod)
-    overridden = {key for key, _ in (*request.dtypes, *request.tiles, *(() if is_command else request.routings))}
-    if {index, method.title} & overridden and not isinstance(method, ModelMethod):
-        options = "--dtype and --tile" if is_command else "--dtype, --tile and --routing"
-        raise UserError(f"{options} apply to models, and {method.title} is none; leave them out")
-
-
-def _for_each_routing(
-    build: Callable[[BenchRequest], list[Method]], request: BenchRequest, keys: Sequence[object], title: str
-) -> list[Method]:
-    """Build a method for each routing under its `keys`. Unless the user has named that row, the routing does."""
-    routings = request.routings_of(keys) or request.routings_of([""])
-    methods: list[Method] = []
-    labels: dict[Method, str] = {}
-    for number, routing in enumerate(routings, start=1):
-        built = build(replace(request, routings=(("", routing),)))
-        routed = _routed(built, routing, is_own=bool(request.routings_of(keys)))
-        for method in routed if len(routings) > 1 else filter(_differs_from_default, () if title else routed):
-            labels[method] = _label_of_routing(routing, number)
-            method.name = file_name(f"{method.name.removesuffix('-dense')}-{labels[method]}")
-            method.title = routed_title(method.title, method.routing)
-        methods += built if number == 1 else routed
-    counts = Counter(method.title for method in methods)
-    for named, label in labels.items():
-        if counts[named.title] > 1:  # routings of equal cost are told apart by their files
-            named.title = f"{named.title.removesuffix(')')}: {label})"
-    return methods or build(request)
-
-
-def _routed(methods: list[Method], routing: Routing, *, is_own: bool) -> list[ModelMethod | CommandMethod]:
-    """Return the methods that have a routing. A command gets only its own, and not the one for all models."""
-    commands = [method for method in methods if is_own and isinstance(method, CommandMethod)]
-    for command in commands:
-        command.route(routing)
-    models = [method for method in methods if isinstance(method, ModelMethod) and method.overrides.routing == routing]
-    return [*models, *commands]
-
-
-def _differs_from_default(method: ModelMethod | CommandMethod) -> bool:
-    return bool(method.routing or (isinstance(method, NetworkMethod) and method.choice.table))
-
-
-def _label_of_routing(routing: Routing, number: int) -> str:
-    if not isinstance(routing, str | Path):
-        return f"routing-{number}"
-    if routing == NO_ROUTING:
-        return "dense"
-    return Path(routing).absolute().parent.name if Path(routing).stem == "routing" else Path(routing).stem
-
-
-def _set_naming_rules(method: Method, index: int, request: BenchRequest) -> None:
-    rules = [rule for key, rule in request.names if key in (index, method.title)]
-    if isinstance(method, CommandMethod | OutputsMethod):
-        method.rules = rules or [rule for key, rule in request.names if key == ""]
-    elif rules:
-        raise UserError(f"--names does not apply to {method.title}; put it after a folder of outputs or a command")
-
-
-def _check_names(methods: list[Method], request: BenchRequest) -> None:
-    titles = [method.title for method in methods]
-    known = {"", *titles, *dict(request.named), *range(len(request.named))}
-    known |= {method.name for method in methods if isinstance(method, NetworkMethod)}
-    options = {"version": request.versions, "dtype": request.dtypes, "tile": request.tiles, "names": request.names}
-    known |= {source for _, source in request.named if isinstance(source, str)}
-    for option, pairs in (*options.items(), ("routing", request.routings)):
-        if unused := [key for key, _ in pairs if key not in known]:
-            raise UserError(
-                f"{option} has the key {unused[0]!r}, which is not a method; use one of {', '.join(titles)}"
-            )
-    counts = Counter([GT_NAME, *(method.name.casefold() for method in methods)])
-    if duplicate := next((method for method in methods if counts[method.name.casefold()] > 1), None):
+            exclusive_gpus.check_free(request.chosen_device, method.title)
+            method.on_cpu = request.device == "cpu"
+    counts = Counter([GT_NAME, *(method.name.casefold() for method in rows)])
+    if duplicate := next((method for method in rows if counts[method.name.casefold()] > 1), None):
         raise UserError(f"the name {duplicate.title!r} is already taken; give each method a unique name with NAME=WHAT")
-    if not methods:
-        raise UserError("no method was given; name at least one")
+    return rows
 
 
-def _with_overrides_of(request: BenchRequest, index: int, title: str) -> BenchRequest:
-    """Return a request in which the --dtype and --tile of one entry of `named` are the default."""
-    chosen = request.overrides(index, title)
-    return replace(
-        request,
-        dtypes=(*request.dtypes, ("", chosen.dtype)) if chosen.dtype else request.dtypes,
-        tiles=(*request.tiles, ("", chosen.tile)) if chosen.tile else request.tiles,
-    )
+def _in_setting(entry: MethodEntry, setting: vary.Setting) -> MethodEntry:
+    """Return an entry with the values of its placeholders and variables."""
+    entry = entry.filled(setting)
+    if entry.source is None:
+        raise UserError("--vary leaves a method empty; list only values that name one")
+    if entry.kind == "object":
+        return entry
+    return replace(entry, source=variables.expanded(entry.source, is_command=entry.is_command))
 
 
-def _networks(
-    choices: list[network_choices.NetworkChoice], request: BenchRequest, store: ResultStore | None
-) -> list[Method]:
-    return [
-        NetworkMethod(choice, request.device, request.overrides(choice.title, choice.name), store) for choice in choices
-    ]
+@dataclass
+class _Builder:
+    request: BenchRequest
+    heads: Path
+    store: ResultStore | None
+    routings: RoutingReader = field(default_factory=RoutingReader)
 
+    def asked_rows(self, index: int, entry: MethodEntry) -> dict[Method, Variant]:
+        """Return the rows of an entry, under distinct titles."""
+        entry = self._with_shared_options(entry)
+        rows = {}
+        for variant, is_swept in self._variants(index, entry):
+            for method in self._load(variant):
+                rows[method] = replace(variant, base_title=_without_routing(method.title))
+                _name_row(method, variant, entry, is_swept=is_swept)
+        counts = Counter(method.title for method in rows)
+        for method, variant in rows.items():
+            if counts[method.title] > 1 and variant.routing:  # routings of equal cost are told apart by their files
+                method.title = f"{method.title.removesuffix(')')}: {variant.routing.label})"
+        return rows
 
-def _resolve(
-    title: str, source: MethodSource, request: BenchRequest, heads: Path, store: ResultStore | None
-) -> list[Method]:
-    if isinstance(source, ScriptSpec):
-        return [CommandMethod("", title, source, store)]
-    if isinstance(source, ModelSpec):
-        return _resolve_spec(title, source, request, heads, store)
-    if isinstance(source, str | Path):
-        return _resolve_text(title, source, request, heads, store)
-    if not callable(source) and not isinstance(source, LoadedModel):
-        raise UserError(
-            f"the method {title!r} is a {type(source).__name__}; pass a callable, a ModelSpec, text or a path"
-        )
-    default = source.name if isinstance(source, LoadedModel) else getattr(source, "__name__", type(source).__name__)
-    title = title or default
-    versions = dict(request.versions)
-    version = versions.get(title, versions.get(""))
-    return [FunctionMethod(file_name(title), title, source, request.device, version, request.overrides(title), store)]
+    def _variants(self, index: int, entry: MethodEntry) -> Iterator[tuple[Variant, bool]]:
+        """Yield each routing in each setting that affects it or its method, and whether it has a placeholder."""
+        for number, routing in enumerate(entry.routing or [None], start=1):
+            one = replace(entry, routing=(routing,) if routing else ())
+            lists = vary.lists_for(one.texts(), self.request.vary)
+            is_swept = isinstance(routing, str) and bool(vary.lists_for([routing], lists))
+            for setting in vary.settings_of(lists, len(entry.routing) or 1):
+                filled = _in_setting(one, setting)
+                variant = Variant(
+                    entry=index,
+                    base=replace(filled, title="", cite="", routing=()),
+                    setting=vary.shown(setting, lists),
+                    routing=self.routings.read(filled.routing[0], number) if filled.routing else None,
+                )
+                yield variant, is_swept
 
+    def _with_shared_options(self, entry: MethodEntry) -> MethodEntry:
+        """Return an entry with the options for all methods that apply to its kind, unless it has its own."""
+        shared = self.request.shared
+        allowed = {"command": ("routing", "names"), "outputs": ("names",)}.get(entry.kind or "")
+        takes = ("names",) if allowed else ("dtype", "tile", "routing")
+        for name in ("dtype", "tile", "routing", "names"):
+            if getattr(entry, name) and name not in (allowed or takes):
+                users = "commands and folders of outputs" if name == "names" else "models"
+                raise UserError(f"--{name} applies to {users}, and {entry.title or entry.source} is none; leave it out")
+        entry = replace(entry, **{name: getattr(entry, name) or getattr(shared, name) for name in takes})
+        if entry.source == PAIR and entry.routing:
+            others = (routing for routing in entry.routing if routing != DENSE)
+            return replace(entry, source=self.request.model, routing=(DENSE, *others))
+        return entry
 
-def _resolve_spec(
-    title: str, spec: ModelSpec, request: BenchRequest, heads: Path, store: ResultStore | None
-) -> list[Method]:
-    if is_script(spec.source):
-        return [CommandMethod("", title, ScriptSpec.from_options(**spec.to_json()), store)]
-    code = split_reference(spec.source)
-    if code is None and spec == ModelSpec(spec.source):
-        return _resolve_text(title, spec.source, request, heads, store)
-    takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
-    if code is None and not takes_options:
-        raise UserError(
-            f"--weights and the calling convention do not apply to {spec.source!r}; put them directly after the "
-            "--method that names your code (file.py:Name) or an ONNX file"
-        )
-    title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
-    return [IsolatedMethod(file_name(title), title, spec, request.device, request.overrides(title), store)]
+    def _load(self, variant: Variant) -> list[Method]:
+        entry = replace(variant.base, title=self.request.methods[variant.entry].title)
+        routing = variant.routing.value if variant.routing else None
+        return method_loading.load(entry, routing, self.request, self.heads, self.store)
 
-
-def _resolve_text(
-    title: str, source: str | Path, request: BenchRequest, heads: Path, store: ResultStore | None
-) -> list[Method]:
-    text = os.path.expanduser(source)
-    if _is_reduced_user_code(text):
-        _ask_for_consent(Path(text))
-        title = title or Path(text).resolve().name
-        return [
-            IsolatedMethod(file_name(title), title, ModelSpec(text), request.device, request.overrides(title), store)
+    def with_comparisons(self, rows: dict[Method, Variant]) -> Iterator[tuple[Method, Variant]]:
+        """Yield the rows with their controls. A sweep of routings or a control also gets the dense model."""
+        dense = [
+            variant.base for method, variant in rows.items() if variant.base.source != PAIR and not routing_of(method)
         ]
-    if _is_network(source):
-        choices = network_choices.choose_networks([text], request.model, heads)
-        return _networks(_renamed(choices, title), request, store)
-    if is_script(text):
-        return [CommandMethod("", title, text, store)]
-    if os.path.exists(text) and not text.endswith((".py", ".sh")):
-        title = title or Path(text).resolve().stem
-        return [OutputsMethod(file_name(title), title, Path(text))]
-    if split_reference(text):
-        return _resolve_spec(title, ModelSpec(text), request, heads, store)
-    known_names = ", ".join(("oasis", *network_choices.OASIS_MODELS, *networks.NAMES, *RECIPES))
-    raise UserError(
-        f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "
-        f"the folder or file of a model, or one of {known_names}"
-    )
+        for method, variant in rows.items():
+            table = routing_of(method) if variant.base.source != PAIR else None
+            entry = self._with_shared_options(self.request.methods[variant.entry])
+            base_lists = vary.lists_for(replace(entry, routing=()).texts(), self.request.vary)
+            is_swept = variant.setting.keys() != base_lists.keys()
+            if table and (is_swept or self.request.controls) and variant.base not in dense:
+                dense.append(variant.base)
+                setting = {name: variant.setting[name] for name in base_lists}
+                yield self._dense_row(replace(variant, setting=setting, is_asked=False), entry)
+            yield method, variant
+            if table:
+                yield from self._controls(method, variant, table)
+
+    def _dense_row(self, variant: Variant, entry: MethodEntry) -> tuple[Method, Variant]:
+        variant = replace(variant, routing=self.routings.read(DENSE, 0))
+        (method,) = self._load(variant)
+        _name_row(method, variant, entry, is_swept=False)
+        return method, variant
+
+    def _controls(self, method: Method, variant: Variant, table: RoutingTable) -> Iterator[tuple[Method, Variant]]:
+        routing = variant.routing or RowRouting(table, "that it was trained with")
+        for number in range(1, self.request.controls + 1):
+            random = self.routings.control(routing, table, self.request.seed + number - 1)
+            control = replace(variant, routing=RowRouting(random, ""), is_asked=False, control_of=method)
+            (row,) = self._load(control)
+            row.name = file_name(f"{method.name}-random-{number}")
+            row.title = f"{method.title}, random {number}"
+            yield row, control
 
 
-def _is_reduced_user_code(text: str) -> bool:
-    """Return whether a folder holds a reduced version of a user's model, which must run as the original does."""
-    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):  # the loader reports a damaged recipe
-        recipe = json.loads(Path(text, "reduced.json").read_text(encoding="utf-8-sig"))
-        return split_reference(recipe["original"]["source"]) is not None
-    return False
+def _without_routing(title: str) -> str:
+    return re.sub(r" \((dense|routed( \d+%)?)\)$", "", title)
 
 
-def _ask_for_consent(folder: Path) -> None:
-    """Ask whether the code of a reduced model may run. The process that loads it has no terminal."""
-    recipe = json.loads((folder / "reduced.json").read_text(encoding="utf-8-sig"))
-    with contextlib.suppress(AttributeError, KeyError, TypeError):  # the loader reports a damaged recipe
-        require_consent(folder, ModelSpec.from_json(recipe["original"]), recipe.get("code"))
-
-
-def _is_network(source: str | Path) -> bool:
-    """Return whether `source` names a network. A `Path` to a folder that merely has a network's name does not."""
-    text = os.path.expanduser(source)
-    is_namesake = isinstance(source, Path) and text.isidentifier() and os.path.isdir(text)
-    return network_choices.is_known(text) and not is_namesake
-
-
-def _renamed(choices: list[network_choices.NetworkChoice], title: str) -> list[network_choices.NetworkChoice]:
-    if not title:
-        return choices
-    titles = [title] if len(choices) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(choice, name=file_name(label), title=label) for choice, label in zip(choices, titles, strict=True)]
+def _name_row(method: Method, variant: Variant, entry: MethodEntry, *, is_swept: bool) -> None:
+    """Add the setting to the name of a row, and the routing unless the user's title or the setting tells it apart."""
+    if variant.setting:
+        method.title = f"{_without_routing(method.title)} ({vary.describe(variant.setting)})"
+        method.name = file_name(method.title)
+    if variant.routing is None:
+        return
+    has_own = isinstance(method, NetworkMethod) and method.choice.table is not None
+    is_unusual = not entry.title and not is_swept and (routing_of(method) is not None or has_own)
+    if len(entry.routing) > 1 or is_unusual or not variant.is_asked:
+        method.name = file_name(f"{method.name.removesuffix('-dense')}-{variant.routing.label}")
+        method.title = method.title if is_swept else routed_title(method.title, routing_of(method))

@@ -1,33 +1,34 @@
-"""The settings of a benchmark run."""
+"""What a benchmark is asked to do. The command line, Python and an experiment's file all fill this one request."""
 
 import math
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-from oasis.benchmark.methods.protocol import Overrides
-from oasis.benchmark.methods.script_spec import ScriptSpec
-from oasis.core.runs.arguments import check_arguments
+from oasis.benchmark import options
+from oasis.benchmark.entries import MethodEntry
+from oasis.benchmark.options import Kind, check_options, nested, option
+from oasis.benchmark.presentation import Figures, Tables
 from oasis.core.runs.dist import Engine
+from oasis.core.vary import Lists, check_names
 from oasis.errors import UserError
-from oasis.networks.loader import LoadedModel, Routing
-from oasis.networks.spec import ModelSpec
+from oasis.routing import RoutingTable
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
 from oasis.score.custom_metrics import CustomMetric
+from oasis.score.devices import choose_device
 
-MethodSource: TypeAlias = str | Path | ModelSpec | ScriptSpec | LoadedModel | Callable[..., Any]
-"""A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
+DEFAULT_METRICS = "default"
+"""Among the metrics, it stands for those of each dataset's protocol."""
+MAX_CONTROLS = 32
 _UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 
-def parse_budget(budget: str | float | None) -> float | None:
-    """Return the seconds of a time such as 600, "30m" or "1h30m". Raises UserError unless it is a positive time."""
-    if budget is None:
-        return None
+def _seconds(budget: str | float) -> float:
+    """Return the seconds of a time such as 600, "30m" or "1h30m"."""
     text = str(budget).strip().lower()
     number = r"(\d{1,12}(?:\.\d+)?|\.\d+)"
     unit = "(min|[smhd])"
@@ -35,7 +36,22 @@ def parse_budget(budget: str | float | None) -> float | None:
         parts = re.findall(f"{number} *{unit}?", text)
         if seconds := sum(float(value) * _UNIT_SECONDS[name] for value, name in parts):
             return seconds
-    raise UserError(f"--budget is {budget!r}; pass a positive time in s, m, h or d, such as 30m, or plain seconds")
+    raise ValueError
+
+
+def _metrics(value: Any) -> tuple[str, ...]:
+    """Check the names of metrics. Custom ones are left to `BenchRequest.resolved_metrics`, which runs their code."""
+    pieces = options.NAMES.convert(value)
+    words = [word for piece in pieces if ":" not in piece for word in registry.split_words(piece)]
+    for word in words:
+        if word != DEFAULT_METRICS and (registry.is_metric(word) or not custom_metrics.is_custom(word)):
+            registry.parse_names(word)
+    return pieces
+
+
+def _policy(text: str) -> str:
+    policy.parse_policy(options.TEXT.convert(text) or "none")
+    return text
 
 
 def format_budget(seconds: float) -> str:
@@ -61,101 +77,122 @@ class ResolvedMetrics(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class BenchRequest:
-    """The settings of a benchmark run.
+    """The options of a benchmark, under the names of `oasis bench --help`. Raises UserError if one is invalid.
 
     Attributes:
+        name: Makes the labels of its tables unique.
+        workdir: The folder in which commands and the user's code run.
         data: A folder of test sets or plain clips, or None for the built-in clips.
-        model: The model that "oasis" stands for.
-        methods: Names of networks, or models as the loader takes them. If this is None and `named` is empty, the
-            default methods run.
-        named: Pairs of a name and a method. An empty name is derived from the method.
         sets: See `find_datasets`.
         inputs: See `find_datasets`.
         clips: The number of clips per dataset, or None for all.
-        frames: The number of frames per clip, or None for all.
+        limit: The number of frames per clip, or None for all.
         metrics: Replaces the standard metrics of each dataset. It may name custom metrics, as in `oasis score`.
-        functions: The in-memory custom metrics that `metrics` names.
         align: As in `oasis score`.
-        scripts_on_cpu: Whether commands are kept from the GPU, with their CUDA calls redirected.
-        may_download: Download missing weights first.
-        timed: Measure the run time of networks.
-        cache: Reuse the outputs of earlier runs.
-        versions: Cache keys of in-memory methods by title; "" applies to all.
-        reported: A CSV file of results from other papers.
-        figure: Regions for the qualitative figure.
-        dtypes: Precisions by a method's title or by its index in `named`; "" applies to all models.
-        tiles: Values of --tile, likewise.
-        routings: Values of --routing, likewise. Several under one key give a row each.
-        names: Rules that map the names of outputs to clips, likewise; "" applies to all folders and commands.
-        engine: Whether jobs run on this machine or on a Ray cluster.
-        delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
-        keep_versions: Of how many versions of each name the outputs are kept. All scores are.
         sample: The most frames per clip that are scored, or None for no limit.
         budget: The seconds after which the run ends, or None for no limit.
-        seed: The seed of the sample.
+        seed: The seed of the sample, and of the first control.
+        timing: Measure the run time of networks.
+        device: The device that the user chose. With "cpu", commands are kept from the GPU too.
+        model: The model that "oasis" stands for.
+        study_heads: Also compare KL-based with random routings of that model, on the built-in clips.
+        methods: The methods. Without any, the default ones run.
+        dtype: The precision of the models that have none of their own.
+        tile: Their chunks and tiles, likewise.
+        routing: Their routings, likewise.
+        names: The naming rules of the commands and folders of outputs that have none of their own.
+        vary: The values of each placeholder in the methods.
+        controls: The number of random routings of equal cost for each routing.
+        reported: A CSV file of results from other papers.
+        tables: The methods, captions and labels of the tables.
+        figures: What the figures show.
+        out: The folder of the results.
+        work: The folder of the caches; by default in `out`.
+        workers: The most jobs at a time.
+        engine: Whether jobs run on this machine or on a Ray cluster.
+        fetch: Download missing weights first.
+        cache: Reuse the outputs of earlier runs.
+        delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
+        keep_versions: Of how many versions of each name the outputs are kept. All scores are.
+        functions: The in-memory custom metrics that `metrics` names.
     """
 
-    data: Path | None = None
-    model: str = "tiny"
-    methods: tuple[str, ...] | None = None
-    named: tuple[tuple[str, MethodSource], ...] = ()
-    sets: tuple[str, ...] | None = None
-    inputs: str | None = None
-    clips: int | None = None
-    frames: int | None = None
-    metrics: str | None = None
-    align: str = ""
-    device: str = "cpu"
-    scripts_on_cpu: bool = False
-    may_download: bool = False
-    timed: bool = True
-    cache: bool = True
-    versions: tuple[tuple[str, str], ...] = ()
-    reported: Path | None = None
-    figure: tuple[str, ...] = ()
-    dtypes: tuple[tuple[str | int, str], ...] = ()
-    tiles: tuple[tuple[str | int, str], ...] = ()
-    routings: tuple[tuple[str | int, Routing], ...] = ()
-    names: tuple[tuple[str | int, str], ...] = ()
-    engine: Engine = "local"
-    delete_outputs: bool = False
-    keep_versions: int = 2
-    sample: int | None = None
-    budget: float | None = None
-    seed: int = 0
-    functions: tuple[CustomMetric, ...] = ()
+    name: str = option(options.matching("[A-Za-z0-9-]*", "a word of letters, digits and hyphens"), "")
+    workdir: Path = option(options.PATH, Path())
+    data: Path | None = option(options.PATH)
+    sets: tuple[str, ...] = option(options.NAMES, ())
+    inputs: str | None = option(Kind(options.NAMES.expected, lambda names: ",".join(options.NAMES.convert(names))))
+    clips: int | None = option(options.integer(1))
+    limit: int | None = option(options.integer(2))
+    metrics: tuple[str, ...] = option(Kind(options.NAMES.expected, _metrics), ())
+    align: str = option(Kind("a string", _policy), "")
+    sample: int | None = option(options.integer(1))
+    budget: float | None = option(Kind("a positive time in s, m, h or d, such as 30m, or plain seconds", _seconds))
+    seed: int = option(options.integer(0), 0)
+    timing: bool = option(options.SWITCH, True)
+    device: str | None = option(options.matching(r"cpu|cuda(:\d+)?", "cpu or cuda"))
+    model: str = option(options.TEXT, "tiny")
+    study_heads: bool = option(options.SWITCH, False)
+    methods: tuple[MethodEntry, ...] = option(Kind("a list of methods", tuple), ())
+    dtype: str | None = option(options.DTYPE)
+    tile: str | None = option(options.TILE)
+    routing: tuple[RoutingTable | str, ...] = option(options.ROUTINGS, ())
+    names: tuple[str, ...] = option(options.TEXTS, ())
+    vary: Lists = option(options.LISTS, {})
+    controls: int = option(options.integer(0, MAX_CONTROLS), 0)
+    reported: Path | None = option(options.PATH)
+    tables: Tables = option(nested(Tables), Tables())
+    figures: Figures = option(nested(Figures), Figures())
+
+    out: Path = option(options.PATH, Path("runs", "bench"), is_stored=False)
+    work: Path | None = option(options.PATH, is_stored=False)
+    workers: int = option(options.integer(1), 1, is_stored=False)
+    engine: Engine = option(options.one_of("local", "ray"), "local", is_stored=False)
+    fetch: bool = option(options.SWITCH, False, is_stored=False)
+    cache: bool = option(options.SWITCH, True, is_stored=False)
+    delete_outputs: bool = option(options.SWITCH, False, is_stored=False)
+    keep_versions: int = option(options.integer(1), 2, is_stored=False)
+    functions: tuple[CustomMetric, ...] = option(Kind("a list of metrics", tuple), (), is_stored=False)
 
     def __post_init__(self) -> None:
-        counts = {"clips": self.clips, "sample": self.sample, "seed": self.seed, "keep_versions": self.keep_versions}
-        check_arguments(counts, as_options=True)
-        if self.frames is not None and not (isinstance(self.frames, int) and self.frames >= 2):
-            raise UserError(f"--limit is {self.frames!r}; it must be an integer of at least 2")
-        registry.parse_names(self.resolved_metrics.names or "basic")
+        check_options(self)
+
+    def check_together(self) -> None:
+        """Raise UserError if options contradict each other. An experiment's file and its overrides count together."""
         if not self.can_sample and self.asks_for_estimates:
             raise UserError(
                 f"--align {self.align} selects the scored frames itself, so --sample and --budget do not apply; "
                 "leave them out, or shorten the clips with --limit in place of --align"
             )
-        for key, _ in (*self.dtypes, *self.tiles):
-            self.overrides(key)
+        if self.functions and self.engine != "local":
+            raise UserError("an in-memory metric cannot be sent to a cluster; pass it as 'FILE.py:FUNCTION'")
+        check_names(self.vary, [text for entry in (self.shared, *self.methods) for text in entry.texts()])
+
+    @property
+    def shared(self) -> MethodEntry:
+        """The options that apply to all methods."""
+        return MethodEntry(source="", dtype=self.dtype, tile=self.tile, routing=self.routing, names=self.names)
+
+    def with_shared(self, entry: MethodEntry) -> "BenchRequest":
+        """Return the request with other options for all methods."""
+        return replace(self, dtype=entry.dtype, tile=entry.tile, routing=entry.routing, names=entry.names)
+
+    @cached_property
+    def chosen_device(self) -> str:
+        """The device that models and metrics run on."""
+        return self.device if self.device and self.device != "cuda" else choose_device(self.device)
 
     @cached_property
     def resolved_metrics(self) -> ResolvedMetrics:
         """The requested metrics. Custom ones are loaded when this is first read."""
-        names, loaded = custom_metrics.resolve(self.metrics or "")
+        names, loaded = custom_metrics.resolve(",".join(self.metrics))
         return ResolvedMetrics(names, custom_metrics.unique([*self.functions, *loaded]))
 
-    def overrides(self, *keys: str | int) -> Overrides:
-        """Return the precision and tiles that were chosen under one of these keys, or else for all models."""
-
-        def chosen(values: dict[str | int, str]) -> str | None:
-            return next((values[key] for key in keys if key != "" and key in values), values.get(""))
-
-        return Overrides(chosen(dict(self.dtypes)), chosen(dict(self.tiles)), dict(self.routings).get(""))
-
-    def routings_of(self, keys: Sequence[object]) -> list[Routing]:
-        """Return the routings that were chosen under these keys."""
-        return [routing for key, routing in self.routings if key in keys]
+    def metrics_with(self, defaults: Sequence[str]) -> tuple[str, ...]:
+        """Return the requested metrics for a dataset whose protocol has these `defaults`."""
+        words = registry.split_words(self.resolved_metrics.names) or [DEFAULT_METRICS]
+        groups = (defaults if word == DEFAULT_METRICS else registry.parse_names(word) for word in words)
+        return tuple(dict.fromkeys(name for group in groups for name in group))
 
     @property
     def allowed(self) -> policy.Policy:
@@ -174,9 +211,6 @@ class BenchRequest:
 
     @property
     def studies_heads(self) -> bool:
-        """Whether OASIS's head routing is also evaluated: if "oasis" is named, or by default on the built-in clips."""
-        if self.asks_for_estimates:
-            return False
-        if self.methods is None:
-            return not (self.named or self.sets) and self.data is None
-        return "oasis" in self.methods
+        """Whether OASIS's head routing is also evaluated: if asked for, or by default on the built-in clips."""
+        is_default = not (self.methods or self.sets or self.data)
+        return (self.study_heads or is_default) and not self.asks_for_estimates

@@ -25,13 +25,19 @@ from oasis.benchmark.execution import jobs
 from oasis.benchmark.execution.cluster import check_cluster
 from oasis.benchmark.execution.code_check import CodeCheck
 from oasis.benchmark.execution.sampling import Sampling
+from oasis.benchmark.experiment.record import RunRecord
+from oasis.benchmark.experiment.storing import StoredExperiment
 from oasis.benchmark.folder_checks import check_folders, using_folders
+from oasis.benchmark.leaderboard.rows import load as load_rows
+from oasis.benchmark.leaderboard.writing import write_leaderboard
 from oasis.benchmark.legacy_outputs import adopt_legacy_results
-from oasis.benchmark.method_selection import choose_methods, has_python_objects
+from oasis.benchmark.method_selection import choose_methods, with_all_methods
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.network import NetworkMethod, release_models
-from oasis.benchmark.methods.network_choices import RECOMMENDED
+from oasis.benchmark.paper.contents import Paper
+from oasis.benchmark.paper.regions import parse_regions
+from oasis.benchmark.paper.writing import checked_selection, write_paper, write_tables
 from oasis.benchmark.planning import forecast, plan_summary, required_weights
 from oasis.benchmark.planning.changes import describe_changes
 from oasis.benchmark.planning.planner import Planner, needs_workers
@@ -43,8 +49,8 @@ from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.store.output_files import replace_symbolic_links
 from oasis.benchmark.store.store import ResultStore
+from oasis.benchmark.tables import run_record
 from oasis.benchmark.tables.output_folder import ResultsFolder
-from oasis.benchmark.tables.paper_outputs import Paper
 from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.core import files
 from oasis.core.files.manifest import keeping_edits
@@ -88,21 +94,18 @@ class RunPlan:
 
 @dataclass
 class Bench:
-    """A benchmark run. `out` receives results/, methods/, frames/ and the report; `work` holds the caches."""
+    """A benchmark run in the working directory."""
 
     request: BenchRequest
-    out: Path
-    work: Path
-    workers: int
     started: float = field(default_factory=time.monotonic)
     _publishing_seconds: float = field(default=2.0, init=False)
     _leaderboard_time: float = field(default_factory=time.monotonic, init=False)
 
     def __post_init__(self) -> None:
         """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
-        if self.request.budget is not None:  # the timing could take all of it
-            self.request = replace(self.request, timed=False)
-        request = self.request
+        asked = with_all_methods(self.request)
+        request = self.request = replace(asked, timing=asked.timing and not asked.budget)  # it could take all of that
+        self.out, self.work, self.workers = request.out, request.work or request.out / "work", request.workers
         self.results = ResultsFolder(self.out)
         check_folders(self.out, self.work)
         code_version.current()  # reads the code of OASIS, before anyone can edit it during the run
@@ -110,18 +113,30 @@ class Bench:
         self.store.load_hashes()
         self.profiler = method_profiling.CostProfiler(request, self.store)
         self.heads = _heads_folder(request.model, self.work)
-        if exclusive_gpus.keep_for_caller(request.device, has_objects=has_python_objects(request)):
+        has_objects = bool(request.functions) or any(entry.kind == "object" for entry in request.methods)
+        if exclusive_gpus.keep_for_caller(request.chosen_device, has_objects=has_objects):
             self.workers = 1
         with step("loading the methods"):
-            self.methods = choose_methods(request, self.heads, self.store)
+            self.variants = choose_methods(request, self.heads, self.store)
             with step("looking for datasets"):
-                self.datasets, self.remarks = _choose_datasets(request, ignored=[self.out, self.work])
+                self.datasets, self.remarks = _choose_datasets(request, [self.out, self.work, *self._method_folders()])
             self.remarks += [remark for method in self.methods for remark in method.prepare(self.datasets)]
             self.prepared_datasets = [  # their files are generated when a job needs them
-                PreparedDataset(dataset, request.frames, self.work, _matrices(dataset, request), generates=False)
+                PreparedDataset(dataset, request.limit, self.work, _matrices(dataset, request), generates=False)
                 for dataset in self.datasets
             ]
-            self.paper = Paper(request, self.prepared_datasets)
+            self.experiment = StoredExperiment.of(asked)
+            outline = run_record.outline(self.experiment.request, self.variants, self.prepared_datasets)
+            self.selection = checked_selection(self.experiment.request, outline, self.out, request.reported)
+
+    @property
+    def methods(self) -> list[Method]:
+        """The rows of the tables."""
+        return list(self.variants)
+
+    def _method_folders(self) -> list[Path]:
+        sources = (variant.base.source for variant in self.variants.values())
+        return [Path(source) for source in sources if isinstance(source, str) and os.path.isdir(source)]
 
     @property
     def networks(self) -> list[NetworkMethod]:
@@ -146,7 +161,9 @@ class Bench:
             plan = self._plan(failed_downloads=set())
             for line in itertools.chain(*(CodeCheck(method, plan.rows).describe() for method in self.methods)):
                 logger.info(f"{line}; this plan assumes that they are not")
-            if obstacle := self._log_plan(plan, local_resources(self.workers, self.request.device), in_detail=True):
+            if obstacle := self._log_plan(
+                plan, local_resources(self.workers, self.request.chosen_device), in_detail=True
+            ):
                 logger.info(f"warning: the run would be rejected here: {obstacle}")
         release_models()
 
@@ -157,7 +174,7 @@ class Bench:
             UserError: If the folder is locked, a job cannot fit, or a method fails on its first clip.
             OSError: If the disk is full. The run resumes when space has been freed.
         """
-        resources = local_resources(self.workers, self.request.device)
+        resources = local_resources(self.workers, self.request.chosen_device)
         try:
             with (
                 using_folders(self.out, self.work),
@@ -191,17 +208,10 @@ class Bench:
 
     def _download_weights(self) -> set[str]:
         """Download the missing weights, if the request allows it. Return the metrics and networks that lack theirs."""
-        if not self.request.may_download:
+        if not self.request.fetch:
             return set()
-        is_default = self.request.methods is None and not self.request.named
-        networks = RECOMMENDED if is_default else [network.choice.model for network in self.networks]
         with step("downloading weights", is_planning=False):
-            failed = required_weights.download_weights([*self.metrics, *networks])
-            if is_default:  # the default methods are those whose weights are there
-                self.methods = choose_methods(self.request, self.heads, self.store)
-                for name in failed.intersection(RECOMMENDED):
-                    logger.info(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
-        return failed
+            return required_weights.download_weights([*self.metrics, *(one.choice.model for one in self.networks)])
 
     def _drop_unavailable(self, failed_downloads: set[str]) -> None:
         """Drop the networks whose weights are missing."""
@@ -211,9 +221,7 @@ class Bench:
                 if len(self.methods) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
                 logger.info(f"{model} is skipped: {reason}")
-                self.methods.remove(method)
-        self.results.order = tuple(method.name for method in self.methods)
-        self.results.reported = self.paper.reported
+                del self.variants[method]
 
     def _read_datasets(self) -> None:
         """Read the sizes and hashes of all clips, which takes long on the first run, and describe the datasets."""
@@ -276,7 +284,7 @@ class Bench:
             logger.info(line)
         planned = plan.planner.forecast(rows, resources)
         if in_detail:
-            logger.info(plan_summary.describe_resources(self.request.device, planned.resources))
+            logger.info(plan_summary.describe_resources(self.request.chosen_device, planned.resources))
         is_sampled = self.request.asks_for_estimates
         for line in plan_summary.describe_protocols(self.methods, is_sampled=is_sampled, in_detail=in_detail):
             logger.info(line)
@@ -297,7 +305,8 @@ class Bench:
         return next(planned.obstacles(sys.maxsize if self.request.budget else free), None)
 
     def _claim_results(self, plan: RunPlan, confirmed: dict[Method, set[str]]) -> None:
-        """Take over the methods' rows in the results folder, and drop those that other code computed."""
+        """Store the experiment, take over its rows in the results folder, and drop those that other code computed."""
+        self.experiment.store(self._record(), lambda: self.results.replaced)
         for method in self.methods:
             self.results.claim(method, {"", self.request.align})
             self.results.drop_outdated(method.name, code_version.is_outdated, confirmed[method])
@@ -333,7 +342,7 @@ class Bench:
         """Count and time the models, while no job is running."""
         self.profiler.profile(self.methods, self.prepared_datasets)
         for rows, fingerprint, row_type in self.profiler.exports:
-            self.results.put_rows(rows, fingerprint, row_type, self.request.device, ())
+            self.results.put_rows(rows, fingerprint, row_type, self.request.chosen_device, ())
 
     def _sampling(self, plan: RunPlan, planned: forecast.PlanForecast, resources: Resources) -> Sampling:
         """Return the sample that was asked for, or else a first one of the long datasets that are unfinished."""
@@ -359,7 +368,7 @@ class Bench:
             if self._all_frames_fit(plan, sampling):
                 self._publish_estimates(plan, sampling)
                 return True
-        if is_first_look or self.request.timed:
+        if is_first_look or self.request.timing:
             self._publish_estimates(plan, sampling)
         return is_first_look or (not plan.sample_size and sampling.is_finished and time.monotonic() < self.deadline)
 
@@ -386,13 +395,15 @@ class Bench:
         """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
         rows = plan.rows
         planned = plan.planner.forecast(rows, resources)
-        running = jobs.Execution(planned, rows, executor, self.paper.shown_clips(), deadline=self.deadline)
+        running = jobs.Execution(planned, rows, executor, self._kept_clips(), deadline=self.deadline)
         open_rows = Counter(row.prepared.dataset for row in rows)
         for row in running.finished_rows():
             has_changed = plan.tabulation.add(row)
             open_rows[row.prepared.dataset] -= 1
             if not open_rows[row.prepared.dataset]:
-                self.results.drop_estimates(row.prepared.dataset, self.results.order, row.prepared.content)
+                self.results.drop_estimates(
+                    row.prepared.dataset, [method.name for method in self.methods], row.prepared.content
+                )
             if has_changed and open_rows.total() and self.request.budget is None:
                 self._publish(plan)
         return [row for row in rows if not open_rows[row.prepared.dataset]]
@@ -402,19 +413,21 @@ class Bench:
         if self.request.studies_heads:
             self._publish(plan)
             self._study_heads()
-        for row in finished:
-            for clip, path in row.scored_outputs().items():
-                self.paper.outputs[row.prepared.dataset, clip][row.method] = path
-                self.paper.matrices[path] = row.output_matrix(clip)
-        result = self._publish(plan)
-        with keeping_edits(self.out):
-            result = self.paper.with_figures(result, self.work)
-        for row, (dataset, clip) in itertools.product(finished, self.paper.shown_clips()):
+        result = self._publish(plan, finished=finished)
+        for row, (dataset, clip) in itertools.product(finished, self._kept_clips()):
             if self.request.delete_outputs and row.prepared.dataset == dataset:
                 jobs.delete_if_scored(row, clip)
         for row in plan.rows:
             row.delete_old_versions()
         return result
+
+    def _kept_clips(self) -> set[tuple[str, str]]:
+        """Return the datasets and clips whose outputs the figures or an ablation need, even if outputs are deleted."""
+        sizes, figures = self.selection.record.sizes, self.request.figures
+        if run_record.dense_partners(self._record()):
+            return {(dataset, clip) for dataset in sizes for clip in sizes[dataset]}
+        first = () if figures.comparison else ((dataset, next(iter(clips))) for dataset, clips in sizes.items())
+        return {*first, *(region[:2] for region in parse_regions([*figures.comparison, *figures.temporal], sizes))}
 
     def _profile_heads(self) -> Path:
         from oasis.benchmark.costs import routing_fidelity
@@ -427,19 +440,39 @@ class Bench:
         logger.info(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
         heads_csv = self._profile_heads()
         path = self._call_on_device(routing_fidelity.measure_fidelity, heads_csv, self.work)
-        self.results.put_fidelity(path, self.request.device)
+        self.results.put_fidelity(path, self.request.chosen_device)
 
     def _call_on_device(self, study: Callable[..., Path], *paths: Path) -> Path:
-        model, device = self.request.model, self.request.device
+        model, device = self.request.model, self.request.chosen_device
         return exclusive_gpus.call_on(device, f"the heads of {model} cannot be studied", study, model, device, *paths)
 
-    def _publish(self, plan: RunPlan, *, leaderboard: bool = True) -> BenchResult:
-        if leaderboard:
-            self._leaderboard_time = time.monotonic()
-        problems = list(itertools.chain(*plan.tabulation.problems.values()))
+    def _record(self) -> RunRecord:
+        """Return the record of the run so far, without what needs its outputs."""
+        record = run_record.with_plan(self.selection.record, self.request, self.variants, self.prepared_datasets)
         timed = {row.subject for one in self.profiler.exports if one.row_type is Timing for row in one.rows}
+        return replace(record, metrics=self.results.shown_metrics(), timed=sorted(timed))
+
+    def _publish(
+        self, plan: RunPlan, *, leaderboard: bool = True, finished: Sequence[BenchRow] | None = None
+    ) -> BenchResult:
+        """Write the record and the tables, with the `leaderboard` of all runs; at the end also the figures."""
+        record = self._record()
+        if finished is not None:
+            errors, clips = run_record.errors_to_dense(record, plan.rows), run_record.recorded_clips(finished, self.out)
+            record = replace(record, errors=errors, clips=clips)
+        record.save(self.out)
+        selection = replace(self.selection, request=self.experiment.request, record=record)
+        paper = Paper(selection, selection.with_titles(load_rows(self.out / "results", self.out / "methods")))
         with keeping_edits(self.out):
-            return self.results.publish(problems, timed=timed, leaderboard=leaderboard)
+            if leaderboard:
+                self._leaderboard_time = time.monotonic()
+                write_leaderboard(paper.stored, self.out, self.out / "frames")
+            if finished is None:
+                written, _ = write_tables(paper, self.out)
+            else:
+                written = write_paper(paper, self.out, self.out, keeps_crops=not record.clips)
+        problems = tuple(itertools.chain(*plan.tabulation.problems.values()))
+        return BenchResult(paper, self.out, problems, tuple(path for path in written if path.suffix == ".pdf"))
 
 
 def _heads_folder(model: str, work: Path) -> Path:
@@ -450,13 +483,17 @@ def _heads_folder(model: str, work: Path) -> Path:
 
 def _choose_datasets(request: BenchRequest, ignored: Sequence[Path]) -> tuple[list[Dataset], list[str]]:
     """Return the datasets that can be scored, and a sentence on everything in the data folder that is skipped."""
-    outputs = [Path(source) for _, source in request.named if isinstance(source, str | Path) and os.path.isdir(source)]
-    ignored = [*ignored, *outputs]
-    found = find_datasets(request.data, names=request.sets, inputs=request.inputs, count=request.clips, ignored=ignored)
+    found = find_datasets(
+        request.data and files.existing_path(request.data),
+        names=request.sets,
+        inputs=request.inputs,
+        count=request.clips,
+        ignored=ignored,
+    )
     datasets = [dataset for dataset in found if metrics_for(dataset, request)]
     remarks = []
     if skipped := ", ".join(dataset.card.title for dataset in found if not metrics_for(dataset, request)):
-        reason = f"--metrics {request.metrics} needs ground truth. Add a no-reference metric such as niqe."
+        reason = f"--metrics {','.join(request.metrics)} needs ground truth. Add a no-reference metric such as niqe."
         if not datasets:
             raise UserError(f"{skipped} cannot be scored: {reason}")
         remarks.append(f"Skipping {skipped}: {reason}")

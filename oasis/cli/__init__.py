@@ -26,9 +26,8 @@ from oasis.cli import (
 )
 from oasis.cli.failures import exit_status, show_tracebacks
 from oasis.cli.parser import Parser, add_command
-from oasis.cli.values import suggest_word
 from oasis.core.files.redaction import clean_command
-from oasis.errors import UserError
+from oasis.errors import UserError, suggest_word
 
 MAIN_COMMANDS = ("flops", "profile", "route", "bench", "memory", "redundancy")
 """Commands that `oasis --help` describes, in the order of the README."""

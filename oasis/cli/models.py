@@ -63,12 +63,18 @@ class _ModelOption(argparse.Action):
         namespace.model_options = namespace.model_options | {number: namespace.model_options.get(number, {}) | options}
 
 
-def add_model_options(parser: argparse.ArgumentParser, title: str = "your own model") -> None:
-    """Add --weights and the options of the calling convention to a command; `model_spec` reads them."""
+def add_model_options(parser: argparse.ArgumentParser, title: str = "your own model", *, as_text: bool = False) -> None:
+    """Add --weights and the options of the calling convention to a command; `model_spec` reads them.
+
+    With `as_text`, their values are neither converted nor checked, so that they may be placeholders.
+    """
     group = parser.add_argument_group(title, "A short trial detects most of the calling convention; declare the rest.")
     for name, options in _OPTIONS.items():
         flag = f"--{name.replace('_', '-')}"
-        group.add_argument(flag, action=_ModelOption, default=argparse.SUPPRESS, **options)
+        action = group.add_argument(flag, action=_ModelOption, default=argparse.SUPPRESS, **options)
+        if as_text:
+            action.metavar = "|".join(action.choices or ()) or ("INT" if action.type is int else action.metavar)
+            action.type = action.choices = None
     parser.set_defaults(model_options={})
     parser._negative_number_matcher = re.compile(r"-\.?\d")  # so that -1..1 is a value, not an option
 

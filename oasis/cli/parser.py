@@ -8,8 +8,8 @@ import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NoReturn, TypeAlias
 
-from oasis.cli.values import ARGUMENT_PARSERS, suggest_word
-from oasis.errors import UserError
+from oasis.cli.values import ARGUMENT_PARSERS
+from oasis.errors import UserError, suggest_word
 
 Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
 

@@ -4,6 +4,7 @@ import argparse
 import contextlib
 import filecmp
 import tempfile
+import warnings
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,18 +13,20 @@ from oasis.cli.parser import Commands, add_command
 from oasis.core import files
 from oasis.core.files import records
 from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.errors import UserError
 
 if TYPE_CHECKING:
     from oasis.benchmark.leaderboard.rows import Rows
+    from oasis.benchmark.paper.contents import Selection
 
 
 def add(commands: Commands) -> None:
     """Add the subcommand."""
     add_command(commands, _report).add_usage("""
-        --folder FOLDER     folder with score files in results/, method cards in methods/ and example frames in
-                            frames/DATASET/CLIP/METHOD.png (default: reports)
+        --folder FOLDER...  folder with score files in results/, method cards in methods/ and example frames in
+                            frames/DATASET/CLIP/METHOD.png (default: reports); repeat it to join several in --out
         --out OUT           output folder (default: the same as --folder)
-        --reported FILE     in a folder of `oasis bench`, add results from other papers to table.tex and table.md
+        --reported FILE     in a folder of `oasis bench`, add results from other papers to its experiment
         [either]
         --check [PLACE...]  validate a new CARD.yaml and its SCORES.csv, or the whole folder if no path is given; writes
                             nothing
@@ -40,16 +43,14 @@ def add(commands: Commands) -> None:
 def _report(args: argparse.Namespace) -> int:
     """Build the leaderboard (tables and an HTML site) from score files.
 
-    In a folder of `oasis bench`, it also writes the tables and plots of the last run again. It can also validate a
-    submission and compare two methods.
+    In a folder of `oasis bench`, it also draws the tables and figures of the last run, with the order, titles,
+    captions and crops that its experiment.yaml has now. It runs no method. It can also join the results of several
+    folders, validate a submission, and compare two methods.
     """
     from oasis.benchmark.leaderboard import rows, terminal
     from oasis.benchmark.leaderboard.readme import outdated_readme
-    from oasis.benchmark.leaderboard.reported_rows import read_reported
-    from oasis.benchmark.leaderboard.stored_run import rewrite_last_run
-    from oasis.benchmark.leaderboard.writing import write_leaderboard
 
-    folder = args.folder or Path("reports")
+    folder = _joined(args) if len(args.folder) > 1 else next(iter(args.folder), Path("reports"))
     folders = (args.results or folder / "results", args.methods or folder / "methods")
     out, frames = args.out or folder, args.frames or folder / "frames"
     if args.check is not None:
@@ -58,23 +59,76 @@ def _report(args: argparse.Namespace) -> int:
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
+    selection = _selection(args, folder)
+    report_rows = selection.with_titles(report_rows) if selection else report_rows
     readme = outdated_readme(report_rows, folder) if out == folder else {}
-    estimates = folders[0] / "gpu"
     if args.stale:
-        return _print_stale_files(report_rows, out, frames, estimates, readme)
-    reported = read_reported(args.reported) if args.reported else []
-    _check_overwrite(out, frames, estimates)
-    for problem in report_rows.problems:
-        print("note:", problem)
-    with _keeping_edits(out, is_default=not (args.folder or args.out)):
-        written = write_leaderboard(report_rows, out, frames) + _write_efficiency(estimates, out)
-        if out == folder:
-            written += rewrite_last_run(report_rows, folder, reported)
+        return _print_stale_files(report_rows, out, frames, folders[0] / "gpu", readme)
+    written = _write_all(args, report_rows, selection, folder)
     for path, text in readme.items():
         files.write_text(path, text)
-    print(*(path for path in written if path.parent == out), *readme, sep="\n")
+    print(*(path for path in written if path.parent in (out, out / "tables", out / "figures")), *readme, sep="\n")
     print(f"{len(written)} files in total")
     return 0
+
+
+def _selection(args: argparse.Namespace, folder: Path) -> "Selection | None":
+    """Return what the experiment in a folder shows, if it has one and all results are its own."""
+    from oasis.benchmark.paper.writing import stored_selection
+
+    selection = None if args.results or args.methods else stored_selection(folder, args.reported)
+    if args.reported and selection is None:
+        raise UserError(
+            f"--reported applies to the folder of `oasis bench`, and {folder} is none; pass one as --folder"
+        )
+    return selection
+
+
+def _write_all(args: argparse.Namespace, stored: "Rows", selection: "Selection | None", folder: Path) -> list[Path]:
+    from oasis.benchmark.leaderboard.writing import write_leaderboard
+
+    out, frames = args.out or folder, args.frames or folder / "frames"
+    estimates = (args.results or folder / "results") / "gpu"
+    if not (selection and out == folder):
+        _check_overwrite(out, frames, estimates)
+    for problem in stored.problems:
+        print("note:", problem)
+    with _keeping_edits(out, is_paper=selection is not None, is_default=not (args.folder or args.out)):
+        written = write_leaderboard(stored, out, frames) + _write_efficiency(estimates, out)
+        return written + (_write_paper(selection, stored, folder, out, args.reported) if selection else [])
+
+
+def _joined(args: argparse.Namespace) -> Path:
+    """Join the folders in --out, and return that."""
+    from oasis.benchmark.paper.joining import join
+
+    if (
+        not args.out
+        or args.check is not None
+        or any((args.compare, args.stale, args.results, args.methods, args.frames))
+    ):
+        raise UserError("several --folder are joined in --out; pass that, and no other option than --reported")
+    with keeping_edits(args.out, ("*.csv", "*.yaml", "methods")):
+        verdicts = join(args.folder, args.out)
+    for verdict in verdicts:
+        print(verdict)
+    return args.out
+
+
+def _write_paper(selection: "Selection", stored: "Rows", folder: Path, out: Path, reported: Path | None) -> list[Path]:
+    from oasis.benchmark.experiment import legacy
+    from oasis.benchmark.paper.contents import Paper
+    from oasis.benchmark.paper.writing import keep_reported, write_paper
+
+    if out == folder:
+        if not selection.reported and legacy.shows_reported_values(folder):
+            message = f"{folder / 'table.md'} has reported results, and is kept"
+            warnings.warn(f"{message}; pass their file as --reported", stacklevel=2)
+            return []
+        selection.record.save(folder)
+        if reported:
+            keep_reported(selection, folder, reported)
+    return write_paper(Paper(selection, stored), folder, out)
 
 
 def _check(submission: list[Path], results: Path, methods: Path) -> int:
@@ -89,8 +143,8 @@ def _check(submission: list[Path], results: Path, methods: Path) -> int:
     return 0
 
 
-def _keeping_edits(out: Path, *, is_default: bool) -> contextlib.AbstractContextManager[None]:
-    if (out / "table.csv").exists():  # of a benchmark
+def _keeping_edits(out: Path, *, is_paper: bool, is_default: bool) -> contextlib.AbstractContextManager[None]:
+    if is_paper:
         return keeping_edits(out)
     return contextlib.nullcontext() if is_default else keeping_edits(out, ALL)  # the default is under version control
 

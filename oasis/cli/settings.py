@@ -11,10 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli import traces, vary
+from oasis.cli import traces
 from oasis.cli.options import check_result_folder
 from oasis.cli.values import parse_sizes
-from oasis.core import files
+from oasis.cli.vary import parse_lists
+from oasis.core import files, vary
 from oasis.core.files.manifest import ALL, keeping_edits
 from oasis.core.files.redaction import clean_text
 from oasis.core.progress import logger
@@ -79,7 +80,8 @@ def _planned(args: argparse.Namespace, sizes: Sequence[str]) -> Iterator[tuple["
         raise UserError(f"the trace {args.model} has one setting and one size; pass the model itself to compare others")
     if args.save_trace:
         raise UserError("--save-trace takes one recording; leave it out, as each setting's is kept in OUT/traces")
-    lists = vary.parse_lists(args.vary, args.script or [args.model])
+    lists = parse_lists(args.vary)
+    vary.check_names(lists, args.script or [args.model])
     if name := next((name for name in lists if name in (*SIZE_COLUMNS, *RESULT_COLUMNS)), None):
         raise UserError(f"--vary {name} has the name of a column of settings.csv; write it as {name.upper()}")
     parsed = {size: parse_sizes("--size", size, 3) for size in sizes}

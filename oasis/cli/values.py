@@ -4,11 +4,10 @@ This happens during parsing, so that invalid values are rejected before anything
 """
 
 import contextlib
-import difflib
 import functools
 import os
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from fractions import Fraction
 from pathlib import Path
 from typing import Any, Literal, overload
@@ -19,18 +18,12 @@ from oasis.core.files import check_file_or_folder, existing_path
 from oasis.core.runs.user_code import split_reference
 from oasis.data import cards
 from oasis.data.weights import WEIGHTS
-from oasis.errors import UserError
+from oasis.errors import UserError, suggest_word
 from oasis.model.configs import MODELS
 
 DTYPES = ("float32", "bfloat16", "float16")
 PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
 """Names of published networks that `oasis upscale --model` takes."""
-
-
-def suggest_word(word: str, choices: Iterable[str]) -> str:
-    """Return " (did you mean ...?)" with the closest known word, or "" if none is close."""
-    matches = difflib.get_close_matches(word, choices, n=1)
-    return f" (did you mean {matches[0]}?)" if matches else ""
 
 
 @overload

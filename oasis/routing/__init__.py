@@ -178,14 +178,18 @@ class RoutingTable:
         Args:
             path: The output file. Its folder is created if needed.
         """
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        files.write_text(path, self.to_text())
+
+    def to_text(self) -> str:
+        """Return the text that `save` writes."""
         patterns = [
             f"{json.dumps(letter)}: {json.dumps(pattern.to_json())}" for letter, pattern in self.patterns.items()
         ]
         plain = self.to_json()
         texts = {name: json.dumps(value, ensure_ascii=False, allow_nan=False) for name, value in plain.items()}
         texts |= {"patterns": _by_line("{", patterns, "}"), "layers": _by_line("[", map(json.dumps, self.layers), "]")}
-        Path(path).parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(path, "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in texts.items()) + "\n}\n")
+        return "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in texts.items()) + "\n}\n"
 
     @classmethod
     def load(cls, path: Path) -> "RoutingTable":

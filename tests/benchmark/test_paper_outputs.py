@@ -8,6 +8,7 @@ import mini_models
 import numpy as np
 import pytest
 import torch.nn.functional as F
+from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
 from PIL import Image
 from torch import nn
 
@@ -16,7 +17,6 @@ from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.leaderboard import figures, paper_table
 from oasis.benchmark.leaderboard.reported_rows import read_reported
-from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
 from oasis.data.video.regions import Box
 from oasis.errors import UserError
 

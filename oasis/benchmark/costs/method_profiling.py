@@ -105,7 +105,7 @@ class CostProfiler:
         if has_command:
             for model in models:
                 self._count_peaks_on_datasets(model, datasets)
-        if not self.request.timed:
+        if not self.request.timing:
             return
         timed = [model for model in models if not model.summary.has_key_frames]
         networks = [model for model in timed if isinstance(model, NetworkMethod)]
@@ -123,13 +123,13 @@ class CostProfiler:
 
     def _time_networks(self, networks: Sequence[NetworkMethod]) -> None:
         networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
-        device, attention = self.request.device, self.request.studies_heads
+        device, attention = self.request.chosen_device, self.request.studies_heads
         measure = partial(timing.time_together, networks, device, attention=attention)
         self._time(networks, partial(call_on, device, "the timing failed", measure), attention=attention)
 
     def _time_each(self, models: Sequence[ModelMethod]) -> None:
         for model in models:
-            arguments = (model.protocol, model.identity, self.request.device, timing.SIZE, timing.TURNS)
+            arguments = (model.protocol, model.identity, self.request.chosen_device, timing.SIZE, timing.TURNS)
             with self._noting_failure(model, "timed in memory"):
                 self._time([model], partial(model.call, model.title, _time_alone, *arguments))
 
@@ -139,7 +139,7 @@ class CostProfiler:
             logger.info(step)
         elif not self._has_announced:
             both = f"counting and timing the methods{timing.HOW_TO_SKIP}"
-            logger.info(both if self.request.timed else "counting FLOPs")
+            logger.info(both if self.request.timing else "counting FLOPs")
         self._has_announced = True
 
     @contextlib.contextmanager
@@ -212,7 +212,7 @@ class CostProfiler:
             self.costs[model.identity].seconds = timing.seconds_per_frame(rows)[model.name]
 
     def _timing_key(self, model: ModelMethod) -> str:
-        machine = [processor_name(self.request.device), torch.get_num_threads(), torch.__version__]
+        machine = [processor_name(self.request.chosen_device), torch.get_num_threads(), torch.__version__]
         return runs.hash_of_values(method=model.identity, settings=[timing.SIZE, timing.TURNS, *machine])
 
     def _stored_timing(self, baseline: ModelMethod, labels: Sequence[_Label]) -> TimingRecord | None:
@@ -226,7 +226,7 @@ class CostProfiler:
 
     def _measure(self, models: Sequence[ModelMethod], measure: Measure, why: str = "") -> TimingRecord | None:
         """Time some models and store that. Return None if their files were edited meanwhile."""
-        device, names = self.request.device, ", ".join(model.name for model in models)
+        device, names = self.request.chosen_device, ", ".join(model.name for model in models)
         self._announce(f"timing {names} for a clip of {timing.describe_size()}{why}{timing.HOW_TO_SKIP}")
         before = call_on(device, "the timing failed", machine_state, device)
         calls = measure()
@@ -243,7 +243,7 @@ class CostProfiler:
         """Return the rows of a timing under the names of this run, and the names that ran on a busy machine."""
         calls = [TimedCall(**call) for call in record.calls]
         named = [replace(call, subject=name) for name, subject in labels for call in calls if call.subject == subject]
-        return timing.timing_rows(named, self.request.device)
+        return timing.timing_rows(named, self.request.chosen_device)
 
 
 def _time_alone(

@@ -97,6 +97,13 @@ def canonical_name(dataset: str) -> str:
     return spellings.get(dataset.casefold(), dataset)
 
 
+def is_named(dataset: str, text: str) -> bool:
+    """Return whether a text names a dataset: by its name, an alias, or its title as a table prints it."""
+    card = card_of(dataset)
+    names = (_without_suffix(dataset), dataset_name(dataset), title(dataset), card.title if card else "")
+    return canonical_name(text.strip().removesuffix("*")).casefold() in map(str.casefold, names)
+
+
 def title(dataset: str) -> str:
     """Return the title of a dataset with its input: "Vid4 (BI)"; the name itself without a card."""
     card = card_of(dataset)

@@ -8,6 +8,7 @@ import math
 import re
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from markupsafe import Markup
@@ -21,6 +22,8 @@ COLUMN_POINTS, PAGE_POINTS = 229, 490
 """The widths of one column and of both, in the common styles of conferences."""
 MAX_LINES = 50
 """The most lines of text in one float."""
+CITATION = r"([A-Za-z0-9_:./+-]+(,[A-Za-z0-9_:./+-]+)*)?"
+"""BibTeX keys, which can hold no LaTeX."""
 _FONT_SIZES = {9: "small", 8: "footnotesize", 7: "scriptsize"}
 _LONGEST_WORD = 14
 """Longer words may be broken, preferably after punctuation."""
@@ -50,31 +53,69 @@ _LAYOUTS = (
 )
 
 
+class Float(NamedTuple):
+    """A table with its caption and labels. It gets any but the first label only if no earlier table of a paper has."""
+
+    table: BoardTable
+    caption: str
+    labels: Sequence[str]
+
+
+class _Cited(str):
+    """The title of a method with a citation. As a text, it is about as wide as both together."""
+
+    plain: str
+    key: str
+
+    def __new__(cls, title: str, key: str) -> "_Cited":
+        cited = super().__new__(cls, f"{title}\N{NO-BREAK SPACE}[00]")
+        cited.plain, cited.key = title, key
+        return cited
+
+
 def latex_file(
-    tables: Iterable[tuple[BoardTable, str, Sequence[str]]], notes: Mapping[str, Sequence[str]], *, paged: bool = False
+    tables: Iterable[Float],
+    notes: Mapping[str, Sequence[str]],
+    *,
+    citations: Mapping[str, str] | None = None,
+    paged: bool = False,
 ) -> str:
     r"""Return a file that compiles alone and that a paper can `\input`.
 
     Args:
-        tables: Each table with its caption, and the names from which its labels are made.
+        tables: The tables.
         notes: Sentences by heading, which become comments.
+        citations: BibTeX keys by the titles of methods.
         paged: Start a page after each table, because LaTeX cannot hold back any number of floats.
     """
     floats, taken = [], set[str]()
     for table, caption, names in tables:
-        for number, (grid, layout) in enumerate(_fitted(grid_of(table))):
-            labels = [_new_label(name, taken) for name in (names[:1] if number else names)]
+        for number, (grid, layout) in enumerate(_fitted(grid_of(_with_citations(table, citations or {})))):
+            label, *aliases = (_new_label(name, taken) for name in (names[:1] if number else names))
             text = f"{table.title} (continued)." if number else caption
-            floats.append({"caption": text, "labels": labels, **_typeset(grid, layout)})
+            floats.append({"caption": text, "label": label, "aliases": aliases, **_typeset(grid, layout)})
     comments = [line for heading, sentences in notes.items() for line in _comment(heading, sentences)]
     return render_template(
         "benchmark/leaderboard/templates/table.tex.j2", escape_latex, floats=floats, comments=comments, paged=paged
     )
 
 
-def _new_label(name: str, taken: set[str]) -> Markup:
-    """Return a label such as tab:reds4-bi, with a number if it is `taken`."""
-    label = stem = f"tab:{re.sub('[^A-Za-z0-9]+', '-', name).strip('-') or 1}"
+def _with_citations(table: BoardTable, citations: Mapping[str, str]) -> BoardTable:
+    lines = (
+        line._replace(title=_Cited(line.title, citations[line.title])) if line.title in citations else line
+        for line in table.lines
+    )
+    return replace(table, lines=tuple(lines))
+
+
+def label_of(name: str) -> str:
+    """Return the label for the name of a table, such as tab:reds4-bi."""
+    return f"tab:{re.sub('[^A-Za-z0-9]+', '-', name).strip('-') or 1}"
+
+
+def _new_label(stem: str, taken: set[str]) -> Markup:
+    """Return a label, with a number if it is `taken`."""
+    label = stem
     number = 1
     while label in taken:
         number += 1
@@ -182,10 +223,11 @@ def _line_count(text: str, width: float) -> int:
 
 def _boxed(text: str, width: float, position: str, alignment: str) -> str:
     """Return escaped text, in a paragraph of its own if it is wider than `width`."""
+    plain, citation = (text.plain, rf"\ \cite{{{text.key}}}") if isinstance(text, _Cited) else (text, "")
     if _width(text) <= width:
-        return escape_latex(text)
-    words = (r"\allowbreak{}".join(map(escape_latex, _pieces(word))) for word in _words(text))
-    return rf"\parbox[{position}]{{{width + 0.05:.1f}em}}{{\{alignment}\strut {''.join(words)}\strut}}"
+        return f"{escape_latex(plain)}{citation}"
+    words = (r"\allowbreak{}".join(map(escape_latex, _pieces(word))) for word in _words(plain))
+    return rf"\parbox[{position}]{{{width + 0.05:.1f}em}}{{\{alignment}\strut {''.join(words)}{citation}\strut}}"
 
 
 def _typeset(grid: Grid, layout: _Layout) -> dict[str, object]:

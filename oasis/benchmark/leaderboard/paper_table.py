@@ -1,12 +1,12 @@
 """The tables of a paper: the scores on all datasets in one table, and the costs in another."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from oasis.benchmark.leaderboard import captions, datasets
 from oasis.benchmark.leaderboard.cells import COSTS, BoardTable, ColumnWithCells, Line
-from oasis.benchmark.leaderboard.latex_table import latex_file
+from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.leaderboard.measured import measured_tables
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow, with_reported
 from oasis.benchmark.leaderboard.rows import Rows
@@ -104,7 +104,11 @@ def as_text(boards: Sequence[BoardTable]) -> str:
 def as_markdown(boards: Sequence[BoardTable]) -> str:
     """Return the `printed_tables` of some datasets in Markdown, and their notes."""
     captioned = [(table, captions.paper_caption(table, boards)) for table in printed_tables(boards)]
-    notes = captions.notes_by_tables(boards)
+    return markdown_file(captioned, captions.notes_by_tables(boards))
+
+
+def markdown_file(captioned: Sequence[tuple[BoardTable, str]], notes: Mapping[str, Sequence[str]]) -> str:
+    """Return tables with their captions in Markdown, followed by some notes."""
     return render_template(
         "benchmark/leaderboard/templates/table.md.j2",
         escape_markdown,
@@ -119,10 +123,10 @@ def as_latex(boards: Sequence[BoardTable]) -> str:
 
     The first table has the label of every dataset, such as tab:reds4-bi. The notes are comments.
     """
-    floats: list[tuple[BoardTable, str, list[str]]] = []
+    floats: list[Float] = []
     for table in printed_tables(boards):
         others = [] if floats or len(boards) == 1 else [board.name for board in boards]
-        floats.append((table, captions.paper_caption(table, boards), [table.name, *others]))
+        floats.append(Float(table, captions.paper_caption(table, boards), list(map(label_of, [table.name, *others]))))
     return latex_file(floats, captions.notes_by_tables(boards))
 
 

@@ -20,8 +20,10 @@ from oasis.benchmark.leaderboard.cells import (
     TableCell,
     with_ranks,
 )
-from oasis.benchmark.leaderboard.columns import family, position
+from oasis.benchmark.leaderboard.columns import dataset_metrics, family, position
+from oasis.benchmark.leaderboard.latex_table import CITATION
 from oasis.core.files import records
+from oasis.core.files.cells import csv_of_rows
 from oasis.errors import UserError
 from oasis.score import registry
 
@@ -29,14 +31,16 @@ KIND = "reported"
 _NOT_COMPARABLE = "published results are not comparable"
 """Marks the stored caveats on a dataset whose files are not the published ones."""
 COST_COLUMNS = {"params_m": COSTS["parameters"][0], "flops_g": COSTS["flops"][0]}
-"""The columns of a file that are not metrics. There is no runtime, which is not comparable between machines."""
-_TEXT_COLUMNS = ("method", "dataset", "source")
+"""The costs that a table shows. It has no reported runtime, which is not comparable between machines."""
+RUNTIME = "runtime_s_per_frame"
+_TEXT_COLUMNS = ("method", "dataset", "source", "cite", "hardware")
 _NO_VALUE = ("", "-", "--", "\N{EN DASH}", "\N{EM DASH}", "n/a", "na", "#n/a")
 _NUMBER = re.compile(r"\+?([-\N{MINUS SIGN}]?(?:\d+[.,]?\d*|[.,]\d+)(?:[eE][+-]?\d\d?)?)(?:\s*dB)?")
 _POWERS = {"k": 3, "m": 6, "g": 9, "b": 9, "t": 12, "p": 15}
 _PREFIXED = re.compile(r"(.*\d)\s*([kmgbtp])(?:\s*flops?)?", re.IGNORECASE)
 _ALIASES = {
     **dict.fromkeys(("e*warp", "e*_warp", "e_warp"), "ewarp@dove-released-half-occ-x1000"),
+    **dict.fromkeys(("runtime_s/frame", "time_s/frame", "s/frame"), RUNTIME),
     "clip-iqa": "clipiqa",
     "tof": "tof@tecogan",
     "tlp": "tlp@tecogan",
@@ -45,27 +49,31 @@ _ALIASES = {
 
 @dataclass(frozen=True, kw_only=True)
 class ReportedRow:
-    """One method on one dataset; `values` has the numbers as they were typed, by column name."""
+    """One method on one dataset; `values` has the numbers as they were typed, by column name.
+
+    `seconds` is its runtime per frame on `hardware`, and `cite` a BibTeX key.
+    """
 
     method: str
     dataset: str
     source: str
     values: Mapping[str, str]
+    cite: str = ""
+    hardware: str = ""
+    seconds: float | None = None
 
     def belongs_to(self, dataset: str) -> bool:
         """Return whether it is for a dataset of the benchmark, such as "reds4-bi"; no name matches all."""
-        card = datasets.card_of(dataset)
-        names = (dataset.removesuffix(datasets.PROVISIONAL), datasets.dataset_name(dataset), card.title if card else "")
-        return not self.dataset or datasets.canonical_name(self.dataset).casefold() in map(str.casefold, names)
+        return not self.dataset or datasets.is_named(dataset, self.dataset)
 
 
 def read_reported(path: Path) -> list[ReportedRow]:
-    """Read a CSV file with the columns method, dataset, source (both optional) and one column per metric.
+    """Read a CSV file with a column for the method and for each metric; the other `_TEXT_COLUMNS` are optional.
 
     Args:
         path: The file, as a spreadsheet saves it. Metric columns are named as in `oasis metrics`; `params_m` and
-            `flops_g` are also accepted, with numbers such as 6.3M or 752G too. Other columns of text, notes and totals
-            are left out with a warning.
+            `flops_g` are also accepted, with numbers such as 6.3M or 752G too, and so is `RUNTIME`. Other columns of
+            text, notes and totals are left out with a warning.
 
     Returns:
         Its rows, in order.
@@ -84,7 +92,7 @@ def read_reported(path: Path) -> list[ReportedRow]:
         texts = [line[index].strip() for line in lines.values() if line[index].strip().lower() not in _NO_VALUE]
         if name not in known and texts:
             if all(map(_NUMBER.fullmatch, texts)) and index > known["method"]:  # a misspelt metric, not row numbers
-                names = ", ".join((*_TEXT_COLUMNS, *COST_COLUMNS))
+                names = ", ".join((*_TEXT_COLUMNS, *COST_COLUMNS, RUNTIME))
                 raise UserError(f"{path}: unknown column {name!r}; use {names}, or a name from `oasis metrics`")
             ignored.append(f"column {name or index + 1!r}")
     cells = {number: {name: line[index].strip() for name, index in known.items()} for number, line in lines.items()}
@@ -92,6 +100,24 @@ def read_reported(path: Path) -> list[ReportedRow]:
     if ignored := ignored + [f"line {number}" for number, row in rows.items() if not row.values]:
         warnings.warn(f"{path}: left out {', '.join(ignored)}, which hold no method's results", stacklevel=2)
     return [row for row in rows.values() if row.values]
+
+
+def check_datasets(rows: Sequence[ReportedRow], names: Sequence[str], path: Path | None) -> None:
+    """Raise UserError unless each row says to which of a run's datasets it belongs. Warn of other datasets."""
+    if len(names) > 1 and (unplaced := [row.method for row in rows if not row.dataset]):
+        raise UserError(f"{path}: {unplaced[0]} has no dataset; enter one of {', '.join(names)} in every row")
+    if unused := {row.dataset for row in rows if not any(map(row.belongs_to, names))}:
+        message = f"{path}: the rows for {', '.join(sorted(unused))} are not shown"
+        warnings.warn(f"{message}; this run has {', '.join(names)}", stacklevel=2)
+
+
+def reported_text(rows: Sequence[ReportedRow]) -> str:
+    """Return a CSV file that `read_reported` reads as these rows."""
+    names = list(dict.fromkeys(name for row in rows for name in row.values))
+    lines = (
+        [*(getattr(row, name) for name in _TEXT_COLUMNS), row.seconds, *map(row.values.get, names)] for row in rows
+    )
+    return csv_of_rows([*_TEXT_COLUMNS, RUNTIME, *names], lines)
 
 
 def column_name(text: str) -> str:
@@ -110,7 +136,7 @@ def _cost_column(name: str) -> str | None:
 
 def _is_known(name: str) -> bool:
     try:
-        return name in _TEXT_COLUMNS or bool(_column_for(name))
+        return name in (*_TEXT_COLUMNS, RUNTIME) or bool(_column_for(name))
     except ValueError:
         return False
 
@@ -124,7 +150,10 @@ def _column_for(name: str) -> Column:
 
 
 def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
-    method, dataset, source = (" ".join(cells.pop(name, "").split()) for name in _TEXT_COLUMNS)
+    texts = {name: " ".join(cells.pop(name, "").split()) for name in _TEXT_COLUMNS}
+    method = texts["method"]
+    if not re.fullmatch(CITATION, texts["cite"]):
+        raise UserError(f"{location}: cite is {texts['cite']!r}; expected a BibTeX key, such as chan2021basicvsr")
     values = {}
     for name, text in cells.items():
         if text.lower() not in _NO_VALUE:
@@ -134,7 +163,8 @@ def _row(location: str, cells: dict[str, str], separator: str) -> ReportedRow:
     if values and not method:
         raise UserError(f"{location}: the method has no name; give one in every row")
     is_summary = method.lower() in ("total", "sum", "average", "mean")
-    return ReportedRow(method=method, dataset=dataset, source=source, values={} if is_summary else values)
+    seconds = float(values.pop(RUNTIME)) if RUNTIME in values else None
+    return ReportedRow(**texts, values={} if is_summary else values, seconds=seconds)
 
 
 def _read_number(cell: str, text: str) -> str:
@@ -175,7 +205,7 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
     measured, columns = table.lines_by_key(), table.columns_with_cells()
     for number, row in enumerate(matching):
         for name, text in row.values.items():
-            column, cells = _matching_column(_column_for(name), columns, measured)
+            column, cells = _matching_column(_column_for(_by_protocol(name, table)), columns, measured)
             cells[number] = _cell(column, text)
     is_apart = table.is_partial or any(_NOT_COMPARABLE in caveat for caveat in table.caveats)
     sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
@@ -187,6 +217,14 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
         cells |= _ranked_again({key: cell for key, cell in cells.items() if key in reported or not is_apart}, column)
     columns.sort(key=lambda pair: position(pair[0].key))
     return replace(table, caveats=caveats, ranks_reported_apart=is_apart).filled_with(reported | measured, columns)
+
+
+def _by_protocol(name: str, table: BoardTable) -> str:
+    """Return the metric that papers on a published dataset mean by a bare name, if the table has one of its kind."""
+    card = datasets.card_of(table.name)
+    if card is None or card.task == "own" or all(family(column.key) != name for column in table.columns):
+        return name
+    return next((metric for metric in dataset_metrics(card) if family(metric) == name), name)
 
 
 def _cell(column: Column, text: str) -> TableCell:

@@ -11,7 +11,7 @@ from markupsafe import Markup
 
 from oasis.benchmark.leaderboard import captions, tables
 from oasis.benchmark.leaderboard.cells import BoardTable, with_unit_prefix
-from oasis.benchmark.leaderboard.latex_table import latex_file
+from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.leaderboard.measured import measured_tables
 from oasis.benchmark.leaderboard.published import published_tables
 from oasis.benchmark.leaderboard.rows import KINDS, Rows
@@ -106,9 +106,11 @@ def markdown(
 def latex(rows: Rows) -> str:
     """Return a document with a table for every dataset, and all published tables."""
     measured = [_with_origins(table) for table in measured_tables(rows)]
-    floats = [(table, captions.paper_caption(table, measured), [table.name]) for table in measured]
+    floats = [Float(table, captions.paper_caption(table, measured), [label_of(table.name)]) for table in measured]
     for source, published in published_tables(rows).items():
-        floats += [(table, f"{table.title}. Reported in {source}.", [table.title]) for table in published]
+        floats += [
+            Float(table, f"{table.title}. Reported in {source}.", [label_of(table.title)]) for table in published
+        ]
     return latex_file(floats, captions.notes_by_tables(measured), paged=True)
 
 

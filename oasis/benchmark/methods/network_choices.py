@@ -1,7 +1,6 @@
 """The networks that OASIS loads without user code: OASIS, published networks, and weight files."""
 
 import os
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
@@ -9,10 +8,9 @@ from typing import Literal
 from oasis import networks
 from oasis.benchmark.methods.protocol import diffusion_dtype
 from oasis.benchmark.methods.routing_notes import routed_title
-from oasis.core.pages.html import file_names
+from oasis.core.pages.html import file_name
 from oasis.data import weights
 from oasis.data.cards.methods import MethodCard
-from oasis.errors import UserError
 from oasis.heads.loaded_routing import route_loaded
 from oasis.model import spandrel
 from oasis.model.configs import MODELS
@@ -140,29 +138,26 @@ def count_parameters(network: Network) -> int:
     return sum(tensor.numel() for tensor in tensors)
 
 
-def choose_networks(requested: Sequence[str] | None, model: str, heads: Path) -> list[NetworkChoice]:
-    """Resolve names of built-in methods.
+def default_networks(*, will_download: bool) -> list[str]:
+    """Return bicubic, OASIS, and the downloaded networks that are fast enough and suit real-world video."""
+    expected = RECOMMENDED if will_download else ()
+    present = [name for name in networks.NAMES[1:] if name in expected or weights.weights_state(name) == "here"]
+    suitable = (
+        name for name in present if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
+    )
+    return [networks.BICUBIC, "oasis", *suitable]
+
+
+def choose_networks(name: str, model: str, heads: Path) -> list[NetworkChoice]:
+    """Return the networks that a name stands for, for which `is_known` holds.
 
     Args:
-        requested: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are
-            fast enough and suit real-world video.
-        model: The model that "oasis" stands for.
+        name: The name or the path.
+        model: The model that "oasis" stands for, dense and routed.
         heads: The folder of its head profile, whose routing is used if the model has none of its own.
-
-    Raises:
-        UserError: If a name is unknown.
     """
-    if requested is None:
-        downloaded = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
-        real_world = [
-            name for name in downloaded if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
-        ]
-        return [_published(networks.BICUBIC), *_oasis_methods(model, heads), *map(_published, real_world)]
-    methods: list[NetworkChoice] = []
-    for name in dict.fromkeys(requested):
-        methods += _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
-    names = file_names(method.name for method in methods)
-    return [replace(method, name=names[method.name]) for method in methods]
+    choices = _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
+    return [replace(choice, name=file_name(choice.name)) for choice in choices]
 
 
 def _oasis_methods(model: str, heads: Path) -> list[NetworkChoice]:
@@ -193,16 +188,11 @@ def _method_by_name(name: str) -> NetworkChoice:
         return NetworkChoice(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
     if name in networks.NAMES:
         return _published(name)
-    if is_known(name) or Path(name).is_dir():
-        path = Path(name.removeprefix(DIFFUSERS_PREFIX))
-        builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
-        is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
-        title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
-        return NetworkChoice(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
-    allowed = ", ".join(("oasis (dense and routed)", *OASIS_MODELS, *networks.NAMES))
-    raise UserError(
-        f"--methods includes the unknown method {name!r}; choose from {allowed}, or pass the folder or file of a model"
-    )
+    path = Path(name.removeprefix(DIFFUSERS_PREFIX))
+    builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
+    is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
+    title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
+    return NetworkChoice(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
 
 
 def _published(name: str) -> NetworkChoice:

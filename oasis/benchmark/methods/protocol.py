@@ -1,15 +1,12 @@
 """How the benchmark runs a model. Inference, timing, FLOP counting, the cache key and captions all read this value."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from oasis.errors import UserError
 from oasis.model.tiling import Tiling
 from oasis.networks.loader import LoadedModel, Routing
 from oasis.profiling.clips import Size
 
-DTYPES = ("float32", "bfloat16", "float16")
 WHOLE = "whole"
 """The value of --tile for whole clips and whole frames."""
 _UNLIMITED = 2**20
@@ -22,12 +19,6 @@ class Overrides:
     dtype: str | None = None
     tile: str | None = None
     routing: Routing | None = None
-
-    def __post_init__(self) -> None:
-        if self.dtype not in (None, *DTYPES):
-            raise UserError(f"--dtype is {self.dtype!r}; choose one of {', '.join(DTYPES)}")
-        if self.tile not in (None, WHOLE) and not re.fullmatch(r"[1-9]\d*x[1-9]\d*x[1-9]\d*", str(self.tile)):
-            raise UserError(f"--tile is {self.tile!r}; pass frames x height x width, such as 17x180x320, or {WHOLE}")
 
 
 DEFAULTS = Overrides()

@@ -34,7 +34,7 @@ def _scoring_parts(row: BenchRow) -> dict[str, object]:
     dataset, scoring = row.prepared.original, row.scoring
     code = dict.fromkeys(scoring.plan.measures, provenance.hash_of_all_code())
     return {
-        "--limit": row.request.frames,
+        "--limit": row.request.limit,
         "--align": row.request.align,
         **{f"the ground truth of {name}": dataset.hashes[path] for name, path in dataset.gt_paths.items()},
         **{f"the input of {name}": dataset.hashes[path] for name, path in dataset.inputs.items()},

@@ -90,7 +90,7 @@ class Planner:
         if frames < FRAMES_FOR_WORKERS and request.engine == "local" and not self._has_workers:
             resources = replace(resources, workers=1)
         settings = plan.Settings(
-            device=request.device,
+            device=request.chosen_device,
             workers=round(resources.workers * resources.machines),
             threads=self._threads,
             timed=frozenset(row.prepared.dataset for row in rows if self._is_timed_on_dataset(row)),
@@ -107,7 +107,7 @@ class Planner:
         if not isinstance(method, ModelMethod):
             return method.gets_input
         if (costs := self.costs.get(method.identity)) is None:
-            return not self.request.timed or method.summary.has_key_frames
+            return not self.request.timing or method.summary.has_key_frames
         return costs.seconds is None or row.prepared.original.name in costs.flops_by_dataset
 
     def observe(self, rows: Sequence[BenchRow]) -> None:
@@ -166,7 +166,7 @@ class Planner:
             return self._observed[method]
         if method.identity in self.costs and (seconds := self.costs[method.identity].seconds):
             return seconds
-        if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.device == "cpu":
+        if isinstance(method, NetworkMethod) and not method.choice.is_path and self.request.chosen_device == "cpu":
             return typical_seconds(method.choice.model, self._threads)
         return None
 

@@ -41,9 +41,7 @@ class Scored:
 
 def metrics_for(dataset: Dataset, request: BenchRequest) -> tuple[str, ...]:
     """Return a dataset's standard metrics, or those of the requested metrics that apply to it (possibly none)."""
-    if request.metrics is None:
-        return dataset_metrics(dataset.card)
-    requested = registry.parse_names(request.resolved_metrics.names)
+    requested = request.metrics_with(dataset_metrics(dataset.card))
     return tuple(name for name in requested if dataset.card.has_gt or not registry.find(name).needs_gt)
 
 
@@ -57,7 +55,7 @@ def plan_scoring(method: Method, prepared: PreparedDataset, clips: Sequence[Benc
     names = metrics_for(prepared.original, request)
     functions = request.resolved_metrics.functions
     return plan_known_clips(
-        method.name, card, known, names, align=str(allowed), device=request.device, functions=functions
+        method.name, card, known, names, align=str(allowed), device=request.chosen_device, functions=functions
     )
 
 

@@ -18,13 +18,10 @@ import yaml
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.datasets import ESTIMATES, PROVISIONAL
-from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.leaderboard.site import SLICE
-from oasis.benchmark.leaderboard.writing import write_leaderboard
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.progress import logger
-from oasis.benchmark.result import BenchResult
 from oasis.benchmark.store import legacy
 from oasis.core import files
 from oasis.core.files import tables
@@ -33,8 +30,6 @@ from oasis.core.runs.store import Store
 from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.score.sampled_metrics import sampled_name
 
-TABLES = ("table.tex", "table.md", "table.csv")
-"""The files with the paper-style table of the latest run."""
 LABELS = ".identities"
 
 
@@ -53,13 +48,11 @@ class _ScoreFile(NamedTuple):
 class ResultsFolder:
     """The output folder `out`.
 
-    `written` holds the score files of this run with its metrics; `order` and `reported` are as in `BenchResult`.
+    `written` holds the score files of this run with its metrics.
     """
 
     out: Path
     written: dict[Path, set[str]] = field(default_factory=dict)
-    order: tuple[str, ...] = ()
-    reported: tuple[ReportedRow, ...] = ()
 
     def scores_path(self, method: str, dataset: str, kind: type[tables.Score] = tables.Score) -> Path:
         """Return the path of a method's scores or estimates for a dataset."""
@@ -191,8 +184,8 @@ class ResultsFolder:
         return path.read_bytes() != before
 
     @cached_property
-    def _replaced(self) -> Path:
-        """The folder for replaced scores. It gets the cards, FLOPs and times that belong to them."""
+    def replaced(self) -> Path:
+        """The folder for what this run replaces. It gets the cards, FLOPs and times that belong to them."""
         folder = files.first_unused_path(self.out)
         for name in ("methods", "results/costs", "results/timings"):
             if (self.out / name).is_dir():
@@ -200,10 +193,10 @@ class ResultsFolder:
         return folder
 
     def _set_aside(self, paths: Collection[Path], what: str) -> None:
-        files.set_aside(self.out, paths, self._replaced)
+        files.set_aside(self.out, paths, self.replaced)
         for path in paths:
             self._files.pop(path, None)
-        logger.info(f"{self.out} contained {what}; they were moved to {self._replaced}")
+        logger.info(f"{self.out} contained {what}; they were moved to {self.replaced}")
 
     def drop_estimates(self, dataset: str, methods: Collection[str], content: str) -> None:
         """Remove the estimates of what now has exact scores. They stay in the store."""
@@ -286,23 +279,11 @@ class ResultsFolder:
         folder.mkdir(parents=True, exist_ok=True)
         return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
-    def publish(
-        self, problems: Collection[str], *, timed: Collection[str] = (), leaderboard: bool = True
-    ) -> BenchResult:
-        """Write the `leaderboard` of all rows and the tables of this run, which `timed` some names; return those."""
-        results = self.out / "results"
-        every_row = rows.load(results, self.out / "methods")
-        if leaderboard:
-            write_leaderboard(every_row, self.out, self.out / "frames")
-        # The tables keep a dataset's estimates until all its methods have exact scores.
+    def shown_metrics(self) -> dict[str, list[str]]:
+        """Return the metrics of this run by score file. A dataset keeps its estimates until all have exact scores."""
         shown = {path.name: path for path in sorted(self.written, key=lambda path: path.parent.name != "measured")}
-        run_rows = every_row.of_run(
-            {rows.path_in_report(path, results): self.written[path] for path in shown.values()}, timed
-        )
-        result = BenchResult(run_rows, self.out, tuple(problems), self.order, self.reported)
-        for name in TABLES:
-            result.save(self.out / name)
-        return result
+        results = self.out / "results"
+        return {rows.path_in_report(path, results): sorted(self.written[path]) for path in sorted(shown.values())}
 
 
 def _shareable(message: str) -> str:

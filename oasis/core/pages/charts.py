@@ -266,12 +266,19 @@ def add_legend(figure: Figure, handles: Mapping[str, Any] | None = None) -> Figu
 
 @matplotlib.rc_context(STYLE)
 def labelled_points(
-    rows: pd.DataFrame, *, xlabel: str, ylabel: str, styles: Styles | None = None, is_inverted: bool = False
+    rows: pd.DataFrame,
+    *,
+    xlabel: str,
+    ylabel: str,
+    title: str = "",
+    styles: Styles | None = None,
+    is_inverted: bool = False,
 ) -> Figure:
     """Plot one named point per `series` against a logarithmic `x`, one column of a paper wide.
 
     The optional columns `low` and `high`, and `x_low` and `x_high`, give error bars. Points with the same `group` are
-    joined. The names stand beside their points or, if they do not all fit there, in a legend.
+    joined, and `size` has the diameters of large markers. The names stand beside their points or, if they do not all
+    fit there, in a legend.
     """
     figure = new_figure(2.7, COLUMN_WIDTH)
     axes = figure.subplots()
@@ -283,10 +290,12 @@ def labelled_points(
     for _, group in rows.groupby("group") if "group" in rows else ():
         axes.plot(group["x"], group["value"], ":", **faint)
     axes.set(xscale="log", xlabel=wrap(xlabel, 2.5, 9), ylabel=wrap(ylabel, 2.0, 9))
+    axes.set_title(title, size=SMALL, loc="right")
     axes.margins(x=0.2, y=0.12)
     axes.yaxis.set_inverted(is_inverted)
     _label_log_axis(axes)
-    if not label_points(axes, rows[["series", "x", "value"]].sort_values("value").itertuples(index=False)):
+    points = rows.assign(size=rows.get("size", 0))[["series", "x", "value", "size"]].sort_values("value")
+    if not label_points(axes, points.itertuples(index=False)):
         add_legend(figure, dict(zip(rows["series"], axes.lines, strict=False)))
     return figure
 

@@ -21,8 +21,8 @@ VISIBLE_LEADER = 14
 """From this offset on, the line to its point shows which point a name belongs to."""
 
 
-def label_points(axes: Axes, points: Iterable[tuple[str, float, float]]) -> bool:
-    """Name some points (name, x, y) of finished axes, whose layout is then frozen.
+def label_points(axes: Axes, points: Iterable[tuple[str, float, float, float]]) -> bool:
+    """Name some points (name, x, y, diameter in points) of finished axes, whose layout is then frozen.
 
     Returns:
         Whether all names fit. If not, none is written.
@@ -30,14 +30,17 @@ def label_points(axes: Axes, points: Iterable[tuple[str, float, float]]) -> bool
     fix_layout(axes.figure)  # type: ignore[arg-type]
     leader = {"arrowstyle": "-", "color": "0.6", "linewidth": 0.5, "shrinkA": 0, "shrinkB": 3}
     annotate = partial(axes.annotate, textcoords="offset points", size=SMALL, va="center", arrowprops=leader)
-    labels = [annotate(wrap(name, MAX_WIDTH), (x, y), (0, 0), in_layout=False) for name, x, y in points]
+    points = list(points)
+    labels = [annotate(wrap(name, MAX_WIDTH), (x, y), (0, 0), in_layout=False) for name, x, y, _ in points]
+    radii = [max(3, diameter / 2) for *_, diameter in points]
     positions = axes.transData.transform(np.reshape([text.xy for text in labels], (-1, 2)))
-    taken = [Bbox.from_bounds(x - 4, y - 4, 8, 8) for x, y in positions]
+    pixels = np.multiply(radii, axes.figure.dpi / 72)
+    taken = [Bbox([place - radius, place + radius]) for place, radius in zip(positions, pixels, strict=True)]
     paths = [line.get_path() for line in axes.lines]
     paths += [bar for bars in axes.collections if isinstance(bars, LineCollection) for bar in bars.get_paths()]
     lines = [axes.transData.transform_path(path) for path in paths if len(path) > 1]
-    for label in labels:
-        if (box := _place(label, axes.get_window_extent(), taken, lines, positions)) is None:
+    for label, radius in zip(labels, radii, strict=True):
+        if (box := _place(label, radius + 3, axes.get_window_extent(), taken, lines, positions)) is None:
             for other in labels:
                 other.remove()
             return False
@@ -45,9 +48,11 @@ def label_points(axes: Axes, points: Iterable[tuple[str, float, float]]) -> bool
     return True
 
 
-def _place(label: Annotation, panel: Bbox, taken: list[Bbox], lines: list[Path], points: np.ndarray) -> Bbox | None:
+def _place(
+    label: Annotation, distance: float, panel: Bbox, taken: list[Bbox], lines: list[Path], points: np.ndarray
+) -> Bbox | None:
     """Move a label to the nearest free position inside the panel, and return the box that it takes there."""
-    for up, (right, side) in itertools.product(RISES, ((6, "left"), (-6, "right"))):
+    for up, (right, side) in itertools.product(RISES, ((distance, "left"), (-distance, "right"))):
         label.set(position=(right, up), horizontalalignment=side)
         label.get_window_extent()  # moves the text there
         box = Text.get_window_extent(label).padded(1)  # without its line to the point

@@ -1,0 +1,120 @@
+"""One method as the user asked for it, with its options. It may stand for several rows of a table."""
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, fields, is_dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias
+
+from oasis.benchmark import options
+from oasis.benchmark.methods.script_spec import ScriptSpec, is_script
+from oasis.benchmark.options import Kind, check_options, option
+from oasis.core import vary
+from oasis.routing import RoutingTable
+
+if TYPE_CHECKING:
+    from oasis.networks.loader import LoadedModel
+    from oasis.networks.spec import ModelSpec
+
+MethodSource: TypeAlias = "str | Path | ModelSpec | ScriptSpec | LoadedModel | Callable[..., Any]"
+"""A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
+SourceKind = Literal["model", "command", "outputs", "object"]
+DENSE = "none"
+"""The routing that stands for dense attention."""
+_TEXTS = "weights_key layout value_range channels window_padding cell output_layout output_range"
+_COUNTS = "scale pre_upsample window size_multiple min_size lost_pixels min_frames max_frames"
+SCRIPT_SETUP = {
+    **dict.fromkeys(("clone", "python", "formulas"), options.variable(options.PATH)),
+    **dict.fromkeys(("exclude", "include"), options.TEXTS),
+}
+SETUP = {
+    "weights": options.variable(options.PATH),
+    **SCRIPT_SETUP,
+    **dict.fromkeys(_TEXTS.split(), options.TEXT),
+    **dict.fromkeys(_COUNTS.split(), options.variable(options.integer(1))),
+    "window_target": options.variable(options.integer(0)),
+    **dict.fromkeys(("frame_multiple", "output_key"), Kind("a number or a string", str)),
+    **dict.fromkeys(("stateful", "redirect_cuda", "align_corners"), options.variable(options.SWITCH)),
+}
+"""The fields of `ModelSpec` and `ScriptSpec`, which check them further when the method is loaded."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class MethodEntry:
+    """A method and its options. Texts may have placeholders of --vary.
+
+    Attributes:
+        source: A name, a path, a command, or an object in memory. In a text, `${NAME}` is an environment variable.
+        kind: What the source is, if that is known.
+        title: Its name in tables; by default it is derived from the source.
+        cite: The BibTeX key of its paper.
+        dtype: Its precision.
+        tile: Its chunks and tiles.
+        routing: Its routings, which give a row each.
+        names: Rules that map the names of its outputs to clips.
+        setup: Its weights, calling convention or environment; see `SETUP`.
+        version: The cache key of an object.
+    """
+
+    source: Any
+    kind: SourceKind | None = field(default=None, compare=False)
+    title: str = option(options.TEXT, "")
+    cite: str = option(options.CITATION, "")
+    dtype: str | None = option(options.DTYPE)
+    tile: str | None = option(options.TILE)
+    routing: tuple[RoutingTable | str, ...] = option(options.ROUTINGS, ())
+    names: tuple[str, ...] = option(options.TEXTS, ())
+    setup: Mapping[str, Any] = field(default_factory=dict)
+    version: str | None = option(options.TEXT, is_stored=False)
+
+    def __post_init__(self) -> None:
+        check_options(self)
+        setup = {name: kind.checked(name, self.setup[name]) for name, kind in SETUP.items() if name in self.setup}
+        object.__setattr__(self, "setup", setup)
+
+    @classmethod
+    def of(cls, source: MethodSource, **values: Any) -> Self:
+        """Return the entry of anything that `oasis.bench` takes as a method."""
+        if is_dataclass(source) and isinstance(getattr(source, "source", None), str | Path):  # a spec
+            given = {entry.name: getattr(source, entry.name) for entry in fields(source)}
+            setup = {name: value for name, value in given.items() if value not in (None, (), [])}
+            kind: SourceKind | None = "command" if isinstance(source, ScriptSpec) else None
+            return cls(source=os.fspath(setup.pop("source")), kind=kind, setup=setup, **values)
+        if isinstance(source, Path):  # a folder may have the name of a network or a recipe
+            is_namesake = str(source).isidentifier() and source.is_dir()
+            return cls(source=f"{os.curdir}{os.sep}{source}" if is_namesake else str(source), **values)
+        return cls(source=source, kind=None if isinstance(source, str) else "object", **values)
+
+    @property
+    def is_command(self) -> bool:
+        """Whether it is a command or a recipe."""
+        if self.kind in ("command", "object"):
+            return self.kind == "command"
+        return is_script(self.source) or not SCRIPT_SETUP.keys().isdisjoint(self.setup)
+
+    def texts(self) -> Iterator[str]:
+        """Yield all that may have placeholders."""
+        for value in (self.source, self.dtype, self.tile, self.routing, self.names, *self.setup.values()):
+            for item in value if isinstance(value, tuple) else [value]:
+                if isinstance(item, str | Path):
+                    yield str(item)
+
+    def filled(self, setting: vary.Setting) -> Self:
+        """Return the entry with the values of a setting. An option that is left empty takes its default."""
+
+        def fill(value: Any) -> Any:
+            if isinstance(value, tuple):
+                return tuple(filter(None, map(fill, value)))
+            is_text = isinstance(value, str | Path) and vary.placeholders(str(value))
+            return vary.filled(str(value), setting) or None if is_text else value
+
+        setup = {name: SETUP[name].from_text(fill(value)) for name, value in self.setup.items()}
+        changes = {name: fill(getattr(self, name)) for name in ("source", "dtype", "tile", "routing", "names")}
+        return replace(self, **changes, setup={name: value for name, value in setup.items() if value is not None})
+
+
+def split_routing(text: str) -> tuple[str, str | None]:
+    """Return the file of a routing, and its rule: "" for the default one, and None if the file is a routing.json."""
+    match = re.fullmatch(r"(.+?\.csv)(?::(.*))?", text, re.IGNORECASE | re.DOTALL)
+    return (match[1], match[2] or "") if match else (text, None)

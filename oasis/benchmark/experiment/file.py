@@ -1,0 +1,143 @@
+"""Read and write the text of an experiment. Its paths and variables stay as they are written."""
+
+import contextlib
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import is_dataclass
+from pathlib import Path
+from typing import Any, get_args
+
+import yaml
+
+from oasis.benchmark.entries import SETUP, MethodEntry, SourceKind
+from oasis.benchmark.options import Kind, given_options, kinds_of
+from oasis.benchmark.request import BenchRequest
+from oasis.core import files
+from oasis.core.files import records
+from oasis.errors import UserError, suggest_word
+
+NAME = "experiment.yaml"
+VERSION = 1
+_SOURCES = get_args(SourceKind)
+_HEADING = "# Paths are relative to this file. Run it with `oasis bench --config`, and draw it with `oasis report`.\n"
+_Pairs = dict[str, tuple[yaml.Node, yaml.Node]]
+
+
+def read_experiment(path: Path) -> BenchRequest:
+    """Return the request in a file.
+
+    Every value is read as text first, so that YAML cannot turn the clip 011 into 9, or the title "No" into false.
+
+    Raises:
+        UserError: If the file is invalid. The message names the line.
+    """
+    if files.existing_path(path).is_dir() or path.suffix.lower() not in (".yaml", ".yml"):
+        raise UserError(f"{path} is not an experiment; pass a .yaml file, such as runs/bench/{NAME}")
+    records.parse_file(path, lambda content: content.mapping())  # rejects repeated keys and deep nesting
+    return _Reader(path).request(yaml.compose(records.read_text(path), yaml.SafeLoader))
+
+
+class _Reader:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    @contextlib.contextmanager
+    def _at(self, node: yaml.Node) -> Iterator[None]:
+        try:
+            yield
+        except UserError as error:
+            raise UserError(f"{self.path}, line {node.start_mark.line + 1}: {error}") from error
+
+    def request(self, root: yaml.Node) -> BenchRequest:
+        versions = [value for key, value in root.value if key.value == "version"]
+        with self._at(versions[0] if versions else root):
+            if not versions:
+                raise UserError(f"the version is missing; add the line `version: {VERSION}`")
+            if versions[0].value != str(VERSION):
+                raise UserError(f"version is {_plain(versions[0])!r}, but this OASIS reads {VERSION}; update OASIS")
+        kinds = kinds_of(BenchRequest)
+        pairs = self._pairs(root, "the file", ["version", *kinds])
+        del pairs["version"]
+        methods = self._methods(pairs.pop("methods")[1]) if "methods" in pairs else []
+        return BenchRequest(methods=tuple(methods), **self._values(pairs, kinds))
+
+    def _pairs(self, node: yaml.Node, name: str, keys: Collection[str]) -> _Pairs:
+        """Return the entries of a mapping that have a value."""
+        with self._at(node):
+            if not isinstance(node, yaml.MappingNode):
+                raise UserError(f"{name} is {_plain(node)!r:.80}; it must be a mapping of {', '.join(keys)}")
+        yaml.SafeLoader("").flatten_mapping(node)
+        for key, _ in node.value:
+            with self._at(key):
+                if key.value not in keys:
+                    suggestion = suggest_word(key.value, keys)
+                    raise UserError(f"{name} has no key {key.value!r}{suggestion}; its keys are {', '.join(keys)}")
+        return {key.value: (key, value) for key, value in node.value if not _is_empty(value)}
+
+    def _values(self, pairs: _Pairs, kinds: Mapping[str, Kind]) -> dict[str, Any]:
+        values = {}
+        for name, (key, node) in pairs.items():
+            if record := kinds[name].record:
+                inner = kinds_of(record)
+                values[name] = record(**self._values(self._pairs(node, name, inner), inner))
+            else:
+                with self._at(key):
+                    values[name] = kinds[name].checked(name, kinds[name].from_text(_plain(node)))
+        return values
+
+    def _methods(self, node: yaml.Node) -> list[MethodEntry]:
+        with self._at(node):
+            if not isinstance(node, yaml.SequenceNode):
+                raise UserError("methods must be a list, with an item such as `- {title: Ours, model: tiny}` for each")
+        return [self._method(item) for item in node.value]
+
+    def _method(self, node: yaml.Node) -> MethodEntry:
+        if isinstance(node, yaml.ScalarNode) and node.value:
+            return MethodEntry(source=node.value)
+        kinds = kinds_of(MethodEntry) | SETUP
+        pairs = self._pairs(node, "a method", [*_SOURCES, *kinds])
+        sources = {kind: _plain(pairs.pop(kind)[1]) for kind in _SOURCES if kind in pairs}
+        with self._at(node):
+            if len(sources) != 1 or not all(source and isinstance(source, str) for source in sources.values()):
+                raise UserError("a method needs one text under one of the keys model, command and outputs")
+        ((kind, source),) = sources.items()
+        values = self._values(pairs, kinds)
+        setup = {name: values.pop(name) for name in SETUP if name in values}
+        return MethodEntry(source=source, kind=kind, setup=setup, **values)
+
+
+def _is_empty(node: yaml.Node) -> bool:
+    return isinstance(node, yaml.ScalarNode) and node.tag.endswith(":null")
+
+
+def _plain(node: yaml.Node, depth: int = 2) -> Any:
+    """Return texts, and lists and mappings of them. No option is nested more deeply."""
+    if isinstance(node, yaml.ScalarNode):
+        return node.value
+    if not depth:
+        return ...
+    if isinstance(node, yaml.SequenceNode):
+        return [_plain(item, depth - 1) for item in node.value]
+    return {str(key.value): _plain(value, depth - 1) for key, value in node.value}
+
+
+def experiment_text(request: BenchRequest) -> str:
+    """Return the file that `read_experiment` reads. The `kind` of each method must be known."""
+    content = {"version": VERSION, **as_yaml(request)}
+    return _HEADING + yaml.safe_dump(content, sort_keys=False, allow_unicode=True, default_flow_style=None, width=118)
+
+
+def as_yaml(value: Any) -> Any:
+    """Return a request or a part of it in plain types, without what has its default."""
+    if isinstance(value, MethodEntry):
+        given = given_options(value) | dict(value.setup)
+        title = {"title": given.pop("title")} if value.title else {}
+        is_single = len(value.routing) == 1
+        routing = {"routing": value.routing[0]} if is_single else {}
+        return as_yaml({**title, value.kind or "model": value.source, **given, **routing})
+    if is_dataclass(value):
+        return as_yaml(given_options(value))
+    if isinstance(value, Mapping):
+        return {name: as_yaml(item) for name, item in value.items()}
+    if isinstance(value, tuple):
+        return list(map(as_yaml, value))
+    return str(value) if isinstance(value, Path) else value

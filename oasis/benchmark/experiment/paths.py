@@ -1,0 +1,105 @@
+"""The paths in a request, which are relative to the experiment's file when stored, and to its `workdir` when run."""
+
+import os
+import re
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from oasis.benchmark.entries import DENSE, MethodEntry, split_routing
+from oasis.benchmark.methods.script_spec import RECIPES
+from oasis.benchmark.request import BenchRequest
+from oasis.core import vary
+from oasis.core.runs.user_code import split_reference
+from oasis.data.weights import WEIGHTS
+from oasis.model.configs import MODELS
+
+Move = Callable[[str], str]
+"""Returns a path as it is written somewhere else."""
+_NAMES = {"oasis", "bicubic", *MODELS, *(name for name, weights in WEIGHTS.items() if weights.network)}
+_DIFFUSERS = "diffusers:"
+
+
+def between(source: Path, target: Path) -> Move:
+    """Return the move of relative paths from one folder to another. Symbolic links are not followed."""
+    source, target = source.absolute(), target.absolute()
+
+    def move(path: str) -> str:
+        is_fixed = os.path.isabs(path) or path.startswith(("~", "${"))
+        return path if is_fixed else os.path.relpath(source / path, target)
+
+    return move
+
+
+def moved(request: BenchRequest, move: Move) -> BenchRequest:
+    """Return a request with all its paths moved. Commands are left as they are, because they run in `workdir`."""
+    paths = {name: move(str(path)) for name in ("data", "reported") if (path := getattr(request, name))}
+    return replace(
+        request,
+        **paths,  # type: ignore[arg-type]
+        model=_moved_model(request.model, move),
+        metrics=tuple(_moved_code(name, move) for name in request.metrics),
+        routing=tuple(moved_routing(routing, move) for routing in request.routing),
+        methods=tuple(_moved_entry(entry, move) for entry in request.methods),
+    )
+
+
+def _moved_entry(entry: MethodEntry, move: Move) -> MethodEntry:
+    setup = dict(entry.setup)
+    for name in setup.keys() & {"weights", "clone", "python", "formulas"}:
+        if not re.fullmatch(r"python[\d.]*", str(setup[name])):  # a program is searched for
+            setup[name] = _moved_path(str(setup[name]), move)
+    source = entry.source
+    if entry.kind == "outputs":
+        source = _moved_folder(source, move)
+    elif entry.kind != "object" and not entry.is_command:
+        source = _moved_model(source, move)
+    routing = tuple(moved_routing(routing, move) for routing in entry.routing)
+    return replace(entry, source=source, setup=setup, routing=routing)
+
+
+def _moved_path(path: str, move: Move) -> str:
+    """Move a path, unless a value of --vary begins it."""
+    return path if path.startswith("{") else move(path)
+
+
+def _moved_folder(path: str, move: Move) -> str:
+    path = _moved_path(path, move)
+    return os.path.join(os.curdir, path) if path in _NAMES or path.lower() in RECIPES else path
+
+
+def _moved_model(source: str, move: Move) -> str:
+    if source.startswith(_DIFFUSERS):
+        return _DIFFUSERS + _moved_path(source.removeprefix(_DIFFUSERS), move)
+    if source in _NAMES or _is_code(source):
+        return _moved_code(source, move)
+    return _moved_folder(source, move)
+
+
+def _is_code(source: str) -> bool:
+    return split_reference(vary.filled(source, dict.fromkeys(vary.placeholders(source), "x"))) is not None
+
+
+def _moved_code(text: str, move: Move) -> str:
+    file, is_code, name = text.partition(".py:")
+    return f"{_moved_path(f'{file}.py', move)}:{name}" if is_code else text
+
+
+def moved_routing(routing: Any, move: Move) -> Any:
+    """Return a routing with its file moved."""
+    if not isinstance(routing, str) or routing == DENSE:
+        return routing
+    file, rule = split_routing(routing)
+    return _moved_path(file, move) + (f":{rule}" if rule else "")
+
+
+def needs_workdir(request: BenchRequest) -> bool:
+    """Return whether a request may mean something else in another working directory, even with its paths moved."""
+    sources = (entry.source for entry in request.methods if entry.kind != "object")
+    texts = (text for entry in (request.shared, *request.methods) for text in entry.texts())
+    return (
+        any(entry.is_command for entry in request.methods)
+        or any(map(_is_code, (*sources, *request.metrics)))
+        or any(text.startswith("{") or "like=" in text for text in texts)
+    )

@@ -1,0 +1,92 @@
+"""Read a paper from the folder of a run, and write its files."""
+
+import warnings
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from oasis.benchmark.experiment import legacy, storing
+from oasis.benchmark.experiment.file import NAME, experiment_text, read_experiment
+from oasis.benchmark.experiment.record import RunRecord, key_of_settings
+from oasis.benchmark.leaderboard import datasets
+from oasis.benchmark.leaderboard.reported_rows import check_datasets, read_reported
+from oasis.benchmark.paper import ablation, tables
+from oasis.benchmark.paper.contents import Paper, Selection
+from oasis.benchmark.paper.regions import parse_regions
+from oasis.benchmark.request import BenchRequest
+from oasis.core import files
+from oasis.data.cards.methods import load_method_cards
+from oasis.errors import UserError, prefixed
+
+_OPTIONAL = ("tables/costs.tex", "ablation.csv", "ablation.tex", "ablation.md")
+
+
+def checked_selection(request: BenchRequest, record: RunRecord, folder: Path, reported: Path | None) -> Selection:
+    """Return what an experiment shows of the run in a folder, with the results in the file `reported`.
+
+    Raises:
+        UserError: If it names a method, a dataset or a region that the run lacks, or if that file is invalid.
+    """
+    rows = read_reported(files.existing_path(reported)) if reported else []
+    check_datasets(rows, list(record.planned), reported)
+    figures = request.figures
+    if record.sizes:
+        parse_regions([*figures.comparison, *figures.temporal], record.sizes)
+    if figures.teaser.dataset and not any(datasets.is_named(name, figures.teaser.dataset) for name in record.planned):
+        raise UserError(f"the teaser's dataset is {figures.teaser.dataset!r}; choose from {', '.join(record.planned)}")
+    selection = Selection(request, record, rows)
+    selection.check({name: card.title for name, card in load_method_cards(folder / "methods").items()})
+    return selection
+
+
+def stored_selection(folder: Path, reported: Path | None = None) -> Selection | None:
+    """Return what the experiment in a folder shows of its last run; None if it is not the folder of a benchmark.
+
+    Args:
+        folder: The folder, from any version of OASIS.
+        reported: Replaces the experiment's file of reported results.
+    """
+    if (record := legacy.any_record(folder)) is None:
+        return None
+    path = folder / NAME
+    request = read_experiment(path) if path.exists() else BenchRequest()
+    if not request.name:
+        request = replace(request, name=storing.default_name(folder, repr([row.name for row in record.rows])))
+    if path.exists() and record.settings and record.settings != key_of_settings(request):
+        message = f"{path} has other settings than its last run, whose results are shown"
+        warnings.warn(f"{message}; `oasis bench --config {path}` applies them", stacklevel=2)
+    with prefixed(path if path.exists() else folder):
+        return checked_selection(request, record, folder, reported or (request.reported and folder / request.reported))
+
+
+def keep_reported(selection: Selection, folder: Path, reported: Path) -> None:
+    """Make a file of reported results part of the experiment in a folder."""
+    storing.write_if_changed(folder / storing.REPORTED, reported.read_bytes())
+    if selection.request.reported != Path(storing.REPORTED):
+        files.write_text(folder / NAME, experiment_text(replace(selection.request, reported=storing.REPORTED)))  # type: ignore[arg-type]
+
+
+def write_tables(paper: Paper, out: Path) -> tuple[list[Path], Sequence[ablation.Ablation]]:
+    """Write the tables, and delete those that the paper no longer has. Return their paths, and the ablations."""
+    ablations = ablation.ablations(paper)
+    texts = tables.table_files(paper) | ablation.ablation_files(paper, ablations)
+    for name, text in texts.items():
+        storing.write_if_changed(out / name, text.encode())
+    for name in set(_OPTIONAL) - texts.keys():
+        (out / name).unlink(missing_ok=True)
+    return [out / name for name in texts], ablations
+
+
+def write_paper(paper: Paper, folder: Path, out: Path, *, keeps_crops: bool = True) -> list[Path]:
+    """Write the tables and figures of the run in `folder` into `out`, and return their paths.
+
+    Without `keeps_crops`, the stored pixels that no figure shows now are deleted.
+    """
+    from oasis.benchmark.paper import crops, figures  # Matplotlib is slow to import
+
+    written, ablations = write_tables(paper, out)
+    cutter = crops.Cutter(folder, out, paper.selection.record.clips)
+    written += figures.write_figures(paper, ablations, cutter)
+    if not keeps_crops:
+        cutter.delete_unused()
+    return written
