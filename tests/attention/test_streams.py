@@ -105,6 +105,7 @@ class Check:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("mode", [contextlib.nullcontext, torch.inference_mode])
 @pytest.mark.parametrize("by_blocks", [False, True])
 @pytest.mark.parametrize("as_argument", [False, True])

@@ -88,6 +88,7 @@ def test_a_pattern_that_is_a_mask_is_applied_to_a_few_queries_at_a_time(network,
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("autocast", [False, True])
 @pytest.mark.parametrize("mode", [contextlib.nullcontext, torch.no_grad, torch.inference_mode])
 @pytest.mark.parametrize("network", NETWORKS)

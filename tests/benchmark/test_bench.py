@@ -125,6 +125,7 @@ def test_networks_and_attention_are_timed_against_a_baseline(run: BenchRun) -> N
     assert {row.case for row in rows if row.what == "attention"} == {"1x4x6", "2x4x6"}
 
 
+@pytest.mark.exhaustive
 def test_an_interrupted_run_resumes_to_the_same_bytes_and_computes_only_what_is_missing(run: BenchRun) -> None:
     def everything() -> dict[str, bytes]:
         paths = [path for path in sorted(run.out.rglob("*")) if path.is_file() and "work" not in path.parts]

@@ -84,6 +84,7 @@ def output_of(*command):
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("names", [NAMES[-2:], NAMES], ids=["2 methods", "12 methods"])
 def test_the_paper_compiles_with_legible_and_whole_labels(folder, names, unclipped):
     result = run(folder, names)
@@ -100,6 +101,7 @@ def test_the_paper_compiles_with_legible_and_whole_labels(folder, names, unclipp
     subprocess.run(["pdflatex", "-halt-on-error", "table.tex"], cwd=result.out, check=True, capture_output=True)
 
 
+@pytest.mark.exhaustive
 def test_the_tables_of_single_datasets_have_no_overfull_box(folder, undrawn):
     boards = run(folder, NAMES[-2:]).tables
     for board in boards:

@@ -162,6 +162,7 @@ def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran: str, capsys) -> None:
     command = ["bench", "--data", "clips", *OWN]
     before = values()
@@ -300,6 +301,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("method", "message"),
     [

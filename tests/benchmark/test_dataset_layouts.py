@@ -131,6 +131,7 @@ SIDE_BY_SIDE = [
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "downloads", [[download] for download in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda item: str(item[-1])
 )
@@ -146,7 +147,7 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
     [pytest.param([download], marks=pytest.mark.exhaustive) for download in DOWNLOADS] + SIDE_BY_SIDE,
     ids=lambda item: str(item[-1]),
 )
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(6)
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
         monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])

@@ -79,6 +79,7 @@ def bench(*options):
     return {row.method: (row.value, row.reason) for row in rows}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("options", [(), ("--limit", "2"), ("--sample", "1")])
 def test_untagged_outputs_get_the_score_of_their_pixels_whatever_their_matrix(options):
     gt = pan(720, 256, frames=3)
@@ -118,6 +119,7 @@ def test_an_untagged_output_that_fits_neither_matrix_gets_no_score_until_one_is_
     assert bench("--method", "between=between", "--align", "matrix:output=601;as-is")["between"][0] > 35
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("matrix", ["bt601", "bt709"])
 def test_an_untagged_ground_truth_is_read_like_its_input(matrix):
     gt = pan(720, 256)
@@ -140,6 +142,7 @@ def at_top_left(frame):
     return gaussian_filter(frame.astype(float), (1.5, 1.5, 0))[::4, ::4].round().astype(np.uint8)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("gt_path", "lq_path"), [("a/truth", "a/input4"), ("GT/a", "BIx4/a")])
 def test_an_input_off_centre_is_replaced_in_a_published_dataset(gt_path, lq_path):
     gt = pan(540, 960)
@@ -162,6 +165,7 @@ def test_a_shift_that_a_method_inherits_from_the_users_input_is_not_scored_unask
     assert bench("--methods", "bicubic", "--align", "as-is")["bicubic"][0] == pytest.approx(shifted, abs=0.05)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("scale", [1, 2, 3, 8])
 def test_bicubic_has_the_scale_of_the_dataset(scale):
     gt = pan(192, 192)

@@ -173,6 +173,7 @@ def test_sampled_scores_equal_those_of_the_full_run_for_any_workers_and_any_kind
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_an_interrupted_sample_resumes_with_equal_scores_also_if_outputs_are_deleted():
     def interrupt(count):
@@ -222,6 +223,7 @@ def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_err
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_one_frame_gives_no_bound_and_never_replaces_an_exact_score():
     write_clips("ab")
     run("bicubic")
@@ -283,6 +285,7 @@ def test_a_method_that_cannot_fit_is_listed_with_its_time(monkeypatch, capsys):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_cheap_cells_of_every_dataset_get_an_error_bar_before_a_costly_one_grows(clock):
     for name, clips in (("many", "abcdefghij"), ("few", "k")):
@@ -308,6 +311,7 @@ def timed_methods(clock, **seconds):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_methods_of_similar_cost_are_compared_before_one_of_them_gets_an_error_bar(clock):
     values = run(timed_methods(clock, fast=10, slower=11), budget=130).values
@@ -316,6 +320,7 @@ def test_methods_of_similar_cost_are_compared_before_one_of_them_gets_an_error_b
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_the_budget_that_the_plan_names_gives_a_slow_method_its_error_bar(clock, monkeypatch):
     methods = timed_methods(clock, fast=1, slow=100)
@@ -333,6 +338,7 @@ ERROR = "def error(output, gt):\n    return {} * (output - gt).square().mean()\n
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_a_custom_metric_is_sampled_briefly_and_scored_again_after_an_edit(capsys):
     write_clips(["a"], frames=4)

@@ -137,6 +137,7 @@ def assert_a_cluster_that_lacks_a_file_is_rejected():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("only_tables")
 def test_a_full_disk_stops_the_run_which_then_resumes(monkeypatch):
     def full(frames):

@@ -284,6 +284,7 @@ def full_length(kind):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.timeout(max(1200, STEPS))
 @pytest.mark.parametrize(("kind", "length"), [*map(full_length, EDITS), *((kind, 3) for kind in SHORT)])
 def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, monkeypatch, record_property):

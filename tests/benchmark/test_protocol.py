@@ -124,7 +124,7 @@ def assert_all_give(sources, expected):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Single", "Window", "Recurrent", "Whole"])
-@pytest.mark.sampled(4)
+@pytest.mark.exhaustive
 @torch.no_grad()
 def test_every_way_to_name_a_model_gives_the_pixels_of_plain_torch(nets, kind, monkeypatch):
     network = nets[kind]()
@@ -150,6 +150,7 @@ def test_every_way_to_name_a_model_gives_the_pixels_of_plain_torch(nets, kind, m
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["realesr-general-x4v3", pytest.param("basicvsr-reds4", marks=pytest.mark.exhaustive)])
 @torch.no_grad()
 def test_every_way_to_name_a_published_network_gives_its_output_for_the_whole_clip(nets, published, name):
@@ -258,7 +259,7 @@ def test_an_output_without_a_recorded_protocol_is_reused_only_if_it_had_the_same
         ("Noisy", None, 47),
     ],
 )
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(6)
 def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile, needed_for_last, published):
     options = {"layout": "btchw", "window": 5} if kind == "Window" else {}
     kind, key_frames, _ = kind.partition(" with key frames")
@@ -279,6 +280,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("repeats", [1, 2])
 def test_a_sample_with_key_frames_stops_after_the_group_of_its_last_frame(nets, repeats):
     noise = torch.rand(1, 3, 3, 8, generator=torch.Generator().manual_seed(0))

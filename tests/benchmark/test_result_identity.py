@@ -77,6 +77,7 @@ def exported():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(capsys):
     first = value(run({"mine": code(8)}))
     run({"mine": code(1)}, sample=2)
@@ -93,6 +94,7 @@ def test_an_edit_is_named_and_neither_a_revert_nor_a_new_name_computes_anything(
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_rerun_reads_neither_large_weights_nor_clips_until_they_change(monkeypatch):
     monkeypatch.setattr(model_summary, "LARGE_BYTES", 1)
     mini_models.checkpoint(Path("model"))
@@ -168,6 +170,7 @@ def test_a_sample_generates_no_input_files_and_sees_the_pixels_of_the_full_run()
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("suffix", ["", ".mkv"])
 def test_blank_frames_count_by_their_share_whatever_the_seed(gt, suffix):
     frames = gt["a"][:1].repeat(FRAMES, 1, 1, 1)
@@ -259,6 +262,7 @@ def test_supplied_outputs_that_change_during_the_run_get_no_score(gt, monkeypatc
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("folder", ["bench", "sampled"])
 def test_the_results_of_an_earlier_version_are_kept_but_never_given_to_another_method(folder, shared):
     shutil.copytree(shared(f"compat/stored/5276f21/{folder}"), "runs/bench", copy_function=shutil.copyfile)

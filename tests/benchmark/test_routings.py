@@ -61,6 +61,7 @@ def flops(result):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_each_routing_of_an_oasis_model_gets_a_row_with_its_pixels_flops_and_time():
     mini_models.checkpoint(Path("model"))
     for name in ("window-2x2", "window-8x8"):
@@ -76,6 +77,7 @@ def test_each_routing_of_an_oasis_model_gets_a_row_with_its_pixels_flops_and_tim
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("model", [pytest.param("dat-light", marks=pytest.mark.exhaustive), "net.py:Net", "in memory"])
 @torch.no_grad()
 def test_a_routed_transformer_gives_the_pixels_that_its_profile_measured(model, lq, published):

@@ -92,6 +92,7 @@ def new_terminal(generator):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", OPTIONS)
 def test_a_second_run_equals_a_fresh_one_and_an_unchanged_one_computes_nothing(
     kind, tmp_path, monkeypatch, warm_python

@@ -69,6 +69,7 @@ def test_an_update_that_changes_no_pixel_is_checked_on_one_clip(sample):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("step", ["inference", "input"])
 def test_an_edit_that_changes_pixels_gives_the_score_of_a_fresh_folder_and_a_revert_computes_nothing(step):
     shutil.copytree("clips", "other")

@@ -227,6 +227,7 @@ def run(request: pytest.FixtureRequest, workspace: Path, tmp_path: Path) -> Run:
     return Run(request.getfixturevalue("name"), workspace, tmp_path / "run")
 
 
+@pytest.mark.sampled(3)
 @each_command
 def test_after_a_full_disk_it_makes_what_is_missing(name: str, run: Run, whole, capsys) -> None:
     results, count = whole(name)
@@ -242,7 +243,7 @@ def test_after_a_full_disk_it_makes_what_is_missing(name: str, run: Run, whole, 
 
 
 @each_command
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(6)
 def test_what_lost_a_byte_is_made_again(name: str, run: Run, whole) -> None:
     results, count = whole(name)
     for path in run.stop(count // 3):
@@ -255,7 +256,7 @@ def test_what_lost_a_byte_is_made_again(name: str, run: Run, whole) -> None:
 
 
 @each_command
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(6)
 def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, whole, capsys) -> None:
     results, count = whole(name)
     second: list[int] = []
@@ -286,6 +287,7 @@ def test_a_second_study_in_the_same_folder_is_refused(name: str, run: Run, capsy
     assert_mentions(capsys.readouterr().err, "another made")
 
 
+@pytest.mark.sampled(3)
 @each_command
 def test_other_settings_never_get_what_these_made(name: str, run: Run, whole, capsys) -> None:
     run.stop(whole(name).count // 3)

@@ -37,6 +37,7 @@ def test_a_third_is_held_out_and_shares_no_photograph():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 def test_flow_brings_the_next_frame_back_to_a_fraction_of_a_pixel(clip):
     # Blurred a little: what lies near the Nyquist frequency (the trees of `china`) no warping can bring back.
     blurred = {t: blur_gaussian(clip.hr[t].astype(np.float32), 1.0).astype(np.float64) for t in (2, 3, 6, 7)}

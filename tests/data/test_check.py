@@ -78,6 +78,7 @@ def test_nothing_is_wrong_with_a_copy_of_vid4(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_pixels_of_vid4_are_known_in_any_lossless_container(shared: Callable[[str], Path], tmp_path: Path) -> None:
     vid4 = cards.load("vid4")
     clips = dataclasses.replace(vid4.clips, names=("city",), count=1, frames={"city": 34}, total_frames=34)

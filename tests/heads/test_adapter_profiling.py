@@ -52,6 +52,7 @@ def finished(model, clips, tmp_path_factory):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("pool", [None, ThreadPoolExecutor(2)])
 def test_two_runs_write_the_same_bytes_also_with_clips_side_by_side(finished, model, clips, tmp_path, no_page, pool):
     request = ProfileRequest(model=str(model), data=str(clips), patterns=("frame", "window-4x4"))

@@ -126,7 +126,7 @@ def check(
 GRID = list(itertools.product(NAMES, SIZES, TEXT_LENGTHS))
 
 
-@pytest.mark.sampled(5)
+@pytest.mark.sampled(15)
 @pytest.mark.parametrize(
     ("name", "size", "text_length"),
     [pytest.param(*case, marks=() if number % 7 == 0 else pytest.mark.slow) for number, case in enumerate(GRID)],

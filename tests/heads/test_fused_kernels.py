@@ -197,7 +197,7 @@ LAYOUTS = {
         for layout in LAYOUTS
     ],
 )
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_the_table_is_that_of_torch(kernels: SimpleNamespace, name: str, layout: str) -> None:
     fused, plain = cases(kernels)[name]
     (table, output), (expected, reference) = (measure(attend, **LAYOUTS[layout]) for attend in (fused, plain))

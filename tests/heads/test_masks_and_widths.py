@@ -81,6 +81,7 @@ def on_cuda(kind: str) -> object:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("device", "kind"), [*(("cpu", kind) for kind in MASKS), *map(on_cuda, MASKS)])
 def test_every_mask_width_type_and_pattern_agrees_with_attention_by_hand(device: str, kind: str) -> None:
     model, tokens = Attention(), {"video": (3, 3, 5), "text": TEXT}

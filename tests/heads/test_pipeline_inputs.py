@@ -88,6 +88,7 @@ def test_cogvideox_reads_scaled_latents_with_the_first_repeated(kind: str, lengt
     assert len(inputs["image_rotary_emb"][0]) == model.grid(clip).tokens
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", ["wan", "vace", "cogvideox-1.0", "cogvideox-1.5"])
 @pytest.mark.parametrize(("t", "h", "w"), [(1, 16, 16), (5, 33, 47), (7, 40, 56), (9, 1, 31)])
 def test_the_grid_is_that_of_the_forward_whatever_the_clips_size(

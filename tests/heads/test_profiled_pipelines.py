@@ -33,6 +33,7 @@ def profiled(folder: Path, clips: Path, out: Path, *more: str) -> list[str]:
     return ["profile", "--model", f"diffusers:{folder}", "--data", str(clips), *options, "--out", str(out), *more]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.usefixtures("undrawn")
 def test_a_pipeline_is_profiled_and_routed(
@@ -73,6 +74,7 @@ def test_a_pipeline_is_profiled_and_routed(
         assert set(re.findall(r'<img[^>]* src="([^",]*)', page)) == {"data:image/png;base64"}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("no_page")
 def test_timestep_noise_prompt_and_dtype_change_the_numbers(folder_of: Folder, clips: Path, tmp_path: Path) -> None:
     torch.manual_seed(5)

@@ -62,6 +62,7 @@ def assert_like_torch(attend, plain=None, **layout):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("is_pair", [False, True])
 @pytest.mark.parametrize(
     "name",

@@ -329,7 +329,7 @@ def leave_no_process_group() -> Iterator[None]:
 QUICK = random.Random(3).sample([(name, mode) for name, mode in GRID if not name.startswith("UNet")], 12)
 
 
-@pytest.mark.sampled(16)
+@pytest.mark.sampled(32)
 @pytest.mark.parametrize(
     ("name", "mode"), [pytest.param(*case, marks=() if case in QUICK else pytest.mark.slow) for case in GRID]
 )
@@ -338,6 +338,7 @@ def test_models_give_the_answer_of_a_plain_run_or_say_why_not(name: str, mode: s
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("mode", ["plain", pytest.param("written out", marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("name", [name for name in MODELS if MODELS[name].real])
 def test_published_weights_give_the_answer_of_a_plain_run(name: str, mode: str) -> None:

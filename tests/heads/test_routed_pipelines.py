@@ -131,6 +131,7 @@ def test_all_global_is_the_original_and_unroute_leaves_nothing(kind: str, folder
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("method", ["processor", "hook"])
 def test_torch_compile_changes_nothing_before_or_after_routing(method: Any, folder_of: Folder) -> None:
     model, inputs = transformer("wan"), forward("wan", dtype=torch.float32)

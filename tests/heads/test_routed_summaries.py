@@ -120,6 +120,7 @@ def test_black_and_flat_clips_stay_finite(level: float) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_oasis_with_summaries_is_one_graph() -> None:
     model = routed_oasis()
     torch.compiler.reset()

@@ -70,6 +70,7 @@ def test_the_answer_of_a_run_has_those_digits(tmp_path, spread: float | None, ce
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.usefixtures("quick", "undrawn")
 @pytest.mark.parametrize(("data", "columns"), [("builtin", 16), ("builtin-test", 32)])
 def test_a_cpu_compares_fewer_columns_only_of_the_default_clips(tmp_path, monkeypatch, data, columns) -> None:

@@ -249,7 +249,7 @@ def test_one_command_profiles_all_resolutions_of_a_unet(tmp_path: Path, capsys: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["UNet3DConditionModel", "UNetMotionModel", "UNetSpatioTemporalConditionModel"])
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(4)
 def test_spatial_and_temporal_attention_of_video_unets(name: str) -> None:
     kinds = {"UNet3DConditionModel": "3D", "UNetMotionModel": "Motion"}
     kind, latents, prompt = kinds.get(name, "SpatioTemporal"), torch.randn(1, 4, 3, 8, 6), torch.randn(1, 5, 8)

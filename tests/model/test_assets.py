@@ -120,6 +120,7 @@ def test_the_card_states_the_gains_of_its_scores(name: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("name", "row"), [("tiny", "dense"), ("tiny-routed", "routed")])
 def test_a_held_out_clip_scores_as_in_the_file(name: str, row: str) -> None:
     """One clip is upscaled and scored here and now, better than bicubic, and as the committed scores say."""

@@ -147,6 +147,7 @@ def test_replays_are_the_step_itself(backend: str, dtype: torch.dtype) -> None:
     )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.gpu
 @needs_cuda
 def test_the_tiny_model_and_the_wan_decoder_replay_themselves() -> None:

@@ -81,6 +81,7 @@ def peak(a: Tensor, b: Tensor) -> float:
     return (a.float() - b.float()).abs().max().item()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("output", OUTPUTS)
 def test_output_with_padded_prompts(network: Network, output: str) -> None:
     condition = network.dit.condition(network.timestep, network.padded())

@@ -25,6 +25,7 @@ def compiled() -> Iterator[torch._dynamo.testing.CompileCounter]:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_routed_step_is_one_graph_for_all_layers_and_clips_of_a_size(compiled) -> None:
     model = routed_network()
     clips = [torch.rand(1, 3, 5, 14, 18, generator=torch.Generator().manual_seed(seed)) * 2 - 1 for seed in range(2)]
@@ -38,6 +39,7 @@ def test_the_routed_step_is_one_graph_for_all_layers_and_clips_of_a_size(compile
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_blocks_that_are_compiled_one_by_one_share_a_graph(compiled) -> None:
     model = network(layers=4, heads=4).requires_grad_(False)
     clip = torch.rand(1, 3, 5, 14, 18, generator=torch.Generator().manual_seed(0)) * 2 - 1
@@ -60,6 +62,7 @@ def test_a_rotary_table_is_made_once_and_serves_inference_and_training() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_later_steps_of_the_wan_decoder_are_one_graph(compiled) -> None:
     decoder = randomised(WanDecoder(WAN)).requires_grad_(False)
     step = torch.compile(decoder.step_in_place, fullgraph=True, dynamic=False, backend=compiled)

@@ -126,6 +126,7 @@ class Stop(Exception):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("lost", [(), (1,)])
 def test_an_interrupted_run_resumes_bit_identically(
     loaded: LoadedModel, clip: Path, expected: Tensor, tmp_path: Path, lost: tuple[int, ...]

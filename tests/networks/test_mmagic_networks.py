@@ -100,6 +100,7 @@ def shallow(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", NAMES)
 def test_pixels_and_costs_are_those_of_the_official_code(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -161,6 +162,7 @@ def test_bfloat16_is_close_to_float32(shallow: nn.Module, autocast: bool) -> Non
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", NAMES)
 def test_upscale_takes_them_by_name(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     publish(name, tmp_path, monkeypatch)
@@ -173,7 +175,7 @@ def test_upscale_takes_them_by_name(name: str, tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 def test_an_interrupted_run_resumes_bit_identically(shallow: nn.Module, tmp_path: Path) -> None:
     write_clip(tmp_path / "in.mkv", from_network(noise(19, 8, 8)[0].transpose(0, 1)), 25)
     source = describe_source(tmp_path / "in.mkv")

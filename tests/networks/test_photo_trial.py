@@ -25,6 +25,7 @@ class InConvention(nn.Module):
         return self.after(self.network(self.before(x)))
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("convention", CONVENTIONS)
 def test_a_published_network_runs_only_in_its_own_convention(convention, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))

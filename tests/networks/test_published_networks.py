@@ -40,6 +40,7 @@ def write_clips(folder: str, frames: int, side: int, seeds: tuple[int, ...] = (0
         write_clip(f"{folder}/clip{seed}.mkv", moving(frames, side, side, seed=seed), 25)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", NETWORKS)
 def test_upscale_writes_what_the_network_computes(name: str) -> None:
     write_clips("lq", 3, 16)
@@ -51,6 +52,7 @@ def test_upscale_writes_what_the_network_computes(name: str) -> None:
     assert written.shape == (3, 3, 64, 64) and (written - expected).abs().max() < 0.6
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("warm_processes")
 def test_bench_scores_all_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timing, "SIZE", (2, 32, 32))
@@ -62,6 +64,7 @@ def test_bench_scores_all_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(name in Path("runs/bench/leaderboard.md").read_text(encoding="utf-8") for name in ("BasicVSR", "RLFN"))
 
 
+@pytest.mark.exhaustive
 def test_profile_routes_the_heads_of_the_transformer() -> None:
     write_clips("lq", 1, 32)
     assert oasis(f"profile --model {TRANSFORMER} --data lq {ONE_FRAME} --out out") == 0

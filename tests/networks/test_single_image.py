@@ -43,6 +43,7 @@ def test_missing_and_wrong_weights_are_reported(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", [name for name in networks.NAMES if name != "dat-light"])  # spandrel's
 def test_any_size_comes_back_four_times_as_large(name: str) -> None:
     network = networks.build(name).eval()

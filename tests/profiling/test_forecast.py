@@ -164,6 +164,7 @@ def test_the_held_out_errors_do_not_grow():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("model", ["plksr_tiny", "swin2sr_s", "RealBasicVSR"])
 def test_stored_forecasts_are_those_of_the_code(model):
     import gpu_forecast

@@ -213,6 +213,7 @@ def test_the_decoder_of_stable_diffusion_gets_no_false_promise():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("build", "shape"),
     [(cogvideox, (1, 4, 4, 4, 4)), (wan, (1, 4, 3, 4, 4)), (lambda: networks.build("realbasicvsr"), (1, 3, 2, 32, 32))],

@@ -67,7 +67,9 @@ MACS_BY_HAND = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", MACS_BY_HAND)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.exhaustive] * (name == "basicvsr-reds4")) for name in MACS_BY_HAND]
+)
 def test_published_networks_match_a_count_by_hand(name):
     size, macs = MACS_BY_HAND[name]
     counted = clips.count_clip(networks.build(name).eval(), size)

@@ -110,6 +110,7 @@ def test_a_report_saves_figures_and_folders_but_not_over_other_files(redundant, 
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_distillation_lets_more_go():
     report = analyze(planted.Net(), axes="channels", min_psnr=30)
     reducer = report._analysis.reducer
@@ -130,6 +131,7 @@ def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("bfloat16_time", [1.0, 0.5])
 def test_a_lower_precision_joins_pruning_only_if_it_saves_time(bfloat16_time, monkeypatch):
     counted = timing.seconds_of
@@ -147,6 +149,7 @@ def test_a_lower_precision_joins_pruning_only_if_it_saves_time(bfloat16_time, mo
     assert ("bfloat16" in chosen["description"]) == (bfloat16_time < 1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
 @pytest.mark.usefixtures("no_reduction")
@@ -173,6 +176,7 @@ class WithNanGradient(planted.Net):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("kind", "word"), [(WithoutAutograd, "no_grad"), (WithNanGradient, "NaN"), (planted.Net, "memory")]
 )
@@ -203,6 +207,7 @@ class LateFusion(planted.Net):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_short_clips_and_failed_distillation_cost_only_themselves():
     stills = planted.clips(2, frames=1, side=48, seed=1)
     options = SMALL | CONVENTION | {"calibration": stills, "axes": "channels,blocks", "finetune": 2}

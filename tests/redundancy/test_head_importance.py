@@ -57,6 +57,7 @@ def test_without_gradients_heads_are_ranked_by_ablation():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_importance_agrees_with_ablation_on_dat_light(published, monkeypatch):
     from skimage import data
 

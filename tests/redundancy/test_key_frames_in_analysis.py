@@ -109,6 +109,7 @@ def test_the_folder_uses_key_frames_wherever_it_is_a_model(model, workspace, tmp
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_verified_scores_of_a_published_network_are_those_of_the_written_frames(
     workspace, published, tmp_path, monkeypatch
 ):
@@ -142,7 +143,7 @@ def test_the_verified_scores_of_a_published_network_are_those_of_the_written_fra
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_gt", [True, False])
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(has_gt, workspace):
     clips = {"gt" if has_gt else "clips": workspace / "gt"}
     model = f"{workspace}/net.py:Clips"
@@ -154,6 +155,7 @@ def test_a_network_of_whole_clips_gets_the_row_and_no_ground_truth_gets_advice(h
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("budget", [1e-3, 1e12])
 def test_a_larger_budget_is_advised_if_key_frames_save_nothing_on_crops(budget, workspace, tmp_path):
     for seed in range(2):

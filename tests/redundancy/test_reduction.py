@@ -136,6 +136,7 @@ def test_the_folder_and_its_file_give_the_same_output_and_one_figure_is_reported
     assert set(verified) == {"held-out", "smooth", "drawn"}
 
 
+@pytest.mark.exhaustive
 def test_a_noise_filter_is_part_of_the_int8_files_only(int8_is_faster, monkeypatch, tmp_path):
     monkeypatch.setattr(search, "CHEAP_FILTER", 1.0)
     monkeypatch.setattr(search, "FILTER_FLOPS", 1)
@@ -169,6 +170,7 @@ def test_a_folder_says_so_if_its_graph_is_damaged_or_cannot_run(windowed, tmp_pa
         torch.testing.assert_close(forward_clip(loader.load(folder).model, lq), forward_clip(original, lq))
 
 
+@pytest.mark.exhaustive
 def test_a_clip_network_runs_in_parts_and_exports_at_one_size(int8_is_faster, tmp_path):
     model = planted.Net(dead_block=True)
     report = analyze(model, axes="precision,blocks", layout="btchw", min_psnr=40)
@@ -185,6 +187,7 @@ def test_a_clip_network_runs_in_parts_and_exports_at_one_size(int8_is_faster, tm
     assert all(weight.grad is not None for weight in fast.parameters())
 
 
+@pytest.mark.exhaustive
 def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypatch, tmp_path):
     monkeypatch.setattr(timing, "seconds_of", lambda function, device: 1e6)
     model = planted.Window()
@@ -196,6 +199,7 @@ def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypa
     assert count_int8_layers(report.export(tmp_path / "same.onnx").read_bytes()) == 0
 
 
+@pytest.mark.exhaustive
 def test_a_lucky_short_timing_does_not_decide(monkeypatch, favour_openvino):
     favour_openvino(monkeypatch)
     reported = {"time_ratio": [1.0] * 8, "time_ratio_lossless": [1.0] * 8}
@@ -260,6 +264,7 @@ def test_running_out_of_memory_costs_one_variant(monkeypatch):
     assert set(report.variants["selection"]) == {"importance"} and "memory" in report.findings["blocks"]
 
 
+@pytest.mark.exhaustive
 def test_at_most_two_instances_of_the_model_exist_at_once(int8_is_faster):
     alive, counts = weakref.WeakSet(), []
 
@@ -277,6 +282,7 @@ def test_at_most_two_instances_of_the_model_exist_at_once(int8_is_faster):
     assert max(counts) == 2 and len(counts) > 20
 
 
+@pytest.mark.exhaustive
 def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
     int8_is_faster, published, tmp_path, monkeypatch
 ):

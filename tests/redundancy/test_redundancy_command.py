@@ -59,6 +59,7 @@ def test_the_folder_has_tables_figures_and_a_reduced_model_without_pickles(finis
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeypatch):
     monkeypatch.chdir(finished)
     before = (OUT / "redundancy.csv").read_bytes()
@@ -136,6 +137,7 @@ REDUCTIONS = {
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", REDUCTIONS)
 def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_path, monkeypatch):
     if name != "tiny":
@@ -150,6 +152,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("engine", ["local", "ray"])
 def test_two_workers_give_the_same_quality(engine, finished, undrawn, monkeypatch, request):
     if engine == "ray":

@@ -196,6 +196,7 @@ def test_the_worst_tile_rejects_a_torn_occlusion_and_accepts_local_decisions(sha
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_stored_rows_of_key_frames_are_what_the_code_gives(experiment, shared, published, monkeypatch, tmp_path):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3", "alexnet")))
     clip = experiment["read"](shared("data/testsets/vid4/city.mkv"), "standard", tmp_path)

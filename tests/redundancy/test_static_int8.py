@@ -112,6 +112,7 @@ def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeyp
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_rlfn_calibrated_at_night_keeps_a_real_cartoon_and_a_screen_recording(shared, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(shared("data/weights")))
     network = calibrated_at_night(loader.load("rlfn").model)

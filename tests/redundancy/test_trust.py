@@ -72,7 +72,7 @@ def in_this_process(folder, clips, device):
 @pytest.mark.slow
 @pytest.mark.usefixtures("counted_time")
 @pytest.mark.filterwarnings("ignore")
-@pytest.mark.sampled(8)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("first", range(8))
 def test_after_running_out_of_memory_anywhere_the_next_run_gives_the_undisturbed_result(first, tmp_path, monkeypatch):
     """The first call of the model from each place in the analysis fails once. A case takes every eighth place."""
@@ -108,6 +108,7 @@ def test_after_running_out_of_memory_anywhere_the_next_run_gives_the_undisturbed
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("counted_time", "warm_processes")
 def test_a_verification_belongs_to_the_files_that_are_handed_over(tmp_path):
     torch.save(idle_window().state_dict(), tmp_path / "net.pth")
@@ -125,6 +126,7 @@ def test_a_verification_belongs_to_the_files_that_are_handed_over(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.usefixtures("counted_time")
 @pytest.mark.parametrize("runtime", ["torch", "openvino"])
 def test_a_graph_that_computes_something_else_is_never_handed_over(runtime, tmp_path, monkeypatch):

@@ -28,6 +28,7 @@ def read(name):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_section_is_what_its_rows_give(tmp_path):
     worth_of_wins.write_chapter(tmp_path, derive=False, file=None)
     for name in ("wins.md", "wins/leads.csv"):

@@ -69,6 +69,7 @@ def quiet(recwarn: pytest.WarningsRecorder) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kept", KEPT.values(), ids=KEPT)
 def test_metrics_select_frames_by_their_numbers(tmp_path: Path, kept: Sequence[int]) -> None:
     references = {

@@ -105,6 +105,7 @@ def problems_of(name: str, seed: int, oracles: dict[str, Judge], folder: Path) -
     return result
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "name",
     ["none", "a frame repeated, the last lost", "moved halfway", "stands still for a frame", "cropped", "pale"],
@@ -116,7 +117,7 @@ def test_a_faulty_output_is_scored_rightly_or_refused(name: str, tmp_path: Path)
 
 @pytest.mark.parametrize("repeat", [0, pytest.param(1, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("name", FAULTS)
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_every_fault_in_several_videos_with_all_metrics(name: str, repeat: int, tmp_path: Path) -> None:
     oracles = {metric: make() for metric, make in ALL.items()}
     seed = (list(FAULTS).index(name) + 2 * repeat) % 4  # the faults take turns on four videos
@@ -148,6 +149,7 @@ def generated(names: str, folder: Path) -> dict[str, float]:
     return {name: float(np.mean(values)) for name, values in likeness.items()}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.filterwarnings("ignore:divide by zero")
 @pytest.mark.parametrize("names", NAMES)
 def test_verify_compares_the_same_seeds_or_says_what_to_do(

@@ -24,6 +24,7 @@ def kill_one_worker(victims: list[int], over: threading.Event) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_two_ray_workers_one_killed_write_the_same_bytes(pairs: Path, tmp_path: Path) -> None:
     import ray
 

@@ -22,7 +22,7 @@ def scores():
 
 
 @pytest.mark.parametrize(("metric", "clips"), [*CASES, ("sharpness", 50)])
-@pytest.mark.sampled(12)
+@pytest.mark.exhaustive
 def test_bounds_of_two_frames_cover_the_full_score_as_reported(scores, metric, clips):
     kinds = draws.populations(scores, metric)
     measured = pd.DataFrame([draws.measure_coverage(groups, metric, clips, 2) for groups in kinds.values()])
@@ -58,7 +58,7 @@ def test_bounds_hold_for_the_first_six_of_ten_clips(scores, metric):
 
 
 @pytest.mark.parametrize(("count", "reported"), [(0, 0.94), (40, 0.92)])
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 def test_blank_frames_leave_an_unbiased_mean_and_the_reported_coverage(scores, count, reported):
     clips = [[60.0] * count + clip.tolist() for clip in draws.by_method(scores, "psnr")["rlfn"]]
     full = np.mean([np.mean(clip) for clip in clips])

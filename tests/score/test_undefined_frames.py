@@ -109,6 +109,7 @@ def test_an_error_on_an_ordinary_frame_still_fails_the_clip():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_every_metric_without_weights_scores_black_flat_and_repeated_frames():
     gt = pan(16, 192, black=(0, 5))
     gt[6] = 128

@@ -85,6 +85,7 @@ def test_each_stage_trains_its_parts_alone(
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("bf16", [False, True])
 def test_a_stopped_run_continues_bit_identically(
     tmp_path: Path, clips: ClipCrops, monkeypatch: pytest.MonkeyPatch, bf16: bool

@@ -105,6 +105,7 @@ def test_a_network_is_sharded_where_it_computes_whatever_else_there_is(monkeypat
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize("parallel", ["ddp", "fsdp"])
 def test_two_processes_train_as_one_with_the_same_global_batch_and_resume_to_the_bit(

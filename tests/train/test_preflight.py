@@ -111,7 +111,7 @@ def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkey
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", [replace(LATENT, accumulate=2), PIXEL], ids=lambda stage: stage.name)
-@pytest.mark.sampled(2)
+@pytest.mark.exhaustive
 def test_fake_tensors_predict_the_peak_of_real_steps(stage: object, shards: Path, tmp_path: Path) -> None:
     estimate = Forecast(preset=SMALL, stages=[stage], table=None, crops=COUNTS).peak_bytes[stage.name]
     run = loop.TrainingRun(source=Shards(shards), schedule=SMALL.schedule, stages=(stage,), folder=tmp_path, seed=0)
@@ -151,6 +151,7 @@ def test_batches_that_wait_fit_into_shared_memory(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -312,6 +312,7 @@ def launch_training(request: TrainingSettings, out: Path, parallel: str, *launch
     return subprocess.Popen(command, env=os.environ | {"OMP_NUM_THREADS": "1"})
 
 
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
     start = str(trainable_checkpoint(tmp_path / "start"))
@@ -325,6 +326,7 @@ def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_
     assert any(not torch.equal(tensor, started[name]) for name, tensor in alone.items())
 
 
+@pytest.mark.exhaustive
 def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tmp_path: Path, shards: Path) -> None:
     request = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, steps=12), start="tiny")
     run_training(request, tmp_path / "whole")

@@ -156,6 +156,7 @@ def test_drift_in_a_part_of_a_large_frame_is_found(corner: tuple[int, int]) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("memory", "shift"), [(0.85, 0.0), (0.5, 0.05)])
 def test_denoising_shifts_cuts_and_fades_are_no_drift(memory: float, shift: float, tmp_path: Path) -> None:
     fade = (still(40, seed=2, noise=0) * torch.linspace(1, 0, 40)[:, None, None, None]).byte()
@@ -224,6 +225,7 @@ class Stop(Exception):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", ["forward", "cell"])
 def test_a_run_with_restarts_resumes_bit_identically(name: str, tmp_path: Path) -> None:
     loaded = two_way(True, False, lambda _, age: torch.tensor(age / 200)) if name == "forward" else NETWORKS[name]()

@@ -319,6 +319,7 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
     assert fastest_kernels(loaded.model, request) == {}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
 def test_on_cuda_the_default_tiles_are_computed_in_bfloat16(tmp_path: Path) -> None:
@@ -476,6 +477,7 @@ def finished(out: Path) -> int:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("warm_processes")
 def test_killed_at_random_points_it_ends_where_an_uninterrupted_run_does(tmp_path: Path) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", two_scenes(60, 50))
@@ -539,6 +541,7 @@ def as_rank(rank: int, port: int, function: Callable[..., Any], *arguments: str)
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize(("shared", "start"), [("segments", under_torchrun), ("context", without_torchrun)])
 def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str, start: Callable[..., Any]) -> None:
@@ -624,6 +627,7 @@ def test_a_full_disk_keeps_finished_segments(
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("default_allocator")
 def test_memory_does_not_grow_with_the_clip(tmp_path: Path) -> None:
     model, peaks = checkpoint(tmp_path / "little", layers=1, heads=1), []

@@ -144,6 +144,7 @@ def run_out_of_memory(job: tuple[str, str]) -> list[str]:
     return [path.stem for path in Path(folder).glob("*.running")]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("workers", [1, 2])
 def test_a_job_that_runs_out_of_memory_is_tried_again_alone(workers: int, tmp_path: Path) -> None:
     jobs = [(str(tmp_path), name) for name in ("a", "large", "b", "huge", "c")]
@@ -202,6 +203,7 @@ def process_and_gpu(_: int) -> tuple[int, str]:
     return os.getpid(), os.environ.get("CUDA_VISIBLE_DEVICES", "")
 
 
+@pytest.mark.exhaustive
 def test_no_ray_process_serves_two_devices(cluster: None) -> None:
     needs = [Needs(gpu=number % 3 > 0) for number in range(9)]
     answers = dict(dist.run_jobs(process_and_gpu, range(9), engine="ray", needs=needs))
@@ -353,6 +355,7 @@ def meet_another_process(folder: Path) -> int:
     return os.getpid()
 
 
+@pytest.mark.exhaustive
 def test_workers_that_start_early_get_the_tasks(tmp_path: Path) -> None:
     with contextlib.closing(Executor(local_resources(2, "cpu"))) as executor:
         executor.start_workers(os.getpid)

@@ -43,6 +43,7 @@ def stored(folder):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", recipes.NAMES)
 def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"

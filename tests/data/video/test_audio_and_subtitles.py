@@ -98,7 +98,7 @@ def video_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str,
     return make
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(16)
 @pytest.mark.parametrize(("container", "codec", "layout", "suffix"), COMBINATIONS)
 def test_every_channel_arrives_in_its_place(tmp_path: Path, video_with_tones, container, codec, layout, suffix) -> None:
     video_file, before = video_with_tones(container, codec, layout)
@@ -133,6 +133,7 @@ def test_audio_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
     assert "1.0 s of it" in capsys.readouterr().err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("padding", [0, 2**23])
 def test_audio_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, padding: int, capsys) -> None:
     video_file = broadcast(tmp_path, *[("mp2", "stereo")] * 8, ("ac3", "5.1(side)", "-streamid", "1:261"))
@@ -162,7 +163,7 @@ DAMAGED = [
 
 
 @pytest.mark.parametrize(("container", "codec", "suffix"), DAMAGED)
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(8)
 def test_damaged_audio_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
     video_file = write_with_ffmpeg(
@@ -200,6 +201,7 @@ TEXTS = [
 ]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("container", "codec", "suffix"), TEXTS)
 def test_all_lines_arrive_without_a_complaint(tmp_path: Path, container: str, codec: str, suffix: str, capsys) -> None:
     text = played(upscaled(subtitled(tmp_path, container, codec), tmp_path / f"o{suffix}"), "-f", "srt").decode()

@@ -68,7 +68,7 @@ def test_chroma_stays_in_its_place(tmp_path: Path, loaded: LoadedModel) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(SHARDS)
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_all_kinds_agree(tmp_path: Path, loaded: LoadedModel, shard: int) -> None:
     result = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))

@@ -50,7 +50,7 @@ def images_by_kind(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[
     return images
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(12)
 @pytest.mark.parametrize(("first", "second"), PAIRS)
 def test_every_image_keeps_its_depth_and_colours(tmp_path: Path, images_by_kind: dict, first: str, second: str) -> None:
     (tmp_path / "scan").mkdir()

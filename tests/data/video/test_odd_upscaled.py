@@ -19,7 +19,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("name", READ)
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_what_is_read_is_upscaled_exactly(tmp_path: Path, name: str) -> None:
     path = encode(tmp_path / name, **READ[name])
     out = upscaled(path, tmp_path / "out.mkv")

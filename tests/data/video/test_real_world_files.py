@@ -26,6 +26,7 @@ def tags(path: Path) -> dict[str, str]:
         return {key.lower(): value for key, value in container.metadata.items()}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("name", "options"), [("o.mp4", ["--codec", "h265"]), ("o.mp4", []), ("o.mkv", []), ("o.mov", [])]
 )
@@ -179,6 +180,7 @@ def test_images_with_exif_are_read(tmp_path: Path) -> None:
     assert len(seconds(upscaled(lapse, tmp_path / "o.mp4"))) == 3 == count_frames(lapse)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("suffix", ["png", "jpg", "tif", "webp"])
 def test_the_colours_of_images_are_carried_or_named(tmp_path: Path, suffix: str, capsys: pytest.CaptureFixture) -> None:
     profile = bytes(16) + b"RGB " + bytes(108)

@@ -91,6 +91,7 @@ def test_times_are_exact_or_the_nearest_millisecond(tmp_path_factory, suffix, ti
         assert describe_source(folder / f"o{suffix}").frames == len(times)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("fps", [Fraction(24000, 1001), Fraction(30), Fraction(60000, 1001)])
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4", "o.mov"])
 def test_a_constant_rate_outlives_the_milliseconds_of_matroska(tmp_path, name, fps):
@@ -104,6 +105,7 @@ def test_a_constant_rate_outlives_the_milliseconds_of_matroska(tmp_path, name, f
     )
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("before", "audio", "after", "late"),
     [
@@ -206,6 +208,7 @@ def test_subtitles_and_chapters_come_along(tmp_path):
     assert beside(tmp_path / "o.mp4") == []
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("name", "codec"), [("o.mp4", "h264"), ("o.mkv", "h264"), ("o.mov", "prores"), ("o.mp4", "h265"), ("o.mkv", "ffv1")]
 )

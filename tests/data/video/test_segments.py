@@ -74,6 +74,7 @@ def test_depth_is_rounded_or_stretched_to_what_the_target_holds(tmp_path):
     assert np.array_equal(pixels(tmp_path / "c")[0], flat[0].astype(int) * 257)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("name", "codec", "bits"),
     [("o.mp4", "h264", 8), ("o.mp4", "h265", 10), ("o.mkv", "ffv1", 8), ("o.mov", "prores", 10)],

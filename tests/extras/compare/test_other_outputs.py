@@ -53,7 +53,7 @@ VARIANTS = {  # what a program makes of the truth, what is said of it, and by ho
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_an_output_is_cut_to_the_pixels_of_the_ground_truth(
     input_video: Path, gt_frames: np.ndarray, tmp_path: Path, variant: str
 ) -> None:

@@ -38,6 +38,7 @@ def ruined(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
     return np.where(np.arange(128)[:, None, None] > 60, blocks.astype(np.uint8), frame)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("damage", "what"), [(soft, SOFT), (noisy, NOISY), (ruined, RUINED), (np.zeros_like, None)])
 @pytest.mark.parametrize("bad", [{11}, {11, 12}])
 def test_damage_is_found(
@@ -130,7 +131,7 @@ def dim(frames: Frames) -> ndarray:
 @pytest.mark.parametrize("gain", [1.6, 3, 12, (2, 3, 5)])
 @pytest.mark.parametrize("first_row", [0, 64])
 @pytest.mark.parametrize("lit", [[11], [10, 12], [4, 9, 14, 15], [9, 10, 11, 12, 13]])
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_flashes_and_the_frames_between_them_are_good(
     clean_frames: Frames, gain: float | tuple[float, ...], first_row: int, lit: list[int]
 ) -> None:
@@ -174,6 +175,7 @@ def two_tone(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
     return np.where(light > np.median(light), np.uint8((230, 20, 20)), np.uint8(0)).astype(np.uint8)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("effect", [np.invert, two_tone, lambda frame: np.full_like(frame, 255)])
 @pytest.mark.parametrize("affected", [{11}, {11, 12}, {10, 11, 12, 13, 14}])
 def test_what_is_meant_to_be_is_good(

@@ -157,6 +157,7 @@ def test_fast_changes_stay_within_safaris_limit_on_the_address(read, saved) -> N
     assert len(calls) == 1 and "head=2" in calls[0]
 
 
+@pytest.mark.exhaustive
 def test_timesteps_and_shapes_can_be_chosen_in_a_notebook(read, tmp_path) -> None:
     model = PlantedModel((3, 2, 3))
     cell = explore(model, (900, 700, 500, 300, 100))._repr_html_()
@@ -171,6 +172,7 @@ def test_timesteps_and_shapes_can_be_chosen_in_a_notebook(read, tmp_path) -> Non
     assert_rounded(reader.weights(), model.softmax(1, 1, reader.query(), 500))
 
 
+@pytest.mark.exhaustive
 def test_large_maps_are_thinned_and_a_second_page_has_them_all(read, tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("oasis.heads.explorer.page.MAX_PAGE_BYTES", 100_000)
     name = "</script><img src=x onerror=window.executed=1>"

@@ -151,6 +151,7 @@ def test_a_tab_that_jupyter_serves_shows_the_routing_to_copy(lab, server, served
     tab.close()
 
 
+@pytest.mark.exhaustive
 def test_a_notebook_shows_the_table_until_its_cell_has_run(lab) -> None:
     open_file(lab, "heads.ipynb")
     output = lab.locator(".jp-OutputArea-output")

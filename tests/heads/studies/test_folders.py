@@ -115,6 +115,7 @@ def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
     assert Path("kept/routing.json").read_bytes() == routing
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.filterwarnings("ignore:kept.*replaced-")
 @pytest.mark.parametrize("other", ["weights", "pixels", "frames", "queries", "patterns", "damaged", "earlier"])
 @pytest.mark.usefixtures("no_page")

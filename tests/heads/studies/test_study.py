@@ -110,6 +110,7 @@ def test_every_section_is_there_and_on_the_page(studied: Studied) -> None:
             assert (path.parent / link).exists(), (path, link)
 
 
+@pytest.mark.exhaustive
 def test_sections_of_other_clips_join_the_page_and_the_most_clips_answer(studied: Studied, tmp_path: Path) -> None:
     report = Path(shutil.copytree(studied.report, tmp_path / "report"))
     for name in ("harm", "frontier"):
@@ -139,6 +140,7 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
             studied.again(data=data)
 
 
+@pytest.mark.exhaustive
 def test_the_sections_of_other_code_are_set_aside_and_written_again(studied: Studied) -> None:
     for path in (studied.report / "study.json", studied.work / "run.json"):
         path.write_text(re.sub(r'"oasis": "[^"]+"', '"oasis": "0.0.1"', path.read_text(encoding="utf-8")))
@@ -321,6 +323,7 @@ def test_a_run_that_was_killed_resumes_in_several_processes_to_the_bytes_of_one(
 
 @pytest.mark.parametrize("kind", ["vace", pytest.param("cogvideox-1.0", marks=pytest.mark.exhaustive)])
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("undrawn")
 def test_a_pipeline_of_diffusers_has_the_whole_report(kind: str, quick: None, tmp_path: Path, monkeypatch) -> None:
     ask_for_little(monkeypatch, pairs=2, crop=(24, 36))  # each pair decodes a clip

@@ -15,6 +15,7 @@ from oasis.routing import FRAME, RoutingTable
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_full_size_is_counted_without_its_weights(capsys: pytest.CaptureFixture[str]) -> None:
     command = "flops --model wan-1.3b --rule uniform:pattern=window-8x8 --backend flex"
     assert main(command.split()) == 0

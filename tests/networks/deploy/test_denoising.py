@@ -62,6 +62,7 @@ def test_the_hook_filters_each_frame_of_a_clip_in_its_own_range(fitted):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("size", [(64, 80), (37, 51), (18, 130), (4, 4), (2, 3)])
 def test_both_runtimes_compute_it_at_any_size(fitted, size, onnxruntime):
     fitted = replace(fitted, grain=0.5)

@@ -86,6 +86,7 @@ def test_the_search_resumes_when_the_video_calms_down():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("flashes", [(), (4,), (2, 5, 6), (9, 10, 12, 15), range(1, 25, 2)])
 def test_the_network_runs_once_on_each_key_frame(flashes):
     gt = pan(25)
@@ -128,6 +129,7 @@ def test_the_timed_call_transfers_even_busy_frames_but_no_repeated_one():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_script_measures_and_fits_a_published_network(shared, published, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     monkeypatch.chdir(tmp_path)

@@ -129,7 +129,7 @@ class Counter(TorchDispatchMode):
         pytest.param("cuda", 4, 17, marks=[*CUDA, pytest.mark.exhaustive]),
     ],
 )
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(6)
 def test_peak_bytes_bounds_what_is_allocated(device, scale, length):
     peaks, size = [], (64, 96)
     list(stream_of(ground_truth("", 3, scale, size), scale, device).outputs())  # fills the caches

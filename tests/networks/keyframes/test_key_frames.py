@@ -215,6 +215,7 @@ def exported(folder):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.parametrize("kind", ["function", "module", "window", "onnx"])
 def test_any_model_of_single_frames_takes_key_frames(kind, tmp_path):
@@ -323,6 +324,7 @@ def test_the_transfer_runs_on_cuda():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", ["test/fixed_camera_360p.mp4", "testsets/vid4/city.mkv"])
 def test_span_transfers_frames_of_real_video_and_loses_little(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))

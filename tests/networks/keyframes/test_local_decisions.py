@@ -69,6 +69,7 @@ def test_an_occlusion_gets_a_network_that_sharpens_and_the_rest_is_transferred()
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_aliasing_gets_a_network_that_invents_texture(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     model = oasis.load_model("realesr-general-x4v3", device="cpu").model

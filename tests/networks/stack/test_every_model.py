@@ -246,6 +246,7 @@ def test_without_a_tiling_only_a_few_frames_are_held(kind, key_frames, models):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_required_memory_grows_only_with_a_whole_clip(kind, models):
     short, long = (requirements(models(kind), None, frames, 48, 80) for frames in (17, 117))
@@ -264,7 +265,7 @@ class Stop(Exception):
     ("kind", "settings"),
     [(kind, None) for kind in KINDS] + [(kind, KEYS) for kind in KINDS if KINDS[kind][0] in ("none", "window")],
 )
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(4)
 def test_a_file_has_the_frames_of_the_stack_also_after_a_stop(kind, settings, models, tmp_path, monkeypatch):
     frames, model = clip(36 if kind == "oasis" else 110), use_key_frames(models(kind), settings)
     tiles = Tiling(frames=9, height=HEIGHT, width=20, overlap_frames=2) if kind == "oasis" else None

@@ -97,6 +97,7 @@ def test_a_script_for_many_clips_is_warmed_up_and_another_is_marked_and_not_rank
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("undrawn", "warm_processes")
 def test_stored_costs_are_measured_again_without_making_the_outputs_again(capsys, monkeypatch):
     with monkeypatch.context() as earlier:
@@ -136,6 +137,7 @@ GROWING_WORK = {
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.usefixtures("undrawn", "warm_processes")
 @pytest.mark.parametrize("kind", GROWING_WORK)
 def test_flops_are_counted_at_the_size_of_the_table_or_left_out(kind, monkeypatch):
@@ -231,6 +233,7 @@ def key_of(kind=None, name="", *, of_model=False):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", OTHER_VALUES)
 def test_every_option_that_can_change_an_output_is_in_its_key(kind):
     options = {field.name for field in dataclasses.fields(kind)}

@@ -43,6 +43,7 @@ def memory(tmp_path, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.exhaustive
 def test_waiting_bytes_are_given_by_holder(memory):
     code = """
     class Net(nn.Linear):
@@ -73,6 +74,7 @@ EDITS = """
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("size", "verdict", "edit"), [(1, "finding 2", ""), (4, "findings 2 and 3", "del second")])
 def test_a_verdict_names_only_the_edits_that_it_needs_and_they_give_its_peak(size, verdict, edit, memory):
     answer = memory(EDITS.format(4, "", size, ""))
@@ -88,6 +90,7 @@ def test_the_limit_is_said_of_the_peak_that_edits_leave_and_the_range_is_shown(m
         assert re.search(r"the range is \d+% to \d+% of an estimated peak", text)
 
 
+@pytest.mark.exhaustive
 def test_parts_with_equal_attributes_have_their_holders_in_their_names(memory):
     code = """
     class Wrapper:
@@ -107,6 +110,7 @@ def test_parts_with_equal_attributes_have_their_holders_in_their_names(memory):
     assert owners == ["text_encoder.model", "vae.model", "model"]
 
 
+@pytest.mark.exhaustive
 def test_weights_keep_their_name_when_a_wrapper_replaces_their_layer(memory):
     code = """
     net = nn.Sequential(nn.Linear(2**14, 2**14)).cuda()
@@ -118,6 +122,7 @@ def test_weights_keep_their_name_when_a_wrapper_replaces_their_layer(memory):
     assert "1.0 GiB  the weights of net " in memory(code)
 
 
+@pytest.mark.exhaustive
 def test_time_in_a_library_is_also_given_at_the_users_line(memory, tmp_path, monkeypatch):
     (library := tmp_path / "site-packages").mkdir()
     (library / "layers.py").write_text("def apply(net, x):\n    return net(x)\n")
@@ -131,6 +136,7 @@ NET = "nn.Linear(64, 64)(torch.ones(64))\n"
 READS = "import pathlib\n[path.read_bytes() for path in pathlib.Path(sys.argv[1]).iterdir()]\n"
 
 
+@pytest.mark.exhaustive
 def test_frames_are_stated_only_for_a_script_that_reads_them(memory):
     options = {"arguments": " {input}"}
     assert "on 2 frames" in memory(READS + NET, "--size", "2x8x8", **options)
@@ -146,6 +152,7 @@ def test_frames_are_stated_only_for_a_script_that_reads_them(memory):
         assert "never read its input" in answer and "frames/s" not in answer
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("options", "table"), [(["--vary", "N=1,2"], "settings.csv"), ([], "memory.csv")])
 def test_a_command_can_be_repeated_and_keeps_an_edited_table(options, table, memory):
     arguments = " {N}" if options else ""

@@ -62,6 +62,7 @@ def test_flops_are_summed_over_ranks_and_parameters_are_not() -> None:
     assert count.parameters == 4 * 48
 
 
+@pytest.mark.exhaustive
 def test_heads_are_measured_on_one_rank_only(warm_script_python: str) -> None:
     measure = functools.partial(run, "statistics", "ranks_script.py", python=warm_script_python)
     (layer,) = measure(launcher=[*TORCHRUN, "--nproc-per-node=1"]).of("layer")
@@ -98,6 +99,7 @@ def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(
     assert cost.kinds.parts["pipe.dit.projection"][""]["convolution"] > 0
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(not landlock_version(), reason="needs Landlock")
 def test_a_script_has_the_same_flops_on_shapes() -> None:
     command = CommandLine([PYTHON, *TORCHRUN, "--nproc-per-node=1", str(MINIATURES / "ranks_script.py")])

@@ -74,6 +74,7 @@ CHECKS = """
     """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("python", [None, *filter(None, [os.environ.get("OASIS_SCRIPT_PYTHON")])])
 def test_checks_on_unknown_values_pass_however_they_are_written(python):
     cost = measure_cost(script(CHECKS, python), ON_SHAPES, time=False)

@@ -133,6 +133,7 @@ def test_observing_changes_nothing_and_releasing_a_holder_frees_its_row(seed, va
         assert peak - lower_peak == pytest.approx(sizes[f"{WAYS[way][0]} in Program.forward"], abs=64)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_the_growth_of_the_host_for_each_frame_is_that_of_the_resident_memory(monkeypatch):
     monkeypatch.setenv("GLIBC_TUNABLES", "glibc.malloc.mmap_threshold=131072")  # freed frames leave no holes

@@ -261,6 +261,7 @@ HARMLESS = {
 }
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize("kind", DECIDING)
 def test_there_is_no_estimate_if_an_invented_value_decides_the_work(kind):
@@ -268,6 +269,7 @@ def test_there_is_no_estimate_if_an_invented_value_decides_the_work(kind):
         estimate(OUTPUT + DECIDING[kind])
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.usefixtures("warm_processes")
 @pytest.mark.parametrize("kind", HARMLESS)
 def test_values_that_decide_nothing_leave_the_estimate_without_a_warning(kind):

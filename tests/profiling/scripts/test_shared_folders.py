@@ -67,6 +67,7 @@ def contents(path):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", COMMANDS)
 def test_planted_secrets_and_paths_stay_in_the_cache(name, tmp_path, monkeypatch, warm_python):
     generator = random.Random(name)

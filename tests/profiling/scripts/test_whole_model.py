@@ -63,6 +63,7 @@ def frames_in(folder: Path) -> np.ndarray:
     return np.stack([np.array(Image.open(path)) for path in sorted(folder.iterdir())]).astype(int)
 
 
+@pytest.mark.exhaustive
 def test_the_table_has_every_layer_with_its_name_and_flops(profiled: Path) -> None:
     heads = read_heads(profiled / "heads.csv").query("pattern == 'frame'")
     layers = heads.groupby("layer").last()
@@ -102,6 +103,7 @@ def test_the_routing_keeps_its_share_of_the_flops_and_equals_plain_masks(
     assert abs(routed - frames_in(clip.with_name("dense"))).max() > 5
 
 
+@pytest.mark.exhaustive
 def test_the_printed_command_compares_on_other_frames_and_notices_noise(
     profiled: Path, clip: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

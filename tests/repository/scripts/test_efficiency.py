@@ -34,6 +34,7 @@ def test_the_stored_trace_of_dove_has_its_reported_parameters_and_is_split_compl
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("method", REPEATS)
 def test_the_denoiser_is_found_in_the_stored_trace_of_a_sampler(method):
     row = row_of(load_trace(efficiency.path_of_trace(efficiency.TRACES, method, "720p")))

@@ -128,6 +128,7 @@ def test_what_fp8_costs_is_told_for_every_held_out_clip(
     assert sum(line[1] == "fp8" for line in lines) == 5
 
 
+@pytest.mark.exhaustive
 def test_methods_side_by_side_begin_with_what_they_are_not_and_ours_are_counted_as_shapes_say(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

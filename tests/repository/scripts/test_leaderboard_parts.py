@@ -18,6 +18,7 @@ from oasis.networks.keyframes.settings import KeyFrameSettings
 from oasis.networks.reduced.recipe import add_key_frames, save_reduced
 
 
+@pytest.mark.exhaustive
 def test_a_main_part_has_the_costs_of_a_network_and_of_its_reduced_copy(published, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("rlfn")))
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])

@@ -67,6 +67,7 @@ def test_the_network_passes_through_its_sections_and_recording_changes_no_bit() 
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_compiled_code_is_one_piece() -> None:
     model = network().requires_grad_(False)
     clip = torch.rand(1, 3, 1, 8, 8, generator=torch.Generator().manual_seed(0))

@@ -208,7 +208,7 @@ def beginning(path):
     ("folder", "name", "reference", "options", "policy"),
     [pytest.param(*peer, marks=() if peer[:2] in QUICK else pytest.mark.slow) for peer in PEERS],
 )
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(9)
 def test_published_outputs_lie_where_they_are_known_to_lie(shared, folder, name, reference, options, policy):
     """The first frames of some; on all and whole clips the answers are the same."""
     files = (shared(f"data/peers/{folder}/{file}") for file in (name + reference[-4:], reference))

@@ -107,6 +107,7 @@ def test_the_mean_of_a_squared_error_is_distinguished_from_the_mean_of_frames(
     assert result.fitting[0].measures == ("psnr@y-pooled", "ssim@y")
 
 
+@pytest.mark.exhaustive
 def test_wrong_values_are_not_explained(reading: Reading, clips: list[Clip]) -> None:
     """As other methods have them, near the right ones and far from them; and with any digits."""
     psnr, ssim = by_clips(basicsr, clips)

@@ -105,6 +105,7 @@ def use(name):
         assert json.loads(path.read_text())
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("weight", "source"), SOURCES)
 def test_a_source_gives_weights_that_load(weight, source, server, internet, folder, monkeypatch):
     content = expected = published_files.content_of(weight, source)

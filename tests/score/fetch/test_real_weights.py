@@ -39,6 +39,7 @@ def test_a_metric_gives_the_value_of_its_official_code(
     assert value == pytest.approx(example.value, abs=1e-4)
 
 
+@pytest.mark.exhaustive
 def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     published: Published, monkeypatch: pytest.MonkeyPatch
 ) -> None:

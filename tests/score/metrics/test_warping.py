@@ -126,6 +126,7 @@ def random_raft(shared, tmp_path, monkeypatch, recipe):
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("size", "expected"), [((3, 266, 284), 2.619725), ((2, 257, 301), 2.616814)])
 def test_doves_released_value_end_to_end(random_raft, recipe, size, expected):
     """VSREval 0.1.0 gives these values, and so does a CPU transcription of zhengchen1999/DOVE@1a499a84."""
@@ -134,6 +135,7 @@ def test_doves_released_value_end_to_end(random_raft, recipe, size, expected):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_evalcrafters_value_end_to_end(random_raft, recipe):
     config = random_raft
     frames = recipe.formula_video(config["T"], config["H"], config["W"])

@@ -111,6 +111,7 @@ def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> N
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     workspace: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
@@ -174,6 +175,7 @@ def test_rules_are_compared_at_the_cost_of_their_controls() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("study", "option", "value", "facts"),
     [

@@ -63,6 +63,7 @@ def scores(pixels: Clip, names: tuple[str, ...] = NAMES, name: str = "calendar")
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("frames", "height", "width"), [(1, 240, 330), (31, 40, 50), (32, 64, 48), (70, 225, 240)])
 def test_frames_one_by_one_give_what_the_whole_clip_gives(
     here: Stand, monkeypatch: pytest.MonkeyPatch, frames: int, height: int, width: int
@@ -182,6 +183,7 @@ def test_both_branches_equal_the_official_code(seeded_file: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("no_subnormals")
 def test_seeded_weights_score_a_clip_as_in_the_official_code(
     seeded_file: Path, monkeypatch: pytest.MonkeyPatch
