@@ -29,15 +29,15 @@ from tqdm import tqdm
 
 from oasis.core import files, runs
 from oasis.errors import UserError
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.efficiency import accuracy
 from oasis.profiling.efficiency import rows as efficiency
 from oasis.profiling.gpu import autocast, device, estimate, kernels
 from oasis.profiling.gpu.accuracy import ACCURACY_FILE, COVERAGE, Accuracy
 from oasis.profiling.gpu.api import forecast
-from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.module_costs import scope_of
 from oasis.profiling.gpu.rates import RATES, RATES_FILE, Rates, seconds_of
-from oasis.profiling.module_costs import scope_of
 from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
 from oasis.profiling.trace.model import Trace as ScriptTrace
 

@@ -17,7 +17,7 @@ from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.result_folders import check_folder_command, replacing_results
 from oasis.errors import UserError, one_line
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import CARDS, load_gpus
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.result_folders import check_folder_command
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
 from oasis.routing import RoutingTable
 from oasis.score.devices import choose_device

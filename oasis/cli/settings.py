@@ -20,7 +20,7 @@ from oasis.core.files.redaction import clean_text
 from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError, one_line
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
 
 if TYPE_CHECKING:

@@ -16,16 +16,17 @@ from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.stack.capabilities import capabilities_of
-from oasis.profiling import breakdown, module_costs
+from oasis.profiling import breakdown
 from oasis.profiling.clips import ShapeRecorder, Size, trace_clip, trace_on_shapes, trace_pass
+from oasis.profiling.data_sheet import Gpu
+from oasis.profiling.gpu import module_costs
 from oasis.profiling.gpu.api import naming_the_line
-from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.module_costs import format_size
 from oasis.profiling.gpu.other_gpus import check_same_work
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
 from oasis.profiling.kinds import NO_KERNELS, expensive_operators, seconds_by_kind
 from oasis.profiling.latency import Latency, measure_latency, profile_call
-from oasis.profiling.module_costs import format_size
 from oasis.profiling.table import ATTENTION, CostRow, CostTable, depth_for, is_profile_file
 from oasis.profiling.trace.model import Trace
 from oasis.score.devices import choose_device

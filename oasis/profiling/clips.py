@@ -14,11 +14,11 @@ from oasis.core.runs import limits
 from oasis.errors import UserError, one_line
 from oasis.networks.loading.custom import CustomNetwork
 from oasis.networks.stack.capabilities import capabilities_of
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.flops import record_call
 from oasis.profiling.gpu.api import record_on_gpu
-from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.device import SimulatedGpu
-from oasis.profiling.module_costs import count_trace, format_size
+from oasis.profiling.gpu.module_costs import count_trace, format_size
 from oasis.profiling.recording.device import Device, NeedsValues
 from oasis.profiling.recording.meta_device import Answers, MetaDevice, TrialDevice
 from oasis.profiling.recording.recorder import Recorder

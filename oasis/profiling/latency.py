@@ -19,7 +19,7 @@ from oasis.errors import UserError
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.profiling import breakdown
 from oasis.profiling.clips import Size, random_clip
-from oasis.profiling.module_costs import format_size
+from oasis.profiling.gpu.module_costs import format_size
 from oasis.profiling.recording.recorder import is_external
 
 ROUNDS = StoppingRule(spread=0.02, seconds=10.0)

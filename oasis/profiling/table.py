@@ -6,15 +6,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import oasis
 from oasis.core import files
 from oasis.core.files import cells, tables
 from oasis.profiling import kinds
-
-if TYPE_CHECKING:
-    from oasis.profiling.trace.counts import FlopCount
 
 ATTENTION, TRANSFERS = kinds.ATTENTION, kinds.TRANSFERS
 """The types of the rows that have the attention of the part before them, and the weights that move within its calls."""
@@ -131,37 +128,6 @@ class CostTable:
     routable_seconds: Mapping[str, float] = field(default_factory=dict)
     left_out: Mapping[str, int] = field(default_factory=dict)
     why_no_flops: str = ""
-
-    @classmethod
-    def of_count(cls, count: "FlopCount", types: Mapping[str, str] | None = None, prefix: str = "") -> "CostTable":
-        """Return the table of a module. Its parts are its children, or those below a `prefix` such as "network."."""
-
-        def row_of(name: str, shown: str) -> CostRow:
-            return CostRow(
-                shown,
-                (types or {}).get(name, ""),
-                count.parameters_by_module.get(name, 0),
-                count.by_module[name],
-                peak_bytes=count.peak_by_module.get(name),
-                depth=shown.count("."),
-                calls=count.calls_by_module.get(name),
-                moved_bytes=count.bytes_by_module.get(name),
-            )
-
-        rows = []
-        for name in (name for name in count.by_module if name and name.startswith(prefix)):
-            row = row_of(name, name.removeprefix(prefix))
-            if row.flops or row.parameters or row.moved_bytes:
-                rows += with_attention(row, 0 if row.depth else count.attention_by_module.get(name, 0))
-        total = row_of("", "total")._replace(type="", calls=None)
-        return cls(
-            rows=rows,
-            total=total,
-            attention=count.attention_by_kind,
-            uncounted=count.uncounted,
-            notes=count.notes,
-            left_out=count.left_out,
-        )
 
     def with_notes(self, *notes: str) -> "CostTable":
         """Return the table with further notes."""

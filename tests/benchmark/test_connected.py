@@ -92,7 +92,6 @@ def run_tox(folder: Path, mirror: ThreadingHTTPServer, raw_scores: list[float]) 
     return rows.set_index(rows["measure"].str.partition("@")[0])
 
 
-@pytest.mark.exhaustive
 def test_tox_downloads_checks_and_ends_with_a_leaderboard(tmp_path: Path, mirror: ThreadingHTTPServer) -> None:
     (tmp_path / "clips" / "cat").mkdir(parents=True)
     for number in range(3):

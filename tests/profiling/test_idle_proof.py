@@ -10,10 +10,10 @@ from torch import nn
 
 from oasis import networks
 from oasis.profiling.flops import record_call
+from oasis.profiling.gpu.module_costs import scope_of
 from oasis.profiling.idle.findings import find_idle_memory
 from oasis.profiling.idle.spans import CONVERTED, IDLE_WEIGHTS, KINDS, PARTLY_READ, SAVED_FOR_BACKWARD, Usages
 from oasis.profiling.idle.stages import Stages
-from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.meta_device import is_view
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.model import Metadata, Trace

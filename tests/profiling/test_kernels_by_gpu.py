@@ -13,7 +13,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 import oasis
 from oasis.profiling.gpu.devices import CARDS, load_gpu
-from oasis.profiling.module_costs import forecast_trace
+from oasis.profiling.gpu.module_costs import forecast_trace
 from oasis.profiling.scripts.cost_table import redundancy_of_trace, table_of_trace
 from oasis.profiling.trace.file import load_trace, save_trace
 

@@ -19,8 +19,8 @@ from oasis.model.tiling import Tiling
 from oasis.profiling import breakdown, formulas
 from oasis.profiling.breakdown import Event
 from oasis.profiling.flops import count_flops
+from oasis.profiling.gpu.module_costs import count_trace
 from oasis.profiling.kinds import expensive_operators
-from oasis.profiling.module_costs import count_trace
 from oasis.profiling.presets import preset_without_values, trace_preset
 from oasis.profiling.trace.file import load_trace
 from oasis.routing.shares import THIRDS, read_or_build_table

@@ -14,8 +14,8 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 import oasis
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.module_costs import forecast_trace
 from oasis.profiling.latency import _peak_allocation
-from oasis.profiling.module_costs import forecast_trace
 
 pytestmark = pytest.mark.usefixtures("default_tf32")
 

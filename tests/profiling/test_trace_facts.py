@@ -18,9 +18,9 @@ from torch.utils.flop_counter import FlopCounterMode
 import oasis
 from oasis.profiling.flops import count_flops, record_call
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.module_costs import scope_of
 from oasis.profiling.idle.text import ExactRedundancy
 from oasis.profiling.idle.work import INDEPENDENT, REPEATED, UNUSED
-from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.scripts import read_only
 from oasis.profiling.scripts.cost_table import measure_cost

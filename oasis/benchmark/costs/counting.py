@@ -17,7 +17,7 @@ from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import DependsOnContent, Size
-from oasis.profiling.module_costs import format_size
+from oasis.profiling.gpu.module_costs import format_size
 from oasis.routing import RoutingTable
 from oasis.routing.shares import THIRDS, read_or_build_table
 

@@ -34,7 +34,7 @@ from oasis.core.runs.user_code import describe_error, reporting_errors
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size
-from oasis.profiling.module_costs import format_size
+from oasis.profiling.gpu.module_costs import format_size
 
 Measure = Callable[[], list[TimedCall]]
 

@@ -15,7 +15,7 @@ from oasis.core.runs.user_code import reporting_errors
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size, trace_clip
-from oasis.profiling.module_costs import count_trace
+from oasis.profiling.gpu.module_costs import count_trace
 from oasis.profiling.recording.recorder import is_external
 from oasis.profiling.trace.model import Trace
 

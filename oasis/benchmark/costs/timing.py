@@ -35,7 +35,7 @@ from oasis.networks.loader import LoadedModel
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.networks.upscaler import Network
 from oasis.profiling.clips import Size, count_clip
-from oasis.profiling.module_costs import format_size
+from oasis.profiling.gpu.module_costs import format_size
 from oasis.routing.shares import THIRDS, patterns_by_shares
 
 SIZE = (32, 180, 320)

@@ -26,7 +26,7 @@ from oasis.benchmark.store.records import ScoreRecord
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.core.files.tables import Estimate, Score
 from oasis.core.runs.formatting import list_names
-from oasis.profiling.module_costs import format_size
+from oasis.profiling.gpu.module_costs import format_size
 from oasis.score import bit_depth, registry, undefined_frames
 from oasis.score.align.inspection import PLACED
 from oasis.score.align.matrix import describe_matrices

@@ -1,32 +1,9 @@
-"""Count the attention pairs, FLOPs, parameters and bytes of OASIS from shapes. Only `operations` needs torch."""
+"""Count the attention pairs, FLOPs, parameters and bytes of OASIS from shapes. Only `operations()` needs torch."""
 
 from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.pairs import EXACT
 from oasis.model.configs import OasisConfig
-from oasis.model.cost.operations import (
-    ITEMSIZE as ITEMSIZE,
-)
-from oasis.model.cost.operations import (
-    Operation,
-)
-from oasis.model.cost.operations import (
-    OperationCount as OperationCount,
-)
-from oasis.model.cost.operations import (
-    SumLevel as SumLevel,
-)
-from oasis.model.cost.operations import (
-    cost_rows as cost_rows,
-)
-from oasis.model.cost.operations import (
-    format_table as format_table,
-)
-from oasis.model.cost.operations import (
-    sums_by_level as sums_by_level,
-)
-from oasis.model.cost.operations import (
-    total as total,
-)
+from oasis.model.cost.operations import Operation
 from oasis.model.tiling import Tiling
 from oasis.routing import RoutingTable
 

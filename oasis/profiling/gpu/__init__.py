@@ -15,5 +15,5 @@ estimate     adds up the time and the memory of a trace; `verdict` puts them int
 other_gpus   checks that a trace holds for another GPU than the one that its code saw
 accuracy     the range of an estimate, from the errors on other models
 
-`api` has `oasis.forecast`.
+`module_costs` makes the table of a module from its trace, and `api` has `oasis.forecast`.
 """

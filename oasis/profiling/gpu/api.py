@@ -17,9 +17,9 @@ from oasis.errors import UserError, one_line
 from oasis.profiling.flops import record_call
 from oasis.profiling.gpu.device import SimulatedGpu
 from oasis.profiling.gpu.devices import load_gpu
+from oasis.profiling.gpu.module_costs import forecast_trace
 from oasis.profiling.gpu.simulation import Simulation
 from oasis.profiling.gpu.verdict import Forecast
-from oasis.profiling.module_costs import forecast_trace
 from oasis.profiling.recording.device import NeedsValues
 from oasis.profiling.recording.lines import line_of
 from oasis.profiling.recording.meta_device import without_values

@@ -15,6 +15,7 @@ from torch.utils._pytree import tree_map_only
 from ...attention.tensors import tensors_in
 from ...core.versions.pytorch import fuses_attention_of_shared_heads, fuses_attention_of_three_axes, lasting_storage
 from ...errors import UserError
+from ..data_sheet import Gpu
 from ..recording.device import NeedsValues
 from ..recording.known_values import MAX_ELEMENTS
 from ..recording.lines import running_line
@@ -23,7 +24,6 @@ from ..recording.storages import storage_of
 from ..trace.records import CPU, EFFICIENT, FLASH, GPU, MATH, PLACEHOLDER, ZERO_FRAMES, ZERO_NUMBER
 from .autocast import Autocast
 from .conditions import answer_that_passes
-from .data_sheet import Gpu
 from .invented_values import InventedValues, OrdinaryTruths, fill_with_zeros, holds_numbers
 from .kernels import is_channels_last
 

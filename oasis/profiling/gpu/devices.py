@@ -7,7 +7,7 @@ from pathlib import Path
 
 from oasis.core.files.records import Field, parse_file
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 
 CARDS = {path.stem: path for path in sorted(Path(__file__).with_name("cards").glob("*.yaml"))}
 _OPTIONAL = tuple(field.name for field in fields(Gpu) if field.default is not MISSING)

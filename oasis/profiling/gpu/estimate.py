@@ -9,7 +9,7 @@ from operator import or_
 from typing import NamedTuple
 
 from oasis.profiling import kinds
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.kernels import Kernel, has_rule, kernels_of, stored_scores
 from oasis.profiling.gpu.rates import kernel_seconds, seconds_of
 from oasis.profiling.gpu.support import AMPERE, Platform, elements_under_limit, has_no_kernel, on_platform

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.trace.model import Trace
 from oasis.profiling.trace.records import ASKED_ABOUT_GPU
 from oasis.profiling.trace.totals import Totals

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from oasis.profiling import kinds
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.kernels import Kernel
 
 RATES_FILE = Path(__file__).with_name("rates.json")

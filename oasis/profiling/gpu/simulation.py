@@ -15,11 +15,11 @@ from ...core.observer import cuda_answers
 from ...core.observer.cuda_answers import is_asked_by_program
 from ...core.observer.patching import patched
 from ...core.versions.pytorch import swap_contents
+from ..data_sheet import RESERVED_BYTES
 from ..recording.meta_device import needs_values
 from ..recording.recorder import Recorder
 from ..trace.records import ASKED_ABOUT_GPU, COMPILED
 from . import autocast
-from .data_sheet import RESERVED_BYTES
 from .device import SimulatedGpu
 from .redirection import AS_TORCH_SEES_IT, META, ToSimulatedGpu
 

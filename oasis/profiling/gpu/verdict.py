@@ -8,9 +8,9 @@ from dataclasses import dataclass, replace
 from oasis.core.files import tables
 from oasis.core.runs.formatting import list_names
 from oasis.profiling import kinds
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu import estimate
 from oasis.profiling.gpu.accuracy import COVERAGE, NETWORKS, VIDEO_MODELS, accuracy_of
-from oasis.profiling.gpu.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import LOADING, REST, GpuCount, Scope
 from oasis.profiling.gpu.support import AMPERE, MAX_INDEX
 from oasis.profiling.idle.findings import Finding, IdleMemory, find_idle_memory
@@ -183,7 +183,7 @@ class Forecast:
 
     def notes(self, prefix: str = "") -> Iterator[str]:
         """Yield all sentences about this estimate, whose names of modules leave out a prefix."""
-        table = self.added_to(CostTable.of_count(self.count), prefix)
+        table = self.added_to(self.count.cost_table(), prefix)
         yield from (*table.answer, *table.gpu_notes, *table.details)
 
     def unlike_the_validation(self) -> Iterator[str]:
@@ -199,7 +199,7 @@ class Forecast:
             yield "where the CPU sets most of the time"
 
     def __repr__(self) -> str:
-        return self.added_to(CostTable.of_count(self.count)).text()
+        return self.added_to(self.count.cost_table()).text()
 
 
 def with_estimates(table: CostTable, forecasts: Sequence[Forecast], prefix: str = "") -> CostTable:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import Launches, Scope
 from oasis.profiling.gpu.rates import TRANSFER_BYTES
 from oasis.profiling.idle import advice

@@ -14,7 +14,7 @@ from oasis.core.files import cells, tables
 from oasis.core.pages import plotting
 from oasis.core.pages.html import render_template
 from oasis.errors import errors_as_warnings
-from oasis.profiling.gpu.data_sheet import RESERVED_BYTES, Gpu
+from oasis.profiling.data_sheet import RESERVED_BYTES, Gpu
 from oasis.profiling.gpu.verdict import on_range, warnings_on
 from oasis.profiling.idle.peak import Peak, format_bytes
 from oasis.profiling.idle.text import ExactRedundancy

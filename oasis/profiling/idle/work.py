@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterator, Sequence
 from typing import NamedTuple
 
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import Launches, Scope
 from oasis.profiling.gpu.rates import kernel_seconds
 from oasis.profiling.trace.dataflow import unused_steps

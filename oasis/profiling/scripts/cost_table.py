@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from oasis.core.progress import logger
 from oasis.core.runs.formatting import list_names
 from oasis.errors import UserError
-from oasis.profiling import module_costs
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
+from oasis.profiling.gpu import module_costs
 from oasis.profiling.gpu.estimate import LOADING, REST
 from oasis.profiling.gpu.other_gpus import check_same_work
 from oasis.profiling.gpu.verdict import Forecast, with_estimates

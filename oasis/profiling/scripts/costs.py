@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import beside_each_other, estimate_run
 from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast

@@ -16,7 +16,7 @@ from oasis.core import files
 from oasis.core.observer import launch, models
 from oasis.core.versions import OPERATORS
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.scripts import call_log
 from oasis.profiling.scripts.part_names import PartChoice
 from oasis.profiling.trace import records

@@ -5,12 +5,13 @@ from __future__ import annotations
 import bisect
 import itertools
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, TypeVar
 
 from oasis.profiling import kinds
 from oasis.profiling.names import joined, lineage
+from oasis.profiling.table import CostRow, CostTable, with_attention
 from oasis.profiling.trace.records import EXPORT, OPAQUE, OTHER_THREAD
 from oasis.profiling.trace.steps import Call, Run, Step, Weights
 
@@ -77,11 +78,39 @@ class FlopCount:
         """Multiply-adds: half of `total`. fvcore and most super-resolution papers call this number FLOPs."""
         return self.total // 2
 
+    def cost_table(self, types: Mapping[str, str] | None = None, prefix: str = "") -> CostTable:
+        """Return the table of a module. Its parts are its children, or those below a `prefix` such as "network."."""
+
+        def row_of(name: str, shown: str) -> CostRow:
+            return CostRow(
+                shown,
+                (types or {}).get(name, ""),
+                self.parameters_by_module.get(name, 0),
+                self.by_module[name],
+                peak_bytes=self.peak_by_module.get(name),
+                depth=shown.count("."),
+                calls=self.calls_by_module.get(name),
+                moved_bytes=self.bytes_by_module.get(name),
+            )
+
+        rows = []
+        for name in (name for name in self.by_module if name and name.startswith(prefix)):
+            row = row_of(name, name.removeprefix(prefix))
+            if row.flops or row.parameters or row.moved_bytes:
+                rows += with_attention(row, 0 if row.depth else self.attention_by_module.get(name, 0))
+        total = row_of("", "total")._replace(type="", calls=None)
+        return CostTable(
+            rows=rows,
+            total=total,
+            attention=self.attention_by_kind,
+            uncounted=self.uncounted,
+            notes=self.notes,
+            left_out=self.left_out,
+        )
+
     def table(self, depth: int = 1) -> str:
         """Return the parameters and FLOPs of the modules down to `depth` levels as text, with what was not counted."""
-        from oasis.profiling.table import CostTable
-
-        table = CostTable.of_count(self)
+        table = self.cost_table()
         return (table.without_flops(why_incomplete(self.missing)) if self.missing else table).text(depth)
 
     def __str__(self) -> str:

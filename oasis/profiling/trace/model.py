@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.trace.reading import read_run
 from oasis.profiling.trace.records import Line, Record
 from oasis.profiling.trace.steps import Run

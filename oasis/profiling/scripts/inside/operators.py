@@ -122,7 +122,7 @@ def _unrecorded_tracing(recorder: Recorder) -> Iterator[None]:
 
 
 def _simulated_gpu(settings: Settings) -> Device:
-    from ...gpu.data_sheet import Gpu
+    from ...data_sheet import Gpu
     from ...gpu.device import SimulatedGpu
 
     return SimulatedGpu(Gpu(**settings["gpu"]), is_script=True)

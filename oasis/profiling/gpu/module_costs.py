@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from oasis.errors import UserError
-from oasis.profiling.gpu.data_sheet import Gpu
+from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.estimate import GpuCount, Scope, estimate_run
 from oasis.profiling.gpu.other_gpus import check_has_seen
 from oasis.profiling.gpu.verdict import Forecast, with_estimates
@@ -85,7 +85,7 @@ def table_of(trace: Trace, count: FlopCount, forecasts: Sequence[Forecast] = ())
     """Return the table of a module, from its count and its estimates."""
     metadata = trace.metadata
     table = replace(
-        CostTable.of_count(count, _types_of(trace), metadata.prefix),
+        count.cost_table(_types_of(trace), metadata.prefix),
         title=metadata.title,
         heading=heading_of(metadata.scale, metadata.size),
         frames=metadata.size[0] if metadata.size else None,
