@@ -19,8 +19,8 @@ from pathlib import Path
 
 from scripts import run_script
 
-from oasis.cli.options import check_result_folder
 from oasis.core.files import records
+from oasis.core.files.manifest import check_result_folder
 from oasis.data import clips
 from oasis.data.clips import ClipSelection
 from oasis.errors import UserError
@@ -48,7 +48,7 @@ def read_degraded_clips(lq: Path, selection: ClipSelection) -> Iterator[UnevenCl
 
 
 def measure_reach(lq: Path, gt: Path, model: str, out: Path) -> None:
-    check_result_folder(out, "reach.csv")
+    check_result_folder(out, "reach", "reach.csv")
     selection = ClipSelection(frames=FRAMES, crop=CROP, truth=str(gt))
     section = measure.run(OasisAdapter(load_model(model)), read_degraded_clips(lq, selection), out)
     print("\n".join([*(finding.text for finding in section.findings), str(out / "index.html")]))

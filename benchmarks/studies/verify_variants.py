@@ -24,9 +24,9 @@ import pandas as pd
 from scripts import run_commands, run_script
 
 from oasis import __version__
-from oasis.cli.options import check_result_folder
 from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.files.manifest import check_result_folder
 from oasis.core.pages.sections import SectionFinding, Verdict, write_section
 from oasis.score import verdict
 from oasis.score.verdict import Comparison
@@ -90,7 +90,7 @@ def finding_of(comparison: Comparison) -> SectionFinding:
 
 
 def verify_variants(lq: Path, gt: Path, frames: int, tile: str, metrics: str, work: Path, out: Path) -> None:
-    check_result_folder(out, "verdicts.csv")
+    check_result_folder(out, "verify", "verdicts.csv")
     folders = {name: work / name.replace(" ", "-") for name in UPSCALE_OPTIONS}
     for name, folder in folders.items():
         run_commands(steps_of_variant(name, lq, gt, frames, tile, metrics, folder))

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from oasis.benchmark.datasets.inputs import SCRATCH
 from oasis.core import files
-from oasis.core.files.ownership import first_lines, visible_names
+from oasis.core.files.legacy import first_lines, visible_names
+from oasis.core.files.manifest import is_owned
 from oasis.core.runs.store import CHECKSUM
 
 WORK_ENTRIES = (
@@ -62,9 +63,7 @@ def _remove_temporary_files(work: Path) -> None:
 
 
 def _at_risk_in_output(out: Path) -> list[Path]:
-    scores = out.glob("results/measured/*.csv")  # they identify folders whose marker was not copied, or predates it
-    # The fingerprint is JSON inside a CSV field, so its quotes are doubled.
-    if (out / _OUTPUT_MARKER).exists() or any('""made_by""' in first_lines(path, 2) for path in scores):
+    if is_owned(out, "bench"):
         return []
     if first_lines(out / "leaderboard.csv").startswith("kind,dataset,measure,"):  # written by `oasis report`
         return sorted(out.glob("table.*"))

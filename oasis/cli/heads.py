@@ -17,7 +17,6 @@ from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     PATTERNS_HELP,
-    check_result_folder,
     crop_size,
     dataclass_from_arguments,
     diffusers_options,
@@ -28,12 +27,11 @@ from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files import tables
-from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.manifest import ALL, check_owner, check_result_folder, command_of, keeping_edits
 from oasis.core.progress import logger
 from oasis.core.runs import allocator
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
-from oasis.core.runs.result_folders import check_folder_command, command_of
 from oasis.errors import UserError
 from oasis.heads.profile import startup
 from oasis.heads.studies import import_study
@@ -152,8 +150,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> P
     model = model_text(args).removeprefix(PREFIX)
     inputs = [model] if args.data == ProfileRequest.data else [model, args.data]
     out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", inputs)
-    check_folder_command(out, "profile")
-    check_result_folder(out, "profiles.csv")
+    check_result_folder(out, "profile")
     is_parallel = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
@@ -200,7 +197,7 @@ def _plot(args: argparse.Namespace) -> None:
     if args.out:
         raise UserError(f"--out applies only when plotting a table, such as {args.folder}/heads.csv")
     command = command_of(args.folder) or "profile"
-    check_folder_command(args.folder, command)
+    check_owner(args.folder, command)
     if command == "study":
         from oasis.heads.studies.report import rewrite_pages
 

@@ -9,13 +9,13 @@ from oasis.cli import scripts, settings, traces, vary
 from oasis.cli.cost_files import short_name
 from oasis.cli.flops import oasis_config, parse_model
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
-from oasis.cli.options import check_result_folder
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
 from oasis.core import files
+from oasis.core.files.manifest import check_result_folder
 from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
-from oasis.core.runs.result_folders import check_folder_command, replacing_results
+from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import UserError, one_line
 from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import CARDS, load_gpus
@@ -83,7 +83,7 @@ def _analyze(args: argparse.Namespace) -> None:
         files.check_file_or_folder(args.save_trace, folder=False)
         files.check_overwrite([args.save_trace], may_replace=file.is_saved_trace)
     if out := args.out:
-        _check_folder(out)
+        check_result_folder(out, "redundancy")  # the lossy analysis writes memory.csv too
     if traces.is_requested(args):
         trace = traces.load(args, _OUTPUTS)
         with file.reading(Path(args.model)):
@@ -95,16 +95,11 @@ def _analyze(args: argparse.Namespace) -> None:
         file.save_trace(trace, args.save_trace)
         logger.info(f"wrote {args.save_trace}; pass it as --model to ask further questions")
     name = f"memory-{short_name(redundancy.title.partition(' (')[0])}"
-    out = out or _check_folder(default_folder(name, [*(args.script or [args.model]), "memory"]))
+    out = out or check_result_folder(default_folder(name, [*(args.script or [args.model]), "memory"]), "redundancy")
     with replacing_results(out, "redundancy") as folder:
         write_page(redundancy, folder)
     print(redundancy)
     print(out / "index.html")
-
-
-def _check_folder(out: Path) -> Path:
-    check_folder_command(out, "redundancy")  # the lossy analysis writes memory.csv too
-    return check_result_folder(out, "memory.csv", "redundancy.json", "similarity", "work")
 
 
 def _check_options(args: argparse.Namespace) -> None:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from oasis.cli.values import parse_sizes
 from oasis.core.files import check_overwrite
-from oasis.core.files.ownership import holds_results
 from oasis.core.progress import logger
 from oasis.core.runs.user_code import split_reference
 from oasis.errors import UserError
@@ -110,12 +109,6 @@ def clip_selection(args: argparse.Namespace, gt: str | None = None) -> "ClipSele
 
     frames = args.frames or ClipSelection.frames
     return ClipSelection(frames=frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips, truth=gt)
-
-
-def check_result_folder(path: Path, *result_names: str) -> Path:
-    """Return `path`, or raise UserError if it is a non-empty folder that contains none of `result_names`."""
-    check_overwrite([path], may_replace=lambda folder: holds_results(folder, result_names))
-    return path
 
 
 def model_name(model: str) -> str:

@@ -8,12 +8,12 @@ from oasis.cli.options import (
     DATA_HELP,
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
-    check_result_folder,
     clip_selection,
     dataclass_from_arguments,
     diffusers_options,
 )
 from oasis.cli.parser import Commands, add_command
+from oasis.core.files.manifest import check_result_folder
 from oasis.errors import UserError
 
 
@@ -75,7 +75,7 @@ def _recall(args: argparse.Namespace) -> int:
         raise UserError(f"--at-least is {args.at_least}; it must be greater than 0 and at most 1")
     if args.max_error is not None and not args.max_error >= 0:
         raise UserError(f"--max-error is {args.max_error}; it must be a non-negative relative error, such as 0.05")
-    out = check_result_folder(args.out, "recall.csv")
+    out = check_result_folder(args.out, "recall")
 
     from oasis.extras.recall import measure
     from oasis.extras.recall.saved_tensors import parse_tokens

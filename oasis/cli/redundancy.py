@@ -12,7 +12,6 @@ from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     ENGINE_OPTION,
-    check_result_folder,
     clip_selection,
     dataclass_from_arguments,
     diffusers_options,
@@ -22,9 +21,10 @@ from oasis.cli.options import (
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
 from oasis.core.files import locked_folder
+from oasis.core.files.manifest import check_result_folder
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
-from oasis.core.runs.result_folders import check_folder_command, replacing_results
+from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import UserError
 from oasis.score.devices import choose_device
 
@@ -171,10 +171,9 @@ def _sections(args: argparse.Namespace, folder: Path) -> dict[str, str]:
 def _result_folder(args: argparse.Namespace) -> Path:
     inputs = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
     out = args.out or default_folder(f"redundancy-{model_name(args.model)}", inputs)
-    check_folder_command(out, "redundancy")
     if Path(args.model).resolve().is_relative_to(out.resolve() / "reduced"):
         raise UserError(f"--out {out} would replace the model {args.model}; name another folder")
-    return check_result_folder(out, "redundancy.json", "similarity", "work")
+    return check_result_folder(out, "redundancy")
 
 
 def _is_dense_oasis(loaded: "LoadedModel") -> bool:

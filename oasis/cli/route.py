@@ -13,8 +13,7 @@ from oasis.cli.parser import Commands, add_command
 from oasis.core import files
 from oasis.core.files import records
 from oasis.core.files.backups import keeping_replaced
-from oasis.core.files.manifest import ALL, keeping_edits
-from oasis.core.runs.result_folders import command_of
+from oasis.core.files.manifest import ALL, command_of, keeping_edits
 from oasis.errors import UserError, errors_as_warnings
 from oasis.heads.studies import import_study
 from oasis.routing import RoutingTable

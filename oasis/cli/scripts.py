@@ -12,13 +12,12 @@ from typing import TYPE_CHECKING
 
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
-from oasis.cli.options import check_result_folder
 from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
+from oasis.core.files.manifest import check_result_folder
 from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
-from oasis.core.runs.result_folders import check_folder_command
 from oasis.errors import UserError
 from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
@@ -211,8 +210,7 @@ def profile_script(args: argparse.Namespace) -> Profiled:
     with _programs(args, _clips_to_profile(args)) as programs, contextlib.ExitStack() as cleanup:
         inputs = args.script or [args.model, args.data]
         out = args.out or default_folder(f"profile-{short_name(programs[0].title)}", inputs)
-        check_folder_command(out, "profile")
-        check_result_folder(out, "profiles.csv")
+        check_result_folder(out, "profile")
         if args.script is None:
             table = profile.profile_script(programs, request, out, functools.partial(_held_out, args, cleanup))
             return Profiled.with_bench_command(table, out, request.bench, has_summaries=args.summaries)

@@ -12,10 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis.cli import traces, vary
-from oasis.cli.options import check_result_folder
 from oasis.cli.values import parse_sizes
 from oasis.core import files
-from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.manifest import ALL, check_result_folder, keeping_edits
 from oasis.core.files.redaction import clean_text
 from oasis.core.progress import logger
 from oasis.core.runs.default_folders import default_folder
@@ -60,7 +59,7 @@ def compare(args: argparse.Namespace, sizes: Sequence[str], check: Check, record
             logger.info(f"it failed: {error}")
             done.append(replace(setting, error=clean_text(one_line(error, 400))))
         if comparison.recorded:
-            with keeping_edits(out, ALL):
+            with keeping_edits(out, ALL, owner="memory --vary"):
                 write_table(comparison, out)
                 write_page(comparison, out)
     if not comparison.recorded:
@@ -109,11 +108,9 @@ def _filled_word(word: str, values: vary.Setting) -> list[str]:
 
 
 def _result_folder(args: argparse.Namespace) -> Path:
-    from oasis.profiling.idle.settings import TABLE
-
     command = args.script or [args.model]
     out = args.out or default_folder("memory-settings", [*command, *args.vary])
-    return check_result_folder(out, TABLE)
+    return check_result_folder(out, "memory --vary")
 
 
 def _keep(setting: "SettingCosts", trace: "Trace", gpus: Sequence[Gpu], out: Path) -> "SettingCosts":

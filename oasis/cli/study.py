@@ -15,7 +15,6 @@ from oasis.cli.options import (
     ENGINE_OPTION,
     PATTERNS_HELP,
     check_result_file,
-    check_result_folder,
     clip_selection,
     dataclass_from_arguments,
     diffusers_options,
@@ -27,10 +26,9 @@ from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files import existing_path, tables
 from oasis.core.files.backups import keeping_replaced
-from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.manifest import ALL, check_owner, check_result_folder, keeping_edits
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
-from oasis.core.runs.result_folders import check_folder_command
 from oasis.data import weights
 from oasis.errors import UserError
 
@@ -160,32 +158,29 @@ def _study(args: argparse.Namespace) -> None:
     The report uses the built-in clips. It covers attention maps, the stability of head statistics, head importance, the
     Pareto front of routings, the benefit of temporal attention, and other redundancy.
     """
-    from oasis.core.pages.sections import SECTION_FILE
     from oasis.heads.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:
         with keeping_edits(out := _folder_of_report(args), ALL):
             print(rewrite_pages(out))
         return
-    out, work = _folders(args, "study", "study.json", f"*/{SECTION_FILE}")
+    out, work = _folders(args, "study")
     study = dataclass_from_arguments(StudyRequest, args, cut=clip_selection(args), diffusers=diffusers_options(args))
-    with keeping_edits(out, ALL):
+    with keeping_edits(out, ALL, owner="study"):
         print(write_study(Report(request=study, work=work, out=out, workers=args.workers)))
 
 
 def _folder_of_report(args: argparse.Namespace) -> Path:
     """Return the result folder of an existing study, without creating one."""
     out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
-    check_folder_command(out, "study")
+    check_owner(out, "study")
     return out
 
 
-def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tuple[Path, Path]:
+def _folders(args: argparse.Namespace, command: str) -> tuple[Path, Path]:
     """Return the result folder and the work folder (see `RESULTS`). Rejects a folder with other contents."""
-    if args.out:
-        check_folder_command(args.out, command)
     out = args.out or default_folder(f"{command}-{model_name(args.model)}", [args.model])
-    return check_result_folder(out, "work", *result_names), args.work or out / "work"
+    return check_result_folder(out, command), args.work or out / "work"
 
 
 def _harm(args: argparse.Namespace) -> None:
@@ -205,7 +200,7 @@ def _harm(args: argparse.Namespace) -> None:
         cut=clip_selection(args, gt=args.gt),
         diffusers=diffusers_options(args),
     )
-    out, work = _folders(args, "harm", "changes.csv")
+    out, work = _folders(args, "harm")
     if not args.patterns:  # a run that began under earlier defaults keeps them
         study_request = replace(study_request, patterns=harm.patterns_to_resume(study_request.patterns, work))
     with keeping_edits(out, ALL):
@@ -229,7 +224,7 @@ def _frontier(args: argparse.Namespace) -> None:
     study_request = dataclass_from_arguments(
         frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=selection, ratios=ratios
     )
-    out, work = _folders(args, "frontier", "frontier.csv")
+    out, work = _folders(args, "frontier")
     with keeping_edits(out, ALL):
         _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
@@ -247,8 +242,7 @@ def _stability(args: argparse.Namespace) -> None:
     With one table, it reports confidence intervals over clips and how many clips are enough. With several, it shows the
     effect of other clips, datasets, resolutions or weights.
     """
-    check_folder_command(args.out, "stability")
-    check_result_folder(args.out, "chapter.json")
+    check_result_folder(args.out, "stability")
     paths, windows = _published_tables() if args.tables == [PUBLISHED_MODELS] else (_tables_by_name(args.tables), {})
 
     from oasis.heads.studies.stability import page as stability_page
@@ -263,7 +257,7 @@ def _stability(args: argparse.Namespace) -> None:
                 f"{', '.join(unused)} cannot be used with density tables, which are compared without routing rules or "
                 "resampling"
             )
-        with keeping_edits(args.out, ALL):
+        with keeping_edits(args.out, ALL, owner="stability"):
             densities_page.write_page(paths, args.out, windows=windows, command=args.command)
     else:
         options = {name: getattr(args, name) for name in (*defaults, "statistic")}

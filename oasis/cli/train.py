@@ -7,10 +7,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli.options import DEVICE_OPTION, check_result_folder, dataclass_from_arguments, multiplies_in_bfloat16
+from oasis.cli.options import DEVICE_OPTION, dataclass_from_arguments, multiplies_in_bfloat16
 from oasis.cli.parser import Commands, add_command
 from oasis.core.files import existing_path
 from oasis.core.files.backups import keeping_replaced
+from oasis.core.files.manifest import check_result_folder
 from oasis.errors import UserError
 from oasis.model.configs import SMALL_WAN
 from oasis.score.devices import choose_device
@@ -130,7 +131,7 @@ def _shards(args: argparse.Namespace) -> None:
     from oasis.train.videos import fingerprints_of_videos, hashes_of_videos
 
     preset, device = stages.PRESETS[args.preset], choose_device(args.device)
-    out = check_result_folder(_output_folder(args), shards.INDEX)
+    out = check_result_folder(_output_folder(args), "shards", shards.INDEX)
     plan = stages.read_stages(args.stages) if args.stages else (*preset.stages, *preset.routed)
     sizes = stages.sizes_of(plan)
     default_crops = preset.crops if preset.crops and not args.stages else CROPS
@@ -175,7 +176,7 @@ def _train(args: argparse.Namespace) -> int | None:
 
     plan = _output_folder(args) / "stages.json"  # a run writes its plan there, so the user's own must be that plan
     is_given = args.stages is not None and plan.resolve() == Path(args.stages).resolve()
-    out = check_result_folder(_output_folder(args), "run.json", *([plan.name] if is_given else []))
+    out = check_result_folder(_output_folder(args), "train", "run.json", *([plan.name] if is_given else []))
     bf16 = multiplies_in_bfloat16(args)
     settings = dataclass_from_arguments(
         TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial, with_builtin=not args.no_builtin
@@ -259,5 +260,5 @@ def _pretrain(args: argparse.Namespace) -> None:
     """
     from oasis.train.pretrain.run import PretrainingRequest, pretrain
 
-    out = check_result_folder(args.out, "run.json")
+    out = check_result_folder(args.out, "pretrain", "run.json")
     print(*pretrain(dataclass_from_arguments(PretrainingRequest, args), out), sep="\n")

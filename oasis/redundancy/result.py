@@ -15,8 +15,8 @@ import torch
 from torch import nn
 
 from oasis.core import files
+from oasis.core.files.legacy import visible_names
 from oasis.core.files.manifest import ALL, keeping_edits
-from oasis.core.files.ownership import visible_names
 from oasis.core.runs.formatting import counted
 from oasis.core.runs.precision import exact_float32
 from oasis.errors import UserError, errors_as_warnings

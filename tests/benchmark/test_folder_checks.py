@@ -7,7 +7,7 @@ import pytest
 import oasis
 from oasis.benchmark import folder_checks
 from oasis.cli import main
-from oasis.core.files.ownership import holds_results
+from oasis.core.files.legacy import holds_results
 from oasis.core.runs.store import Store
 from oasis.errors import UserError
 
@@ -69,7 +69,7 @@ def test_a_work_folder_without_hidden_files_is_recognised_by_its_records(tmp_pat
     ],
 )
 def test_a_common_name_alone_does_not_mark_a_result_folder(tmp_path: Path, names: list[str], expected: bool) -> None:
-    assert holds_results(create(tmp_path, *names), ["work", "profiles.csv", "similarity"]) == expected
+    assert holds_results(create(tmp_path, *names), "redundancy", ["profiles.csv"]) == expected
 
 
 @pytest.mark.slow

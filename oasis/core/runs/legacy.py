@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from oasis.core.files.ownership import first_lines
+from oasis.core.files.legacy import first_lines
 
 SETTINGS_FILES = ("study.json", "request.json", "bench.json")
 """The files in which version 0.1.0 stored the settings of a run."""

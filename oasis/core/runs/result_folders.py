@@ -5,54 +5,22 @@ import json
 import warnings
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from oasis.core import files
-from oasis.core.files.manifest import MANIFEST, keeping_edits
-from oasis.errors import UserError
+from oasis.core.files.manifest import MANIFEST, check_owner, keeping_edits
 
 _PAGE_FILES = ("index.html", "chapter.json")
 _ROUTING_FILES = ("routing.json", "dense_layers.json")
 """Files that `oasis route` writes next to heads.csv."""
-
-
-class _Results(NamedTuple):
-    """The output files of a command: `marks` identify the command, and `measured` distinguish its runs."""
-
-    marks: tuple[str, ...]
-    measured: tuple[str, ...] = ()
-
-
-_RESULTS = {
-    "profile": _Results(("profiles.csv",), ("heads.csv", "routing.json", "density.csv")),
-    "harm": _Results(("harms.csv", "changes.csv"), ("harms.csv", "changes.csv", "heads.csv")),
-    "frontier": _Results(("frontier.csv",), ("frontier.csv",)),
-    "stability": _Results(("intervals.csv", "needs.csv"), ("intervals.csv", "changed.csv", "pairs.csv", "needs.csv")),
-    "redundancy": _Results(
-        ("similarity", "redundancy.json", "memory.csv"),
-        ("similarity/similarity.csv", "layers/skips.csv", "redundancy.csv", "reduced/reduced.json"),
-    ),
-    "recall": _Results(("recall.csv",), ("recall.csv",)),
-    "study": _Results(("study.json",)),
+_MEASURED = {
+    "profile": ("heads.csv", "routing.json", "density.csv"),
+    "harm": ("harms.csv", "changes.csv", "heads.csv"),
+    "frontier": ("frontier.csv",),
+    "stability": ("intervals.csv", "changed.csv", "pairs.csv", "needs.csv"),
+    "redundancy": ("similarity/similarity.csv", "layers/skips.csv", "redundancy.csv", "reduced/reduced.json"),
+    "recall": ("recall.csv",),
 }
-
-
-def command_of(folder: Path) -> str | None:
-    """Return the command whose results are in a folder, or None if there are none."""
-    return next(iter(_commands_in(folder)), None)
-
-
-def _commands_in(folder: Path) -> list[str]:
-    return [name for name, results in _RESULTS.items() if any((folder / mark).exists() for mark in results.marks)]
-
-
-def check_folder_command(folder: Path, command: str) -> None:
-    """Raise `UserError` if a folder contains the results of a command other than `command`."""
-    for other in _commands_in(folder):
-        if other != command:
-            raise UserError(
-                f"{folder} already contains results of `oasis {other}`. Pass another --out for `oasis {command}`."
-            )
+"""The files that distinguish the runs of each command."""
 
 
 @contextlib.contextmanager
@@ -73,11 +41,11 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
     Raises:
         UserError: If `out` contains results of another command.
     """
-    check_folder_command(out, command)
+    check_owner(out, command)
     with contextlib.ExitStack() as while_moving, files.replacing_folder(out) as folder:
         yield folder
-        check_folder_command(out, command)  # another process may have written there in the meantime
-        measured = (*_RESULTS[command].measured, *more_measured)
+        check_owner(out, command)  # another process may have written there in the meantime
+        measured = (*_MEASURED[command], *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
             names = {*_files_of_section(out), *_PAGE_FILES, *_ROUTING_FILES, MANIFEST}
             names.update(entry.name for entry in folder.iterdir())
@@ -86,7 +54,7 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
             warnings.warn(
                 f"{out} contained results of another run ({other} differs). They were moved to {backup}.", stacklevel=3
             )
-        while_moving.enter_context(keeping_edits(out, [entry.name for entry in folder.iterdir()]))
+        while_moving.enter_context(keeping_edits(out, [entry.name for entry in folder.iterdir()], owner=command))
 
 
 def is_replaced(path: Path, out: Path) -> bool:

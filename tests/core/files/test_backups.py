@@ -6,6 +6,7 @@ import pytest
 
 from oasis.core import files
 from oasis.core.files import backups, manifest
+from oasis.errors import UserError
 
 
 def contents(folder):
@@ -51,3 +52,14 @@ def test_generated_files_are_kept_only_if_they_were_edited(tmp_path):
     generate("third", ["index.html"])  # the edit must not pass for generated after this
     generate("fourth")
     assert [contents(folder) for folder in tmp_path.glob("replaced-*")] == [{"table.tex": "edited"}]
+
+
+def test_a_folder_belongs_to_the_command_in_its_manifest_while_it_has_files(tmp_path):
+    with manifest.keeping_edits(tmp_path, manifest.ALL, owner="stability"):
+        (tmp_path / "index.html").write_text("generated")
+    assert manifest.command_of(tmp_path) == "stability"
+    assert manifest.check_result_folder(tmp_path, "stability") == tmp_path
+    with pytest.raises(UserError, match="oasis stability"):
+        manifest.check_result_folder(tmp_path, "harm")
+    (tmp_path / "index.html").unlink()
+    assert manifest.check_result_folder(tmp_path, "harm") == tmp_path
