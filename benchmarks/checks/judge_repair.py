@@ -30,6 +30,7 @@ from oasis.core import files
 from oasis.data.clips import find_clips
 from oasis.data.video import pixels
 from oasis.data.video.source import frame_arrays
+from oasis.data.video.warp import sample_along_flow
 from oasis.extras.repair.detection import REPEATED, RUINED, SOFT
 from oasis.extras.repair.restore import restore_frames
 from oasis.extras.repair.run import plan_stretches
@@ -37,7 +38,6 @@ from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.psnr import psnr_from_mse
-from oasis.score.metrics.warping import warp
 
 Clip = UInt8[ndarray, "t h w 3"]
 Damaged = tuple[Clip, dict[int, str]]
@@ -120,7 +120,8 @@ def _optical_flow(one: ndarray, other: ndarray) -> ndarray:
 
 
 def _warp(frame: ndarray, flow: ndarray) -> ndarray:
-    return warp(torch.from_numpy(frame).permute(2, 0, 1)[None], flow)[0].permute(1, 2, 0).numpy()
+    image = torch.from_numpy(frame).permute(2, 0, 1)[None].double()
+    return sample_along_flow(image, torch.from_numpy(flow).double()[None])[0].permute(1, 2, 0).numpy()
 
 
 def low_pass(frame: ndarray) -> ndarray:

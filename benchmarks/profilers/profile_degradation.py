@@ -26,10 +26,12 @@ from scripts import append_rows, run_jobs, run_script, software_and_cores
 
 from oasis.data import builtin
 from oasis.data.degrade.recipes import NAMES, SCALE, apply_recipe, draw_recipe, generator_and_noise_seed
-from oasis.data.degrade.stages import STAGES, Frames, Stage
+from oasis.data.degrade.stages import Frames, Stage
 from oasis.data.video.source import clip_info, frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
+
+STAGES = ("blur", "resize", "gaussian_noise", "poisson_noise", "jpeg", "video")
 
 
 @dataclass

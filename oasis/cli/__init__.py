@@ -7,6 +7,7 @@ import sys
 import textwrap
 from collections.abc import Sequence
 from typing import Any
+from unittest import mock
 
 from oasis import __version__
 from oasis.cli import (
@@ -24,7 +25,7 @@ from oasis.cli import (
     train,
     upscale,
 )
-from oasis.cli.failures import exit_status, show_tracebacks
+from oasis.cli.failures import DEBUG_VARIABLE, exit_status
 from oasis.cli.parser import Parser, add_command
 from oasis.cli.values import suggest_word
 from oasis.core.files.redaction import clean_command
@@ -62,7 +63,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     # --debug is removed here, so that it works in any position and also covers errors while arguments are parsed.
     end = typed.index("--") if "--" in typed else len(typed)
     argv = [word for word in typed[:end] if word != "--debug"] + typed[end:]
-    with show_tracebacks() if argv != typed else contextlib.nullcontext():
+    # Child processes inherit the variable.
+    with mock.patch.dict(os.environ, {DEBUG_VARIABLE: "1"}) if argv != typed else contextlib.nullcontext():
         return exit_status(lambda: _run(argv))
 
 

@@ -11,7 +11,6 @@ import warnings
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 from oasis.cli.packages import describe_missing
 from oasis.errors import UserError
@@ -50,13 +49,6 @@ def exit_status(run: Callable[[], int | None]) -> int:
             expected = _describe_expected(error)
             _print_message("error", _describe_unexpected(error) if expected is None else expected)
             return BAD_INPUT if expected is not None or isinstance(error, ValueError) else INTERNAL_ERROR
-
-
-@contextlib.contextmanager
-def show_tracebacks() -> Iterator[None]:
-    """Set OASIS_DEBUG=1 inside the block, so that child processes inherit `--debug`."""
-    with mock.patch.dict(os.environ, {DEBUG_VARIABLE: "1"}):
-        yield
 
 
 class ClipBatch:

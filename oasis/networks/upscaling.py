@@ -2,7 +2,6 @@
 
 import warnings
 from collections.abc import Iterable, Iterator
-from functools import partial
 
 from jaxtyping import UInt8
 from torch import Tensor
@@ -26,7 +25,7 @@ def upscale(
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
     """Upscale frames in memory, one chunk at a time (one frame at a time for single-image networks).
 
-    If memory runs out, it warns and retries with smaller tiles.
+    If memory runs out, it logs that and retries with smaller tiles.
 
     Args:
         model: The network.
@@ -42,7 +41,7 @@ def upscale(
         UserError: If no tile size fits in memory, or an output is not finite or has a single colour.
     """
     find_cuts = bool(capabilities_of(model).key_frames) if find_cuts is None else find_cuts
-    stack = build_stack(model, tiling, find_cuts=find_cuts, restarts=restarts, log=partial(warnings.warn, stacklevel=2))
+    stack = build_stack(model, tiling, find_cuts=find_cuts, restarts=restarts, retries=True)
     has_warned = False
     last = None
     for output in stack(numbered(frames)):

@@ -1,5 +1,6 @@
 """Choose the attention kernels of a run, once, so that all its processes and a resumed run compute alike."""
 
+import logging
 from itertools import islice
 from typing import Any
 
@@ -55,7 +56,7 @@ def fastest_kernels(model: Any, job: Job) -> dict[Pattern, str]:
 
     failed_at = f"{job.source.path}: out of memory"
     # Do not log smaller tiles here: the run itself will report them.
-    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, failed_at, log=lambda text: None)
+    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, failed_at, level=logging.DEBUG)
     if model.prompt.is_cuda:
         torch.cuda.empty_cache()
         torch.cuda.reset_peak_memory_stats(model.prompt.device)

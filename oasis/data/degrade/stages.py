@@ -56,7 +56,6 @@ KERNELS = {
     "plateau_aniso": ("sigma_x", "sigma_y", "angle", "beta"),
     "sinc": ("omega",),
 }
-STAGES = ("blur", "resize", "gaussian_noise", "poisson_noise", "jpeg", "video")
 BLUR_SIGMA = 1.6  # of the Gaussian of BD, in pixels of the clean clip
 # With AVX-512, x264 (core 165) gave different bytes in 16 of 400 encodings of one small clip, and without it in none.
 _CODEC_OPTIONS: dict[Codec, dict[str, str]] = {"libx264": {"x264-params": "asm=SSE4.2"}, "mpeg4": {}}

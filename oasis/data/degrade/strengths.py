@@ -6,7 +6,7 @@ value per frame.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from jaxtyping import UInt8
@@ -35,38 +35,22 @@ DAMAGE_KINDS = {"soft": 0.6, "repeated": 0.1, "blended": 0.1, "torn": 0.2}  # an
 TORN = (0.15, 0.6)  # fraction of a torn frame's rows that are lost and show the previous frame
 
 
-class Recipe(NamedTuple):
-    """Strengths for all frames of a clip: blur, downscaling, noise and JPEG, applied in this order.
+def _draw_moderate(generator: np.random.Generator, frames: int) -> dict[str, Any]:
+    """Draw a moderate degradation for all frames, similar to those of real cameras and web sites, x4 smaller.
 
-    `blur_sigma` in pixels of the clean clip, `resize` a name of `FILTERS`, `noise_sigma` in grey levels of 255,
-    `jpeg_quality` 1..95 or None for no compression.
+    `blur_sigma` is in pixels of the clean clip, `resize` a name of `FILTERS`, `noise_sigma` in grey levels of 255, and
+    `jpeg_quality` None for no compression. They are applied in this order.
     """
-
-    blur_sigma: float = 0.0
-    resize: str = "bicubic"
-    scale: int = SCALE
-    noise_sigma: float = 0.0
-    jpeg_quality: int | None = None
-
-
-def draw_recipe(generator: np.random.Generator) -> Recipe:
-    """Draw a moderate degradation, similar to those of real cameras and web sites, x4 smaller."""
-    return Recipe(
-        blur_sigma=round(generator.uniform(*LIMITS["blur_sigma"]), 3),
-        resize=list(FILTERS)[generator.integers(len(FILTERS))],
-        noise_sigma=round(generator.uniform(*LIMITS["noise_sigma"]), 3),
-        jpeg_quality=int(generator.integers(60, 96)) if generator.uniform() >= 0.3 else None,
-    )
-
-
-def _repeat_strengths(recipe: Recipe, frames: int) -> dict[str, Any]:
-    lists = {name: None if (value := getattr(recipe, name)) is None else [value] * frames for name in LIMITS}
-    return {"resize": recipe.resize, "scale": recipe.scale, **lists}
+    blur = [round(generator.uniform(*LIMITS["blur_sigma"]), 3)] * frames
+    resize = list(FILTERS)[generator.integers(len(FILTERS))]
+    noise = [round(generator.uniform(*LIMITS["noise_sigma"]), 3)] * frames
+    quality = [int(generator.integers(60, 96))] * frames if generator.uniform() >= 0.3 else None
+    return {"resize": resize, "scale": SCALE, "blur_sigma": blur, "noise_sigma": noise, "jpeg_quality": quality}
 
 
 def draw_strengths(generator: np.random.Generator, frames: int, *, inconsistent: bool) -> dict[str, Any]:
-    """Draw moderate strengths: those of `draw_recipe` for all frames, or random walks from there if `inconsistent`."""
-    strengths = _repeat_strengths(draw_recipe(generator), frames)
+    """Draw moderate strengths: the same for all frames, or random walks from there if `inconsistent`."""
+    strengths = _draw_moderate(generator, frames)
     if not inconsistent:
         return strengths
     for name, limits in LIMITS.items():
@@ -83,7 +67,7 @@ def draw_uneven_strengths(generator: np.random.Generator, frames: int, height: i
     `bad` flags the bad frames. `light` is a brightness factor per frame. `shown` is the number of the visible frame, an
     earlier one if a frame was dropped. `bits` is the H.264 budget per frame, or 0 for no compression.
     """
-    strengths = _repeat_strengths(draw_recipe(generator), frames)
+    strengths = _draw_moderate(generator, frames)
     bad = _draw_bad_groups(generator, frames)
     for name, limits in UNEVEN.items():
         strength = round(generator.uniform(*limits), 3)
@@ -100,7 +84,7 @@ def draw_damaged_strengths(generator: np.random.Generator, frames: int, height: 
     `blended` is the weight of the next frame in each frame. `torn` holds the first lost row and the number of lost
     rows, in pixels of the degraded clip.
     """
-    strengths = _repeat_strengths(draw_recipe(generator), frames)
+    strengths = _draw_moderate(generator, frames)
     bad = _draw_damaged_frames(generator, frames)
     kind = generator.choice(list(DAMAGE_KINDS), p=list(DAMAGE_KINDS.values()))
     if kind == "soft":

@@ -1,6 +1,6 @@
 """Build the stack of wrappers around a model. Everything that upscales, times or verifies video calls this."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import TypedDict, Unpack
 
 import torch
@@ -32,7 +32,6 @@ class StackOptions(TypedDict, total=False):
     check: bool
     key_frames: KeyFrameSettings | None
     name: object
-    log: Callable[[str], object] | None
 
 
 def build_stack(
@@ -44,7 +43,7 @@ def build_stack(
     check: bool = True,
     key_frames: KeyFrameSettings | None = None,
     name: object = "the video",
-    log: Callable[[str], object] | None = None,
+    retries: bool = False,
     wanted: Collection[int] | None = None,
 ) -> Stream:
     """Return a model as a stream, inside every wrapper that its capabilities and the options allow.
@@ -58,12 +57,12 @@ def build_stack(
         check: Raise UserError for an output that is not finite, or has a single colour.
         key_frames: Settings for key frames, instead of those of the model, if it has any.
         name: What messages call the video.
-        log: If given, a lack of memory is reported there, and the stream continues in smaller tiles.
+        retries: If memory runs out, log that and continue in smaller tiles.
         wanted: Compute only what the frames with these numbers need. Other frames are yielded if that gives them too.
     """
     capabilities = capabilities_of(model)
     key_frames = key_frames or capabilities.key_frames
-    inner = _wrapped(model, tiling, restarts=restarts, check=check, key_frames=key_frames, name=name, log=log)
+    inner = _wrapped(model, tiling, restarts=restarts, check=check, key_frames=key_frames, name=name, retries=retries)
     if tiling is None and key_frames and capabilities.gives_single_frames:
         tiling = model.tiling(1, 1)  # the length of a chunk does not depend on the frame size
     if tiling is None or (capabilities.is_frame_wise and not key_frames):  # nothing needs a scene or a chunk
@@ -86,7 +85,7 @@ def plan_chunks(frames: Iterable[Frame], tiling: Tiling, window: SlidingWindow |
 def build_chunk_stack(model: Model, tiling: Tiling, *, restarts: bool, name: object) -> ChunkStream:
     """Return the part of `build_stack` below `plan_chunks`, for a caller that skips or distributes chunks."""
     key_frames = capabilities_of(model).key_frames
-    inner = _wrapped(model, tiling, restarts=restarts, check=True, key_frames=key_frames, name=name, log=None)
+    inner = _wrapped(model, tiling, restarts=restarts, check=True, key_frames=key_frames, name=name, retries=False)
     return _for_chunks(inner, model, key_frames)
 
 
@@ -116,14 +115,14 @@ def _wrapped(
     check: bool,
     key_frames: KeyFrameSettings | None,
     name: object,
-    log: Callable[[str], object] | None,
+    retries: bool,
 ) -> Stream:
     """Return the wrappers that work within a chunk."""
     capabilities = capabilities_of(model)
     restarts = restarts and not (capabilities.gives_single_frames or capabilities.is_tiled)
     stepper = None
     if tiling is not None:
-        stream = in_tiles(network(model), model, tiling, log)
+        stream = in_tiles(network(model), model, tiling, retries=retries)
         if capabilities.is_frame_wise:
             stream = skipping_unchanged(stream, capabilities, tiling)
     elif capabilities.recurrence is not None:

@@ -1,5 +1,6 @@
 """Upscale frames in overlapping tiles, which get smaller if memory runs out."""
 
+import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -20,10 +21,10 @@ from oasis.networks.stack.interface import Frame, Output, Stream, as_clip, clips
 _Result = TypeVar("_Result")
 
 
-def in_tiles(inner: Stream, model: Model, tiling: Tiling, log: Callable[[str], object] | None = None) -> Stream:
+def in_tiles(inner: Stream, model: Model, tiling: Tiling, *, retries: bool = False) -> Stream:
     """Call `inner` for each tile, and blend the overlaps linearly.
 
-    With `log`, a lack of memory is reported there, and this and all later calls use smaller tiles.
+    With `retries`, a lack of memory is logged, and this and all later calls use smaller tiles.
     """
     capabilities = capabilities_of(model)
 
@@ -46,10 +47,10 @@ def in_tiles(inner: Stream, model: Model, tiling: Tiling, log: Callable[[str], o
 
     def retrying(clip: Sequence[Frame]) -> list[Output]:
         nonlocal tiling
-        if log is None:
+        if not retries:
             return upscale(clip, tiling)
         failed_at = f"out of memory at frame {clip[0].number}"
-        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at, log=log)
+        outputs, tiling = retry_in_smaller_tiles(partial(upscale, clip), tiling, model, failed_at)
         return outputs
 
     def stream(frames: Iterable[Frame]) -> Iterator[Output]:
@@ -65,13 +66,13 @@ def retry_in_smaller_tiles(
     model: Model,
     failed_at: str,
     *,
-    log: Callable[[str], object] = logger.info,
+    level: int = logging.INFO,
     can_tile: bool = True,
 ) -> tuple[_Result, Tiling]:
     """Call `attempt` with a tiling, and with smaller ones while memory runs out; return its result and the tiling.
 
-    `failed_at` names the clip and the frame for messages, which go to `log`. Raises UserError if there is no smaller
-    tiling, or at the first failure without `can_tile`.
+    `failed_at` names the clip and the frame for messages, which are logged at `level`. Raises UserError if there is no
+    smaller tiling, or at the first failure without `can_tile`.
     """
     while True:
         try:
@@ -87,7 +88,7 @@ def retry_in_smaller_tiles(
                 f"{failure}, and the tiles cannot be made smaller automatically; try fewer frames, such as --tile "
                 "9x16x16"
             )
-        log(f"{failure}; retrying with tiles of {smaller_tiling}")
+        logger.log(level, f"{failure}; retrying with tiles of {smaller_tiling}")
         tiling = smaller_tiling
         if isinstance(model, torch.nn.Module):
             cuda_graphs.release_graphs(model)

@@ -117,24 +117,11 @@ class ViewCollector:
 
 
 class DoverMeter(ViewCollector):
-    """Rates the views of all draws.
+    """Rates the views of all draws of some protocols. Raises `weights.MissingWeights` without the authors' file."""
 
-    Args:
-        names: The protocols of DOVER.
-        setting: The clip.
-        draws: The views of each draw. By default each protocol draws them from its seeds.
-        network: By default that of the authors' file; `weights.MissingWeights` is raised without it.
-    """
-
-    def __init__(
-        self,
-        names: Sequence[str],
-        setting: Setting,
-        draws: Sequence[Sequence[View]] = (),
-        network: dover_network.Dover | None = None,
-    ) -> None:
-        self._draws = {name: draws or _draws_of(name, setting) for name in names}
-        self._network = (network or dover_network.load_dover(weights.find_weights("dover"))).to(setting.device)
+    def __init__(self, names: Sequence[str], setting: Setting) -> None:
+        self._draws = {name: _draws_of(name, setting) for name in names}
+        self._network = dover_network.load_dover(weights.find_weights("dover")).to(setting.device)
         views = [(name, view) for name in names for view in itertools.chain(*self._draws[name])]
         super().__init__(setting, (view for name, view in views if view.branch in BRANCH_WEIGHTS[name]))
 

@@ -13,7 +13,6 @@ from numpy import ndarray
 from torch import Tensor
 from torch.nn import functional
 
-from oasis.data.video.warp import sample_along_flow
 from oasis.score.metrics import feature_cache, flow
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.score.registry import split_frames
@@ -59,11 +58,6 @@ RANGE_DIVIDED_TWICE = (-1.0, 2 / 255 - 1)
 """The range that RAFT gets for [0, 1] from a script that divides by 255 twice."""
 STRIP_PIXELS = 80_000
 """Pixels that are warped at a time, so that temporary arrays stay in the CPU's cache."""
-
-
-def warp(image: Float[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]) -> Float[Tensor, "1 c h w"]:
-    """Return `image` sampled along the flow `flow_map` (dx, dy in pixels), in float64."""
-    return sample_along_flow(image.double(), torch.from_numpy(flow_map).double()[None])
 
 
 def _as_batch(image: Real[ndarray, "h w c"]) -> Real[Tensor, "1 c h w"]:

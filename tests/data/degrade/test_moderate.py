@@ -9,7 +9,7 @@ from messages import raises_about
 from test_classic import contributions
 
 from oasis.data.degrade import stages, strengths
-from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS, Recipe, draw_recipe
+from oasis.data.degrade.strengths import JUMP_PROBABILITY, LIMITS, MAX_STEPS
 
 LISTS = tuple(LIMITS)
 
@@ -22,24 +22,8 @@ def applied(sampled, frames, seed):
     return np.stack(list(strengths.degrade_frames(sampled, frames, seed)))
 
 
-def degrade_array(recipe, frames, seed):
-    return applied(strengths._repeat_strengths(recipe, len(frames)), frames, seed)
-
-
 def clip(frames=3, height=24, width=32, seed=0):
     return np.random.default_rng(seed).integers(0, 256, (frames, height, width, 3), dtype=np.uint8)
-
-
-@settings(max_examples=30, deadline=None)
-@given(seed=st.integers(0, 2**32), frames=st.integers(1, 4), height=st.integers(1, 5), width=st.integers(1, 5))
-def test_consistent_is_the_recipe_of_the_built_in_clips_byte_for_byte(seed, frames, height, width):
-    recipe = draw_recipe(np.random.default_rng(seed))
-    result = drawn(seed, frames, inconsistent=False)
-    assert {name: result[name] for name in ("resize", "scale")} == {"resize": recipe.resize, "scale": recipe.scale}
-    for name in LISTS:
-        assert result[name] == (None if getattr(recipe, name) is None else [getattr(recipe, name)] * frames)
-    pixels = clip(frames, 4 * height, 4 * width, seed)
-    np.testing.assert_array_equal(applied(result, pixels, 7), degrade_array(recipe, pixels, 7))
 
 
 @settings(max_examples=50, deadline=None)
@@ -88,7 +72,8 @@ def test_jpeg_is_off_in_three_of_ten_and_every_filter_occurs():
 
 
 def test_without_strength_a_recipe_of_scale_1_is_the_identity():
-    np.testing.assert_array_equal(degrade_array(Recipe(scale=1, resize="area"), clip(2, 5, 7), 0), clip(2, 5, 7))
+    harmless = {"resize": "area", "scale": 1, "blur_sigma": [0.0] * 2, "noise_sigma": [0.0] * 2, "jpeg_quality": None}
+    np.testing.assert_array_equal(applied(harmless, clip(2, 5, 7), 0), clip(2, 5, 7))
 
 
 def floats(*shape, seed=0):

@@ -13,6 +13,7 @@ from raft_recipe import official_state
 from safetensors.numpy import load_file
 
 from oasis.data import builtin, weights
+from oasis.data.video.warp import sample_along_flow
 from oasis.score.metrics import feature_cache, flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
 from oasis.score.registry import find, metrics_of_family
@@ -57,6 +58,10 @@ def plain_half(rgb):
     )
 
 
+def warp(image, flow_map):
+    return sample_along_flow(image.double(), torch.from_numpy(flow_map).double()[None])
+
+
 def flow_maps(shape, largest=12):
     return arrays.arrays(np.float32, (*shape, 2), elements=st.floats(-largest, largest, width=32))
 
@@ -65,16 +70,14 @@ def flow_maps(shape, largest=12):
 def test_warping_is_bilinear_and_clamped(data, size):
     flow_map = data.draw(flow_maps(size))
     image = np.random.default_rng(0).random((*size, 3))
-    result = (
-        warping.warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), flow_map)[0].numpy().transpose(1, 2, 0)
-    )
+    result = warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), flow_map)[0].numpy().transpose(1, 2, 0)
     assert np.abs(result - plain_warp(image, flow_map.astype(np.float64))).max() < 1e-12
 
 
 @given(st.integers(-3, 3), st.integers(-3, 3))
 def test_warping_by_whole_pixels_shifts(dx, dy):
     image = torch.rand(1, 3, 12, 14, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
-    result = warping.warp(image, np.full((12, 14, 2), (dx, dy), dtype=np.float32))
+    result = warp(image, np.full((12, 14, 2), (dx, dy), dtype=np.float32))
     assert torch.allclose(result[..., 3:-3, 3:-3], image[..., 3 + dy : 9 + dy, 3 + dx : 11 + dx], atol=1e-12)
 
 
