@@ -23,7 +23,6 @@ from oasis.cli.options import (
     model_name,
 )
 from oasis.cli.parser import Commands, add_command
-from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files import tables
@@ -117,7 +116,7 @@ def _profile(args: argparse.Namespace) -> None:
     _print_findings(out)
 
 
-def _profile_model(args: argparse.Namespace) -> Profiled:
+def _profile_model(args: argparse.Namespace) -> scripts.Profiled:
     logger.info(f"measuring the heads of {args.model} on {args.data}")  # before the slow imports
     allocator.keep_freed_memory()  # as in `oasis bench`, and before torch makes its first tensor
     with ExitStack() as stack:
@@ -126,7 +125,7 @@ def _profile_model(args: argparse.Namespace) -> Profiled:
         return _run_profile(args, rendered)
 
 
-def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> Profiled:
+def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> scripts.Profiled:
     with startup.importing():
         from oasis.heads.models import PREFIX, default_patterns
         from oasis.heads.profile import measure as profiling
@@ -155,7 +154,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> P
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
         table = profiling.profile(profile_request, out, pool, rendered)
-    return Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
+    return scripts.Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
 
 
 def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:

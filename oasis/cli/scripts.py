@@ -8,11 +8,10 @@ import shlex
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
-from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files.manifest import check_result_folder
@@ -55,6 +54,29 @@ _PROFILE = (
     *("--part", "--data"),
 )
 _ONLY_FOR_SCRIPTS = ("clone", "python", "part", "exclude", "include", "writable")
+
+
+class Profiled(NamedTuple):
+    """A finished profile.
+
+    Attributes:
+        table: Its routing.
+        folder: Its results.
+        next_command: The command to run next, with the user's own paths and secrets, which the folder leaves out.
+    """
+
+    table: RoutingTable
+    folder: Path
+    next_command: str
+
+    @classmethod
+    def with_bench_command(
+        cls, table: RoutingTable, folder: Path, words: Sequence[str], *, has_summaries: bool
+    ) -> "Profiled":
+        """Return a profile whose next command is `words`, followed by the path of its best routing."""
+        from oasis.heads.profile.answer import FILES, ROUTED, SUMMARIES
+
+        return cls(table, folder, shlex.join([*words, str(folder / FILES[SUMMARIES if has_summaries else ROUTED])]))
 
 
 def is_requested(args: argparse.Namespace) -> bool:

@@ -11,16 +11,21 @@ Submodules, devices, tiling and cached constants are in `network.py`.
 from typing import Any
 
 import torch
+import torch.nn.functional as F
+from einops import reduce
 from jaxtyping import Float
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
 from oasis.core.runs.sections import section
-from oasis.model.colour_correction import with_colours_of
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import Probe
 from oasis.model.network import Network
 from oasis.model.unshuffle import crop_clip, pad_clip, unshuffle
+from oasis.model.vae import upscale_bicubically
+
+COLOUR_BOX = 5
+"""Side, in LQ pixels, of the box filter that is applied twice; finer detail and noise are not transferred."""
 
 
 class Oasis(Network):
@@ -74,3 +79,18 @@ class _SkipInitialisers(TorchFunctionMode):
         if getattr(func, "__module__", None) == "torch.nn.init":
             return args[0] if args else kwargs["tensor"]
         return func(*args, **(kwargs or {}))
+
+
+def with_colours_of(
+    lq: Float[Tensor, "b 3 t h w"], clip: Float[Tensor, "b 3 t y x"], scale: int
+) -> Float[Tensor, "b 3 t y x"]:
+    """Return an upscaled clip with the low frequencies of the bicubically upscaled `lq` in place of its own.
+
+    This matches its brightness and hue to the input, which also removes drift between tiles.
+    """
+    with section("bicubic"):
+        drift = lq - reduce(clip, "b c t (h fh) (w fw) -> b c t h w", "mean", fh=scale, fw=scale)
+        frames = drift.flatten(1, 2)
+        for _ in range(2):
+            frames = F.avg_pool2d(frames, COLOUR_BOX, stride=1, padding=COLOUR_BOX // 2, count_include_pad=False)
+        return clip + upscale_bicubically(frames.reshape_as(drift), scale)

@@ -1,6 +1,8 @@
 """Combine the per-metric tests of `equivalence` into one verdict on a variant and its baseline."""
 
 import math
+import re
+import statistics
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -9,7 +11,7 @@ from typing import Any, Literal
 import numpy as np
 
 from oasis.errors import UserError
-from oasis.score import comparability, intervals, prompts, registry
+from oasis.score import comparability, intervals, registry
 from oasis.score.comparability import Reason, ScoreTable
 from oasis.score.equivalence import (
     MAX_CLIPS,
@@ -233,9 +235,9 @@ def compare_score_files(
         text += ", so there is no noise floor; use another dense kernel or seed"
         reasons.append(Reason(kind="caution", text=text))
         against = "truth" if against == "truth" else "base"
-    prompt_by_clip = {} if against == "truth" else prompts.find_prompts(row.clip for row in tables[0].rows)
+    prompt_by_clip = {} if against == "truth" else find_prompts(row.clip for row in tables[0].rows)
     if prompt_by_clip:
-        reasons.append(Reason(kind="caution", text=prompts.describe_prompts(prompt_by_clip)))
+        reasons.append(Reason(kind="caution", text=describe_prompts(prompt_by_clip)))
 
     losses = {} if comparability.summarize(reasons) == "different" else _losses_to_test(tables, against)
     rerun_losses = comparability.losses_by_clip(*reruns) if reruns else {}
@@ -243,11 +245,11 @@ def compare_score_files(
     verdicts, others = [], []
     for name, by_clip in losses.items():
         margin = margin_of(name, margins)
-        observed = prompts.mean_by_prompt(by_clip, prompt_by_clip)
+        observed = mean_by_prompt(by_clip, prompt_by_clip)
         if margin is None or name in untested:
             others.append(comparability.describe_difference(name, tuple(observed.values()), names))
         elif name in rerun_losses:  # a significant difference between reruns widens the margin
-            noise = _significant_difference(prompts.mean_by_prompt(rerun_losses[name], prompt_by_clip))
+            noise = _significant_difference(mean_by_prompt(rerun_losses[name], prompt_by_clip))
             verdicts.append(equivalence_test(name, observed, max(margin, noise), noise=noise, arms=arms))
         else:
             score = _score_of_rerun(tables[0], name, against)
@@ -312,3 +314,36 @@ def _significant_difference(losses: Mapping[str, float]) -> float:
 def _score_of_rerun(base: ScoreTable, metric: str, against: Against) -> float | None:
     """Return the mean score of a second baseline run against the first, or None if `against` is not "repeat"."""
     return float(np.mean([row.value for row in base.rows if row.measure == metric])) if against == "repeat" else None
+
+
+def find_prompts(clips: Iterable[str]) -> dict[str, str]:
+    """Return each clip's prompt if all are named as in VBench (PROMPT-0, PROMPT-1, ...), and otherwise nothing.
+
+    One name with numbers, as in video-0 to video-29, is not taken for a prompt. Videos are grouped by prompt,
+    because seeds of the same prompt are not independent samples.
+    """
+    prompt_by_clip = {}
+    for clip in clips:
+        match = re.fullmatch(r"(.+)-\d+", clip)
+        if not match:
+            return {}
+        prompt_by_clip[clip] = match[1]
+    prompts = set(prompt_by_clip.values())
+    numbered_from_zero = all(f"{prompt}-0" in prompt_by_clip for prompt in prompts)
+    return prompt_by_clip if numbered_from_zero and 1 < len(prompts) < len(prompt_by_clip) else {}
+
+
+def mean_by_prompt(values: Mapping[str, float], prompt_by_clip: Mapping[str, str]) -> dict[str, float]:
+    """Average per-clip values by prompt; a clip without a prompt forms its own group."""
+    groups: dict[str, list[float]] = {}
+    for clip, value in values.items():
+        groups.setdefault(prompt_by_clip.get(clip, clip), []).append(value)
+    return {prompt: statistics.fmean(group) for prompt, group in groups.items()}
+
+
+def describe_prompts(prompt_by_clip: Mapping[str, str]) -> str:
+    """Return the sentence that says how clips were counted."""
+    return (
+        f"judging by their names, the {len(prompt_by_clip)} videos come from {len(set(prompt_by_clip.values()))} "
+        "prompts; videos of the same prompt count as one clip, so add prompts to get more clips"
+    )

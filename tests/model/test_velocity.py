@@ -9,9 +9,9 @@ import torch
 import torch.nn.functional as F
 
 from oasis.model.checkpoint import load, save
-from oasis.model.colour_correction import with_colours_of
 from oasis.model.configs import WAN_1_3B, WAN_1_3B_FAST, WAN_SMALL, OasisConfig
 from oasis.model.loading import build
+from oasis.model.oasis import with_colours_of
 from oasis.model.tiling import Tiling
 from oasis.model.unshuffle import unshuffle
 

@@ -5,7 +5,7 @@ from messages import assert_mentions
 
 from oasis.core.files import tables
 from oasis.core.files.tables import Score
-from oasis.score import prompts, verdict
+from oasis.score import verdict
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ from oasis.score import prompts, verdict
     ],
 )
 def test_prompts_are_found_in_the_names_of_vbench_alone(clips, count):
-    assert len(set(prompts.find_prompts(clips).values())) == count
+    assert len(set(verdict.find_prompts(clips).values())) == count
 
 
 def compare(folder, name, against):

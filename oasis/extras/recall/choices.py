@@ -9,17 +9,18 @@ from typing import TypeAlias
 import numpy as np
 import torch
 from einops import rearrange
-from jaxtyping import Bool, Float
+from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
 from oasis.attention.patterns import parse_pattern
+from oasis.attention.patterns.axes import Axis, pattern_axes
+from oasis.attention.patterns.grid import Grid
 from oasis.errors import UserError
 from oasis.extras.recall.blocks import Blocks
 from oasis.extras.recall.functions import UserFunction
 from oasis.extras.recall.masks import mask_of_result, read_mask
 from oasis.heads import AttentionCall
 from oasis.routing import Pattern, RoutingTable
-from oasis.routing.blocks import visible_keys
 
 Choice: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Iterator[Bool[Tensor, "#b #heads #r n"]]]
 """Yields the visible keys for each given query block. If the grid is known, only its tokens are included."""
@@ -215,3 +216,18 @@ def _choose_by_function(
         by_item.append(_choose_by_mask(mask, function.name, call, blocks, queries))
     for masks in zip(*by_item, strict=True):
         yield torch.cat(masks)
+
+
+def visible_keys(pattern: Pattern, grid: Grid, queries: Int[np.ndarray, "r"]) -> Bool[np.ndarray, "r n"]:
+    """Return which tokens of the grid each of some queries sees."""
+    positions = np.unravel_index(queries, (grid.t, grid.h, grid.w))
+    t, h, w = (
+        visible_positions(axis)[position] for axis, position in zip(pattern_axes(pattern, grid), positions, strict=True)
+    )
+    return (t[:, :, None, None] & h[:, None, :, None] & w[:, None, None]).reshape(len(queries), -1)
+
+
+def visible_positions(axis: Axis) -> Bool[np.ndarray, "queries keys"]:
+    """Return which positions of an axis see each other."""
+    cell = np.array(axis.cells)
+    return np.abs(cell[:, None] - cell) <= axis.reach

@@ -11,7 +11,8 @@ from jaxtyping import Float
 
 from oasis.core.runs.formatting import counted, list_names
 from oasis.errors import UserError
-from oasis.extras.references import metadata, noise, runs
+from oasis.extras.references import noise, runs
+from oasis.extras.references.arrays import RANGE
 from oasis.extras.references.attention import Trace, first_difference, read_trace
 from oasis.extras.references.distances import (
     DISTANCE_KINDS,
@@ -27,6 +28,15 @@ from oasis.extras.references.sketch import Sketch
 STATUSES: dict[Answer, int] = {"noise": 0, "changed": 1, "too few references": 2}
 """Exit codes, matching those of `oasis verify` for same, worse and cannot tell."""
 _WORST_FIRST: tuple[Answer, ...] = ("changed", "too few references", "noise")
+OVERSHOOT_TIMES, OVERSHOOT_LEVELS = 3.0, 3.0
+"""Values may exceed their range by so many times the largest excess of any reference, plus so many grey levels."""
+METADATA_LABELS = {
+    "bits of a sample": "bit depth",
+    "range of levels": "colour range",
+    "shape of a pixel": "pixel aspect ratio",
+    "sound": "audio",
+}
+"""Display names of the properties whose keys, which are stored in sketches, are not the standard terms."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -198,10 +208,10 @@ def _evaluate_prompt(
         begins = f"; it differs {location}" if location else ""
         why = f"it has {_describe_size(new)}, but the references have {_describe_size(first)}{begins}"
         return replace(changed, why=why, location=location)
-    if differences := metadata.differences(prompt.references, new):
+    if differences := metadata_differences(prompt.references, new):
         return replace(changed, why="; ".join(differences))
     colours = _evaluate_distances(prompt, references, distances, prior, kinds)
-    colours = replace(colours, notes=(*colours.notes, *metadata.not_compared(prompt.references, new)))
+    colours = replace(colours, notes=(*colours.notes, *not_compared(prompt.references, new)))
     opacity = _evaluate_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
         why = f"its alpha channel: {opacity.why}"
@@ -315,3 +325,30 @@ def _pooled_change(findings: Sequence[Finding], kinds: Mapping[str, DistanceKind
         return None
     together = np.sum(scored, axis=0) / math.sqrt(len(scored))
     return list(kinds.values())[int(together.argmax())] if together.max() > noise.SURE else None
+
+
+def metadata_differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
+    """Return a sentence for each metadata property that matches none of the references; any is a change."""
+    sentences = []
+    for name, value in new.form.items():
+        known = sorted({run.form[name] for run in references if name in run.form})
+        if known and value not in known:
+            sentences.append(f"{METADATA_LABELS.get(name, name)}: {value} (references: {' or '.join(known)})")
+    usual = [run.overshoot for run in references if RANGE in run.form]
+    if usual and new.overshoot > OVERSHOOT_TIMES * max(usual) + OVERSHOOT_LEVELS:
+        sentences.append(
+            f"its values lie up to {new.overshoot / 255:.0%} outside the range {new.form[RANGE]}, compared with "
+            f"{max(usual) / 255:.0%} for the references"
+        )
+    return sentences
+
+
+def not_compared(references: Sequence[Sketch], new: Sketch) -> Iterator[str]:
+    """Yield a note for each part of a run that the comparison does not cover."""
+    if new.opacity and not any(run.form for run in references):
+        yield (
+            "its alpha channel is not compared, because the references were recorded by an older version; record "
+            "them again"
+        )
+    if new.form.get("sound", "none") != "none":
+        yield "only the channels and sample rate of its audio are compared, not the content"

@@ -2,11 +2,13 @@
 
 import contextlib
 import itertools
+import math
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import torch
+from jaxtyping import UInt8
 from torch import Tensor
 from tqdm import tqdm
 
@@ -24,6 +27,7 @@ from oasis.core import files, runs
 from oasis.core.files.redaction import clean_command
 from oasis.core.progress import logger
 from oasis.core.runs.store import Store
+from oasis.errors import errors_as_warnings
 from oasis.heads import probe
 from oasis.heads.explorer import storage
 from oasis.heads.importance import with_importance
@@ -31,12 +35,14 @@ from oasis.heads.models import ModelAdapter
 from oasis.heads.models.dit import OasisAdapter
 from oasis.heads.models.pipelines import DiffusersAdapter
 from oasis.heads.models.upscalers import UpscalerAdapter
-from oasis.heads.profile import comparison, savings, summaries
+from oasis.heads.profile import comparison, summaries
 from oasis.heads.profile.pipeline import write_profile
 from oasis.heads.profile.plan import ProfilePlan, ProfileRequest, make_plan
 from oasis.heads.profile.recording import MapRecorder
 from oasis.heads.profile.startup import RenderedClips
 from oasis.heads.profile.typical_heads import TypicalMaps
+from oasis.heads.savings import count_forwards
+from oasis.model.configs import OasisConfig
 from oasis.networks.published import dove
 from oasis.routing import RoutingTable, candidates, densities
 
@@ -153,7 +159,7 @@ class _ModelProfiler:
         return comparison.compare_routings(adapter, sample, routings, rounds=request.rounds, device=request.device)
 
     def describe(self, table: RoutingTable, best: Path) -> dict[str, Any]:
-        record = savings.record_of_savings(self._plan.adapter, self._frames, table, counted=self.request.time)
+        record = record_of_savings(self._plan.adapter, self._frames, table, counted=self.request.time)
         if self.request.bench and _can_upscale(self._plan.adapter):
             record["bench"] = clean_command([*self.request.bench, str(best)])
         if self._recorders:
@@ -235,3 +241,42 @@ def _run_record(plan: ProfilePlan) -> dict[str, Any]:
             **{n: metadata.version(n) for n in _RECORDED_PACKAGES},
         },
     }
+
+
+def attention_share(config: OasisConfig, tokens: int) -> float:
+    """Return the share of self-attention scores and values in the FLOPs of the dense model without its decoder.
+
+    This closed form equals the count of `oasis.model.cost`, whose imports would take a tenth of a default run.
+    """
+    dit = config.dit
+    prompt_keys = min(config.prompt_tokens + 1, dit.text_len)
+    attention = dit.layers * 2 * tokens
+    blocks = dit.layers * (6 * dit.dim + 2 * dit.ffn_dim + 2 * prompt_keys)
+    ends = math.prod(dit.patch) * (dit.in_channels + dit.out_channels)
+    skip = 9 * math.prod(dit.patch) * dit.in_channels * dit.out_channels / dit.dim if config.skip else 0
+    return attention / (attention + blocks + ends + skip)  # each in multiply-adds per token and channel
+
+
+def record_of_savings(
+    adapter: ModelAdapter, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable, *, counted: bool
+) -> dict[str, Any]:
+    """Return the entries of run.json that relate a routing to the rest of the model.
+
+    Args:
+        adapter: The dense model.
+        frames: One of the profiled clips.
+        table: The routing.
+        counted: Run the dense and the routed model. If that fails, a warning says so and the entry is left out.
+
+    Returns:
+        `attention_share` for an OASIS model, and `savings` (FLOPs and the change of the output) if counted.
+    """
+    record: dict[str, Any] = {}
+    if isinstance(adapter, OasisAdapter):
+        record["attention_share"] = round(attention_share(adapter.loaded.model.config, adapter.grid(frames).tokens), 4)
+    if counted and table.ratio < 1:
+        with errors_as_warnings("the FLOP count of the routed model"):
+            counts = count_forwards(partial(adapter.routed, frames, None), partial(adapter.routed, frames, table))
+            if counts["dense_flops"] and math.isfinite(counts["error"]):
+                record["savings"] = counts
+    return record

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from numbers import Integral
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 import numpy as np
@@ -19,24 +20,24 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 from oasis.attention.calls import AttentionCall, Observer
+from oasis.attention.candidates import candidate_calls
 from oasis.attention.capture.watching import watch
 from oasis.attention.capture.wrappers import unwrap
 from oasis.attention.costs import head_flops, with_costs
-from oasis.attention.patterns import GLOBAL
+from oasis.attention.patterns import GLOBAL, Pattern
 from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import check_summary_backend
 from oasis.attention.positions.records import keeping_positions
 from oasis.attention.positions.tokens import Contents
 from oasis.core.runs.gradients import NoGradient, memory_limit
 from oasis.core.runs.limits import available_memory
+from oasis.core.runs.timing.rounds import device_clock, thread_clock
 from oasis.errors import UserError, one_line
 from oasis.heads.importance import PASSES, estimate_importance, frozen
 from oasis.heads.models import ModelAdapter
 from oasis.heads.profile.output_change import OUTPUT_CHANGE, output_changes
-from oasis.heads.profile.pattern_times import relative_times
-from oasis.heads.savings import first_tensor
+from oasis.heads.savings import Forward, first_tensor, rounds_against_dense
 from oasis.heads.weight_hash import weights_sha256
-from oasis.routing import Pattern
 from oasis.routing.candidates import COLUMNS, Candidates, budget_of, candidate_patterns
 from oasis.routing.heads import IMPORTANCE, PATTERNS, parse_local_patterns
 from oasis.routing.layers import joined_rows
@@ -48,6 +49,9 @@ BACKWARD_PASSES = 8
 """The backward passes of all clips together; each clip gets at least one, and at most `PASSES`."""
 ObservedRun = Callable[[Observer], Any]
 """Calls a model on one input with an observer, and returns its output."""
+TIMED_ROUNDS = 7
+LONG_SECONDS = 2.0
+"""If dense attention takes longer than this, one round is precise enough."""
 
 
 def profile_summaries(
@@ -233,3 +237,18 @@ def _importance(layers: _Layers, patterns: Sequence[Pattern], clips: int, run: O
     if unreached := layers.numbers - set(table["layer"]):
         raise NoGradient(f"no gradient reaches layer {min(unreached)}")
     return table.rename(columns={IMPORTANCE: "error"}).drop(columns="module")
+
+
+@torch.no_grad()
+def relative_times(call: AttentionCall, patterns: Sequence[Pattern], grid: Grid) -> dict[str, float]:
+    """Return the time of each pattern on a grid as a share of dense attention's: the median of interleaved rounds."""
+    setups = {name: partial(_ready, forward) for name, forward in candidate_calls(call, patterns, grid).items()}
+    clock = thread_clock if call.query.is_cpu else device_clock(call.query.device)
+    (dense_seconds,), _ = rounds_against_dense(setups, 1, clock)  # the warm-up
+    _, ratios = rounds_against_dense(setups, TIMED_ROUNDS if dense_seconds < LONG_SECONDS else 1, clock)
+    medians = {name: median(values) for name, values in ratios.items()}
+    return {name: round(ratio, 3) if ratio > 0 else 1.0 for name, ratio in medians.items()}
+
+
+def _ready(forward: Forward) -> Forward:
+    return forward

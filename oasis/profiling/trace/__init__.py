@@ -6,6 +6,5 @@ model     a `Trace`: the runs of a module or a script, and their metadata
 file      saves and loads a trace; `legacy` adds the facts that the first version lacks
 totals    what tells whether two runs do the same work
 dataflow  which steps lead to which; `multiply_adds` finds the convolutions that are written as products and sums
-collector pauses the garbage collector while one is read
 counts    its parameters, FLOPs and bytes; `scaling` reads the traces that older versions made of small clips
 """

@@ -21,8 +21,8 @@ from typing import IO, Any, NamedTuple
 from oasis.core import files
 from oasis.errors import UserError, one_line
 from oasis.profiling.trace import legacy, records
-from oasis.profiling.trace.collector import paused_collector
 from oasis.profiling.trace.model import EXTRAPOLATED, SCALED, SUMMED, Metadata, Recording, Trace
+from oasis.profiling.trace.reading import paused_collector
 
 SUFFIX = ".trace"
 VERSION = 2

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
 from oasis.profiling.names import joined, lineage
 from oasis.profiling.trace import records
-from oasis.profiling.trace.collector import paused_collector
 from oasis.profiling.trace.multiply_adds import summed_products
 from oasis.profiling.trace.records import EXPORT, NONE, Caller, Line, Operator
 from oasis.profiling.trace.steps import (
@@ -365,3 +366,15 @@ _READERS: dict[type, Any] = {
     records.Held: _Reader.held,
     records.Snapshot: _Reader.snapshot,
 }
+
+
+@contextlib.contextmanager
+def paused_collector() -> Iterator[None]:
+    """Pause the garbage collector, which would walk through the millions of objects of a trace again and again."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

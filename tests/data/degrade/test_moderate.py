@@ -66,9 +66,9 @@ def test_what_varies_reaches_the_pixels():
 
 def test_jpeg_is_off_in_three_of_ten_and_every_filter_occurs():
     generator = np.random.default_rng(0)
-    sampled = [draw_recipe(generator) for _ in range(1000)]
-    assert 250 < sum(recipe.jpeg_quality is None for recipe in sampled) < 350
-    assert {recipe.resize for recipe in sampled} == {"bicubic", "area", "bilinear"}
+    sampled = [strengths.draw_strengths(generator, 1, inconsistent=False) for _ in range(1000)]
+    assert 250 < sum(recipe["jpeg_quality"] is None for recipe in sampled) < 350
+    assert {recipe["resize"] for recipe in sampled} == {"bicubic", "area", "bilinear"}
 
 
 def test_without_strength_a_recipe_of_scale_1_is_the_identity():

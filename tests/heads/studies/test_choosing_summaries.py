@@ -16,7 +16,7 @@ from oasis.attention.patterns.pairs import attended_pairs
 from oasis.cli import main
 from oasis.data.video.target import write_clip
 from oasis.errors import UserError
-from oasis.heads.profile import pattern_times, summaries
+from oasis.heads.profile import summaries
 from oasis.heads.profile.summaries import profile_summaries
 from oasis.routing import RoutingTable
 from oasis.routing.candidates import Candidates
@@ -62,7 +62,7 @@ def test_errors_are_those_of_changing_each_head(gradients: bool) -> None:
 
 def test_summaries_are_timed_and_budgeted_for_the_grid_that_will_run(monkeypatch: pytest.MonkeyPatch) -> None:
     model, timed, attend = Attention(), set(), candidate_layers.attend
-    monkeypatch.setattr(pattern_times, "TIMED_ROUNDS", 1)
+    monkeypatch.setattr(summaries, "TIMED_ROUNDS", 1)
     monkeypatch.setattr(candidate_layers, "attend", lambda q, *args: timed.add(q.shape[2]) or attend(q, *args))
     candidates = profile_summaries(model, lambda: model(INPUT), tokens=TOKENS, gradients=False, run_grid=(2, 24, 32))
     table = Candidates(candidates.rows.assign(time=0.5)).route(0.1)

@@ -15,7 +15,7 @@ from oasis.attention.patterns import window
 from oasis.attention.patterns.grid import Grid
 from oasis.core import files
 from oasis.heads.explorer.page import layer_groups
-from oasis.heads.profile import attention_maps, page, savings
+from oasis.heads.profile import attention_maps, measure, page
 from oasis.heads.profile.results import RUN_FILES, read_run
 from oasis.model import cost
 from oasis.model.configs import PRESETS
@@ -185,4 +185,4 @@ def test_the_share_of_attention_is_that_of_the_flop_counter(preset: str, size: t
     sums = sums_by_level(cost.operations(config, size))
     before_decoder = sum(sums[SumLevel(phase)].dense for phase in ("dit", "skip"))
     counted = sums[SumLevel("dit", "self-attention scores and values")].dense / before_decoder
-    assert savings.attention_share(config, tokens) == pytest.approx(counted, rel=1e-6)
+    assert measure.attention_share(config, tokens) == pytest.approx(counted, rel=1e-6)
