@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from tqdm import tqdm
+
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import PUBLISHED_NETWORKS, parse_time
@@ -207,8 +209,6 @@ def _upscale_excerpts(
     previews: "Mapping[int, list[Pixels]]",
 ) -> "list[UpscaledExcerpt]":
     """Upscale the excerpt with every model and score the results. Progress is measured in estimated seconds."""
-    from tqdm import tqdm
-
     from oasis.data.video.random_access import FRAMES
     from oasis.extras.compare import upscalers
 

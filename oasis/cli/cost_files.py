@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from oasis.core import files
 from oasis.core.progress import logger
 from oasis.errors import UserError, errors_as_warnings
+from oasis.profiling.table import is_trace_file, save_trace
 
 if TYPE_CHECKING:
     from oasis.profiling.table import CostTable
@@ -35,7 +36,6 @@ class CostFiles:
         if not (args.time or args.gpu or has_times):
             return
         from oasis.core.pages.plotting import is_oasis_figure
-        from oasis.profiling.table import is_trace_file
 
         self.plot = args.plot or Path("runs", f"flops-{short_name(title)}.png")
         if self.plot.suffix.lower() != ".png":
@@ -56,7 +56,6 @@ class CostFiles:
             return
         from oasis.core.pages.plotting import save_figure
         from oasis.profiling.figure import draw_costs
-        from oasis.profiling.table import save_trace
 
         with errors_as_warnings(self.plot.name):
             save_figure(draw_costs(costs), self.plot)

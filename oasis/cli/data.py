@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from tqdm import tqdm
+
 from oasis.cli.failures import ClipBatch
 from oasis.cli.parser import Commands, add_command
 from oasis.core import files
@@ -17,6 +19,7 @@ from oasis.core.runs.formatting import counted
 from oasis.core.runs.limits import available_cpus
 from oasis.data import cards
 from oasis.data.cards.dataset import DatasetCard
+from oasis.data.video.entries import visible_entries
 from oasis.errors import UserError
 
 if TYPE_CHECKING:
@@ -176,7 +179,6 @@ def _degrade(args: argparse.Namespace) -> int:
     from oasis.data import clips, outputs
     from oasis.data.prepare import DEGRADED_OUTPUTS, PrepareJob
     from oasis.data.video import folders
-    from oasis.data.video.entries import visible_entries
 
     sources = [args.input]
     if clips.holds_unrelated_images(args.input):
@@ -209,8 +211,6 @@ def _degrade(args: argparse.Namespace) -> int:
 
 def _degrade_clips(jobs: "list[PrepareJob]", batch: ClipBatch, workers: int) -> "dict[int, PreparedClip]":
     """Return the results of the jobs that did not fail, by their number."""
-    from tqdm import tqdm
-
     results: dict[int, PreparedClip] = {}
     with tqdm(desc="degrading", unit="clip", total=len(jobs), disable=None if len(jobs) > 1 else True) as progress:
         for number, result in dist.run_jobs(_degrade_or_return_error, jobs, workers=workers):
@@ -234,8 +234,6 @@ def _describe_copy(path: Path) -> str:
 
 def _check_one_recipe(folder: Path, requested: str) -> None:
     """Raise UserError if a folder has clips of another recipe or seed, because commands use all clips in a folder."""
-    from oasis.data.video.entries import visible_entries
-
     for path in visible_entries(folder):
         if (copy := _describe_copy(path)) not in ("", requested):
             raise UserError(

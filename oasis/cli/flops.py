@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 from oasis import __version__
 from oasis.attention.patterns import GLOBAL, parse_pattern
+from oasis.attention.patterns.axes import Tile
 from oasis.attention.patterns.grid import Grid
+from oasis.attention.patterns.pairs import EXACT
 from oasis.cli import scripts, traces
 from oasis.cli.cost_files import CostFiles
 from oasis.cli.models import MODEL_HELP, add_model_options, model_options, model_spec
@@ -18,9 +20,12 @@ from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.progress import logger
 from oasis.errors import UserError
+from oasis.model import cost
 from oasis.model.configs import BACKENDS, MODELS, PRESETS, OasisConfig
+from oasis.model.cost.operations import ITEMSIZE, cost_rows, format_table, total
 from oasis.model.tiling import Tiling
 from oasis.profiling.gpu.devices import CARDS, load_gpus
+from oasis.profiling.table import depth_for, is_profile_file
 from oasis.routing import RoutingTable
 from oasis.score.devices import choose_device
 
@@ -132,7 +137,6 @@ def oasis_config(source: str) -> OasisConfig | None:
 def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     from oasis.networks import loader
     from oasis.profiling.api import profile_loaded
-    from oasis.profiling.table import is_profile_file
 
     if option := next((name for name in _OASIS_OPTIONS if getattr(args, name)), None):
         raise UserError(f"--{option.replace('_', '-')} applies to OASIS models, not to {args.model}; leave it out")
@@ -167,7 +171,6 @@ def _options(args: argparse.Namespace) -> dict[str, Any]:
 
 def _print_and_write(args: argparse.Namespace, outputs: CostFiles, profile: "ModelProfile") -> None:
     from oasis.profiling.breakdown import trace_events
-    from oasis.profiling.table import depth_for
 
     assert profile.costs is not None
     print(profile.costs.text(depth_for(args.per_layer), is_brief=not args.details))
@@ -176,11 +179,6 @@ def _print_and_write(args: argparse.Namespace, outputs: CostFiles, profile: "Mod
 
 def _profile_oasis(args: argparse.Namespace, config: OasisConfig, size: "Size") -> None:
     """Print the table of any model for an OASIS model, and on request the FLOPs of every group of heads, by formula."""
-    from oasis.attention.patterns.axes import Tile
-    from oasis.attention.patterns.pairs import EXACT
-    from oasis.model import cost
-    from oasis.model.cost.operations import ITEMSIZE, cost_rows, format_table
-
     _check_oasis_options(args)
     kernel_tile = Tile(*parse_sizes("--kernel-tile", args.kernel_tile, 2)) if args.kernel_tile else EXACT
     table = _routing_of_arguments(args, config)
@@ -228,8 +226,6 @@ def _record_oasis(
     """Profile an OASIS model like any other. Only timing needs weights, which are random for an untrained preset."""
     import torch
 
-    from oasis.model import cost
-    from oasis.model.cost.operations import total
     from oasis.model.loading import load_model
     from oasis.networks.loader import LoadedModel
     from oasis.profiling.api import profile_loaded

@@ -34,7 +34,9 @@ from oasis.core.runs.limits import available_cpus
 from oasis.errors import UserError
 from oasis.heads.profile import startup
 from oasis.heads.studies import import_study
+from oasis.model import cost
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.routing import RoutingTable
 from oasis.score.devices import choose_device
 
@@ -232,9 +234,6 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
 
 def _describe(args: argparse.Namespace) -> None:
     """Count the parameters of each part of a network."""
-    from oasis.model import cost
-    from oasis.model.cost.operations import SumLevel, sums_by_level
-
     config = PRESETS[args.preset]
     sums = sums_by_level(cost.operations(config, (1, 16, 16)))  # of any size: only parameters are shown
     phases = {level.phase: work.parameters for level, work in sums.items() if level == SumLevel(level.phase)}

@@ -3,15 +3,7 @@
 import argparse
 import math
 
-from oasis.cli.options import (
-    CLIP_OPTIONS,
-    DATA_HELP,
-    DEVICE_OPTION,
-    DIFFUSERS_OPTIONS,
-    clip_selection,
-    dataclass_from_arguments,
-    diffusers_options,
-)
+from oasis.cli import options
 from oasis.cli.parser import Commands, add_command
 from oasis.core.files.manifest import check_result_folder
 from oasis.errors import UserError
@@ -42,16 +34,16 @@ def add(commands: Commands) -> None:
                            MiniMax-H3 with num_inference_steps=50, SGLang up to 0.5.21 runs 49, later versions 50
         --out OUT=runs/recall  folder for the table, the HTML page, and settings for SGLang, vLLM-Omni, ComfyUI,
                            SpargeAttn and SVOO (listed in engines.csv); earlier results move to OUT/replaced-N
-        {DEVICE_OPTION}
+        {options.DEVICE_OPTION}
         [for saved tensors]
         --tokens PARTS     layout of the sequence, such as text=256,video=13x30x45; only video tokens are then sparse
         --layout hnd|nhd=hnd  axis order: heads first (hnd) or tokens first (nhd)
         [for a running model]
         --model MODEL=tiny  a dense model: tiny, random-tiny, the folder of an OASIS model, or diffusers:PATH
-        --data CLIPS=builtin-test  {DATA_HELP}
+        --data CLIPS=builtin-test  {options.DATA_HELP}
         --clips N=4        use only the first N clips
-        {CLIP_OPTIONS}
-        {DIFFUSERS_OPTIONS}
+        {options.CLIP_OPTIONS}
+        {options.DIFFUSERS_OPTIONS}
     """)
 
 
@@ -80,15 +72,15 @@ def _recall(args: argparse.Namespace) -> int:
     from oasis.extras.recall import measure
     from oasis.extras.recall.saved_tensors import parse_tokens
 
-    request = dataclass_from_arguments(
+    request = options.dataclass_from_arguments(
         measure.RecallRequest,
         args,
         paths=tuple(args.paths or ()),
         tokens=parse_tokens(args.tokens) if args.tokens else None,
-        cut=None if args.paths else clip_selection(args),  # saved tensors need no PyAV
+        cut=None if args.paths else options.clip_selection(args),  # saved tensors need no PyAV
         blocks=sizes,
         share=min_mass,
-        diffusers=diffusers_options(args),
+        diffusers=options.diffusers_options(args),
     )
     summary = measure.measure(request, out)
     print(summary.line)

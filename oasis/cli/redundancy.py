@@ -26,6 +26,7 @@ from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
 from oasis.core.runs.result_folders import replacing_results
 from oasis.errors import UserError
+from oasis.redundancy.options import AXES, Options, Tolerance, TooSmall, Workload
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
@@ -97,7 +98,6 @@ def _redundancy(args: argparse.Namespace) -> None:
     if traces.is_requested(args) or scripts.is_requested(args):
         raise UserError(f"--model {args.model} is no network that can be changed; pass it to `oasis memory`")
     from oasis.networks.loading.sources import kind_of
-    from oasis.redundancy.options import TooSmall
 
     if args.finetune < 0:
         raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
@@ -126,7 +126,6 @@ def _analyze(args: argparse.Namespace) -> None:
 
     from oasis.networks import loader
     from oasis.redundancy.analysis import Data, run_analysis
-    from oasis.redundancy.options import AXES, Options, Tolerance, Workload
     from oasis.redundancy.outcome import reduce_within
     from oasis.redundancy.result import RedundancyReport
 

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tqdm import tqdm
+
 from oasis.cli.failures import ClipBatch
 from oasis.cli.options import DEVICE_OPTION
 from oasis.cli.parser import Commands, add_command
@@ -171,8 +173,6 @@ def _choose_frames(
 
 def _run_job(loaded: "LoadedWeights", job: "RepairJob") -> None:
     """Write the repaired video and its HTML page unless they exist, and print a summary."""
-    from tqdm import tqdm
-
     from oasis.extras.repair.page import RepairPage
     from oasis.extras.repair.run import finished_repair, repair_video
 

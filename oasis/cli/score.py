@@ -14,6 +14,7 @@ from oasis.core.progress import logger
 from oasis.core.runs.limits import available_cpus
 from oasis.data import cards
 from oasis.errors import UserError
+from oasis.score.explain.reported import read_reported_values
 
 if TYPE_CHECKING:
     from oasis.score.request import Plan, ScoreRequest
@@ -178,7 +179,6 @@ def _explain_tables(mine: Path, theirs: Path) -> int:
 def _explain_reported(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
     """Print which protocol reproduces the reported values, and return 1 if none does."""
     from oasis.score.explain import formatting, protocol_search
-    from oasis.score.explain.reported import read_reported_values
     from oasis.score.request import plan_all_methods
 
     method_plans = [plan for request in requests for plan in plan_all_methods(request)]

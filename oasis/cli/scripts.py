@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from oasis.benchmark.methods.script_spec import ScriptSpec, is_script, split_assignments
 from oasis.cli.cost_files import CostFiles, short_name
 from oasis.cli.models import model_options
 from oasis.cli.values import parse_sizes
@@ -20,6 +21,8 @@ from oasis.core.runs.default_folders import default_folder
 from oasis.errors import UserError
 from oasis.profiling.data_sheet import Gpu
 from oasis.profiling.gpu.devices import load_gpus
+from oasis.profiling.scripts.part_names import PartChoice
+from oasis.profiling.table import is_profile_file
 from oasis.routing import RoutingTable
 from oasis.score.devices import choose_device
 
@@ -81,8 +84,6 @@ class Profiled(NamedTuple):
 
 def is_requested(args: argparse.Namespace) -> bool:
     """Return whether the arguments name a script. Raises UserError if they only have options for one."""
-    from oasis.benchmark.methods.script_spec import is_script
-
     if getattr(args, "script", None) is not None or is_script(args.model):
         return True
     names = _ONLY_FOR_SCRIPTS + (("frames",) if hasattr(args, "plot") else ())
@@ -105,7 +106,6 @@ def _check_options(args: argparse.Namespace, always: Collection[str], with_model
 def count_script(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a script."""
     from oasis.profiling.scripts.cost_table import measure_cost
-    from oasis.profiling.table import is_profile_file
 
     job, gpus = counting_job(args, _FLOPS)
     if args.csv:
@@ -134,7 +134,6 @@ def counting_job(args: argparse.Namespace, options: Collection[str]) -> tuple["J
     if missing := next((folder for folder in args.writable if not folder.is_dir()), None):
         raise UserError(f"--writable {missing} is no folder; create it, or pass an existing one")
     from oasis.profiling.scripts.jobs import Job
-    from oasis.profiling.scripts.part_names import PartChoice
 
     gpus = load_gpus(args.gpu) if args.gpu else []
     routing = getattr(args, "routing", None)
@@ -298,7 +297,6 @@ def _programs(
     args: argparse.Namespace, clips: Iterable[tuple[str, "Tensor"]], needs_output: bool = True
 ) -> Iterator[Sequence["Program"]]:
     """Yield the command after `--`, or else the --model on each of the `clips`, which are read only then."""
-    from oasis.benchmark.methods.script_spec import split_assignments
     from oasis.profiling.scripts.programs import CommandLine
 
     if args.script is not None:
@@ -314,7 +312,6 @@ def _on_clips(
 ) -> Iterator["ScriptOnClip"]:
     from oasis.benchmark.methods.script_process import Script
     from oasis.benchmark.methods.script_program import ScriptOnClip
-    from oasis.benchmark.methods.script_spec import ScriptSpec
     from oasis.data.video.target import write_clip
     from oasis.data.video.timestamps import FPS
 

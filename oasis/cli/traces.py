@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis.cli.cost_files import CostFiles
+from oasis.core import files
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpus
+from oasis.profiling.table import is_profile_file
 
 if TYPE_CHECKING:
     from oasis.profiling.trace.model import Trace
@@ -42,9 +44,7 @@ def load(args: argparse.Namespace, options: Collection[str]) -> "Trace":
 
 def count_trace(args: argparse.Namespace) -> None:
     """Run `oasis flops` on a trace. Without --gpu, it is estimated for the GPUs for which it was recorded."""
-    from oasis.core import files
     from oasis.profiling.scripts.cost_table import table_of_trace
-    from oasis.profiling.table import is_profile_file
     from oasis.profiling.trace.file import reading
 
     if args.csv:

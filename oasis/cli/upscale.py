@@ -15,6 +15,7 @@ from oasis.cli.repair import report_bad_frames
 from oasis.cli.values import PUBLISHED_NETWORKS, parse_sizes
 from oasis.core.progress import logger
 from oasis.errors import UserError
+from oasis.model.tiling import Tiling
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
@@ -283,7 +284,6 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
     """Return a job for each clip that can be upscaled, and the batch that records the clips that cannot."""
     from oasis.benchmark.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
-    from oasis.model.tiling import Tiling
 
     options = dataclass_from_arguments(
         UpscaleOptions,

@@ -15,6 +15,7 @@ from typing import Any, Literal, overload
 
 from oasis import data
 from oasis.attention.patterns import parse_pattern
+from oasis.benchmark.methods.script_spec import is_script
 from oasis.core.files import check_file_or_folder, existing_path
 from oasis.core.runs.user_code import split_reference
 from oasis.data import cards
@@ -86,8 +87,6 @@ def parse_model_or_script(text: str) -> str:
     """Check a model as `parse_any_model` does, unless it is a recipe or a command with placeholders."""
     if os.path.isfile(text):  # it may be a trace, which needs no torch
         return text
-    from oasis.benchmark.methods.script_spec import is_script
-
     return text if is_script(text) else ARGUMENT_PARSERS["NETWORK"](text)
 
 

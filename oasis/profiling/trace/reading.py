@@ -10,28 +10,16 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from oasis.profiling.names import joined, lineage
-from oasis.profiling.trace import records
+from oasis.profiling.trace import records, steps
 from oasis.profiling.trace.multiply_adds import summed_products
 from oasis.profiling.trace.records import EXPORT, NONE, Caller, Line, Operator
-from oasis.profiling.trace.steps import (
-    NO_WEIGHTS,
-    Call,
-    Dependence,
-    ModuleCall,
-    Run,
-    Snapshot,
-    Step,
-    Storage,
-    Value,
-    Weights,
-)
 
 WEIGHT_OPERANDS = {"convolution": (1, 2), "cudnn_convolution": (1,), "addmm": (0, 2), "mm": (1,)}
 """The positions of the weight and the bias among the operands of a layer."""
 _UNREPEATABLE = frozenset((records.NONDETERMINISTIC, records.UNINITIALISED, records.OPAQUE))
 
 
-def read_run(journal: Iterable[records.Record]) -> Run:
+def read_run(journal: Iterable[records.Record]) -> steps.Run:
     """Read some records. Raises LookupError or ValueError if they refer to something that they lack."""
     reader = _Reader()
     with paused_collector():
@@ -49,9 +37,9 @@ def read_run(journal: Iterable[records.Record]) -> Run:
 class _Frame:
     """A call that has not returned, with its running modules."""
 
-    call: Call
+    call: steps.Call
     modules: tuple[str, ...]
-    running: list[tuple[ModuleCall, bool]] = field(default_factory=list)
+    running: list[tuple[steps.ModuleCall, bool]] = field(default_factory=list)
 
 
 @dataclass
@@ -81,16 +69,16 @@ class _ThreadState:
 
 class _Reader:
     def __init__(self) -> None:
-        self.run = Run()
+        self.run = steps.Run()
         self._numbered: dict[type, list[Any]] = defaultdict(list)
-        self._unknown = Storage(0, records.PLACEHOLDER, 0)
+        self._unknown = steps.Storage(0, records.PLACEHOLDER, 0)
         """Stands for the memory of all tensors without a storage, such as sparse ones."""
         self._live = {NONE: self._unknown}
-        self._is_new: set[Storage] = set()
+        self._is_new: set[steps.Storage] = set()
         self._owners: dict[int, dict[int, list[str]]] = defaultdict(dict)
-        self._single: dict[int, Weights] = {}
-        self._captured: dict[int, list[Call]] = defaultdict(list)
-        outside = Call(Caller(key="outside", kind="function"))
+        self._single: dict[int, steps.Weights] = {}
+        self._captured: dict[int, list[steps.Call]] = defaultdict(list)
+        outside = steps.Call(Caller(key="outside", kind="function"))
         self._threads: dict[int, _ThreadState] = defaultdict(lambda: _ThreadState([_Frame(outside, ("",))]))
         self._thread = self._threads[0]
 
@@ -114,14 +102,14 @@ class _Reader:
         if storage := self._live.get(record.storage):
             storage.bytes = max(storage.bytes, record.bytes)
         else:
-            storage = self._live[record.storage] = Storage(record.bytes, record.device, len(self.run.steps))
+            storage = self._live[record.storage] = steps.Storage(record.bytes, record.device, len(self.run.steps))
             storage.first_moment = len(self.run.moments)
             self.run.storages.append(storage)
             self._is_new.add(storage)
         if record.origin:
             self._set_origin(storage, record)
 
-    def _set_origin(self, storage: Storage, record: records.Allocate) -> None:
+    def _set_origin(self, storage: steps.Storage, record: records.Allocate) -> None:
         storage.origin = record.origin
         if record.origin == records.PARAMETER:
             storage.weights = self._single[record.weight]
@@ -132,14 +120,14 @@ class _Reader:
         if record.origin == records.OUTSIDE:
             storage.dependence = self._dependence_of_new_values()
         elif record.origin == records.ARGUMENT:
-            storage.dependence = Dependence.INPUT
+            storage.dependence = steps.Dependence.INPUT
         elif not (storage.writer and storage.writer.call.module_calls):  # a module may keep its state in a buffer
-            storage.dependence = Dependence.CONSTANT
+            storage.dependence = steps.Dependence.CONSTANT
 
-    def _dependence_of_new_values(self) -> Dependence:
+    def _dependence_of_new_values(self) -> steps.Dependence:
         """Values from outside, and random ones, are the input. Within a module, they may as well be a table."""
         frame = self._thread.frames[-1]
-        return Dependence.UNKNOWN if frame.running or frame.call.caller.is_loading else Dependence.INPUT
+        return steps.Dependence.UNKNOWN if frame.running or frame.call.caller.is_loading else steps.Dependence.INPUT
 
     def free(self, record: records.Free) -> None:
         storage = self._live.pop(record.storage)
@@ -151,7 +139,9 @@ class _Reader:
         self._live[record.storage].holders += ((len(self.run.moments), holders),)
 
     def snapshot(self, record: records.Snapshot) -> None:
-        self.run.snapshots.append(Snapshot(len(self.run.moments), self._numbered[Line][record.line], record.switch))
+        self.run.snapshots.append(
+            steps.Snapshot(len(self.run.moments), self._numbered[Line][record.line], record.switch)
+        )
         self.run.moments.append(len(self.run.steps))
 
     def thread(self, record: records.Thread) -> None:
@@ -161,7 +151,7 @@ class _Reader:
         caller = self._numbered[Caller][record.caller]
         frames = self._thread.frames
         compiled = (frame.call.caller.key for frame in frames if frame.call.caller.kind == "compiled")
-        call = Call(caller, record.signature, within=next(compiled, ""), owners=self._owners[record.tree])
+        call = steps.Call(caller, record.signature, within=next(compiled, ""), owners=self._owners[record.tree])
         if caller.kind == "graph":
             for captured in self._captured[record.graph]:
                 captured.repeats += 1
@@ -182,7 +172,7 @@ class _Reader:
         name = joined(frame.call.caller.path, module.name)
         start = len(self.run.steps)
         argument = None if record.storage == NONE else self._value(record.storage, record.shape)
-        frame.call.module_calls.append(ModuleCall(name, range(start, start), argument))
+        frame.call.module_calls.append(steps.ModuleCall(name, range(start, start), argument))
         frame.running.append((frame.call.module_calls[-1], module.is_norm))
         frame.modules += (name,)
 
@@ -197,9 +187,9 @@ class _Reader:
         if record.shape is not None:
             call.output = self._value(record.storages[0], record.shape)
 
-    def _value(self, storage: int, shape: tuple[int, ...]) -> Value:
+    def _value(self, storage: int, shape: tuple[int, ...]) -> steps.Value:
         writer = self._live[storage].writer
-        return Value(None if writer is None else writer.index, shape)
+        return steps.Value(None if writer is None else writer.index, shape)
 
     def use(self, record: records.Use) -> None:
         self._thread.frames[-1].call.used += [self.run.weights[weight].number for weight in record.weights]
@@ -229,7 +219,7 @@ class _Reader:
             if weight != NONE:
                 storage.weights = self._single[weight]
             weights.append(storage.weights)
-        step = Step(
+        step = steps.Step(
             index=len(self.run.steps),
             operator=operator,
             line=self._numbered[Line][record.line],
@@ -244,7 +234,7 @@ class _Reader:
             results=tuple(map(self._live.__getitem__, record.results)),
             is_in_norm=bool(frame.running) and frame.running[-1][1],
         )
-        self._unknown.weights = NO_WEIGHTS
+        self._unknown.weights = steps.NO_WEIGHTS
         if frame.call.caller.kind != "module" and record.results:
             written = zip(record.operands, record.weights, strict=True)
             step.overwrites_weight = any(weight != NONE and storage in record.results for storage, weight in written)
@@ -257,7 +247,7 @@ class _Reader:
         self.run.steps.append(step)
         frame.call.steps.append(step)
 
-    def _note_unknown_code(self, step: Step) -> None:
+    def _note_unknown_code(self, step: steps.Step) -> None:
         """Note where code whose reads and writes are not recorded runs, or gets hold of a storage."""
         operator = step.operator
         if operator.name == EXPORT:
@@ -272,10 +262,10 @@ class _Reader:
             writer = storage.writer
             is_unwritten = writer and records.UNINITIALISED in writer.operator.traits and not storage.origin
             if writer and is_unwritten and storage.bytes and not storage.weights and storage not in step.results:
-                storage.dependence = Dependence.UNKNOWN  # only an extension's kernel can have filled it
+                storage.dependence = steps.Dependence.UNKNOWN  # only an extension's kernel can have filled it
                 self.run.opaque_steps.append(writer)
 
-    def _follow_values(self, step: Step) -> None:
+    def _follow_values(self, step: steps.Step) -> None:
         """Pass the weights and the dependence of a step's sources on to its results."""
         sources = self._sources_of(step)
         step.dependence = self._dependence_of(step.operator, sources)
@@ -287,21 +277,21 @@ class _Reader:
             if storage in self._is_new and storage not in step.operands:
                 storage.maker = step
             storage.writer = step
-            storage.dependence = Dependence.CONSTANT if step.overwrites_weight else step.dependence
+            storage.dependence = steps.Dependence.CONSTANT if step.overwrites_weight else step.dependence
             if not (step.overwrites_weight or storage is self._unknown):
                 storage.weights = weights
         self._is_new.clear()
 
-    def _dependence_of(self, operator: Operator, sources: list[Storage]) -> Dependence:
+    def _dependence_of(self, operator: Operator, sources: list[steps.Storage]) -> steps.Dependence:
         """Return the dependence of an operator's results. Other code may have changed a storage that it shares."""
         levels = [storage.dependence for storage in sources]
         if records.OPAQUE in operator.traits or any(x.is_shared and not x.weights for x in sources):
-            levels.append(Dependence.UNKNOWN)
+            levels.append(steps.Dependence.UNKNOWN)
         if records.NONDETERMINISTIC in operator.traits:
             levels.append(self._dependence_of_new_values())
-        return max(levels, default=Dependence.CONSTANT)
+        return max(levels, default=steps.Dependence.CONSTANT)
 
-    def _sources_of(self, step: Step) -> list[Storage]:
+    def _sources_of(self, step: steps.Step) -> list[steps.Storage]:
         """Return the storages whose values go into the results of a step, and take the others out of its sources."""
         sources = list(step.reads)
         for storage, layout in zip(step.results, step.operator.results, strict=True):
@@ -311,21 +301,21 @@ class _Reader:
                 if storage.weights or storage.dependence:  # the zeros of padding leave a weight a weight
                     sources.append(storage)
         if step.operands and step.operands[0] not in sources:
-            step.weights = (NO_WEIGHTS, *step.weights[1:])
+            step.weights = (steps.NO_WEIGHTS, *step.weights[1:])
             step.writers = (None, *step.writers[1:])
         return sources
 
 
-def _weights_behind(step: Step, sources: list[Storage]) -> Weights:
+def _weights_behind(step: steps.Step, sources: list[steps.Storage]) -> steps.Weights:
     """Return the weights from which a step computes its results, or none if it reads anything else too."""
     if not sources or not all(storage.weights for storage in sources):
-        return NO_WEIGHTS
+        return steps.NO_WEIGHTS
     if len(sources) == 1:
         return sources[0].weights
-    return NO_WEIGHTS.union(*step.weights, *(storage.weights for storage in sources))
+    return steps.NO_WEIGHTS.union(*step.weights, *(storage.weights for storage in sources))
 
 
-def _find_computed_weights(run: Run) -> None:
+def _find_computed_weights(run: steps.Run) -> None:
     """Of the steps on weights alone, keep `computes_weights` for those whose results no step uses as data."""
     for step in reversed(run.steps):
         if step.computes_weights:
@@ -337,7 +327,7 @@ def _find_computed_weights(run: Run) -> None:
                     writer.computes_weights = False
 
 
-def _charged_module(step: Step) -> str:
+def _charged_module(step: steps.Step) -> str:
     """Return the running module, or its layer whose weight is used without a call, as in `F.linear(x, weight)`."""
     running = step.modules[-1]
     for weights in step.weights:

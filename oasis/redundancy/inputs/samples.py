@@ -15,6 +15,7 @@ from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from oasis.data import builtin, clips
+from oasis.data.degrade import recipes, strengths
 from oasis.data.video.tensors import frames_to_tensor, to_network
 from oasis.errors import UserError
 from oasis.redundancy.options import MIN_SIDE, TooSmall
@@ -221,8 +222,6 @@ def _downscaled(name: str, clip: Any, cropping: Cropping) -> Sample:
 
 def _degraded(name: str, gt: Frames, scale: int) -> Frames:
     """Return the clip after blur, downscaling, noise and compression."""
-    from oasis.data.degrade import recipes, strengths
-
     generator, seed = recipes.generator_and_noise_seed(name, 0)
     recipe = strengths.draw_strengths(generator, len(gt), inconsistent=False)
     # The blur is drawn for x4, in pixels of the clean clip; it keeps its width in LQ pixels.

@@ -26,16 +26,8 @@ from oasis.data import weights
 from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 from oasis.score import registry
-from oasis.score.metrics import costs, cpu_networks, niqe
+from oasis.score.metrics import costs, cpu_networks, loading, niqe
 from oasis.score.metrics.cpu_networks import with_cached_gt
-from oasis.score.metrics.loading import (
-    clip_importable,
-    fill_network,
-    load_tensors,
-    naming_wrong_file,
-    pyiqa_class,
-    without_trunk_downloads,
-)
 from oasis.score.metrics.meter import Frame, Framewise, Setting, exact_inference, known, measure_clip, scored_region
 
 COMPARED_FRAMES = 4
@@ -142,42 +134,42 @@ def _pyiqa_metric(family: str, device: str) -> nn.Module:
 def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
     import lpips
 
-    with without_trunk_downloads():
+    with loading.without_trunk_downloads():
         network = lpips.LPIPS(net=net, pretrained=False, pnet_rand=True, verbose=False)
     # The package's own loader for its linear layers fails from torch 2.16 on.
-    network.load_state_dict(load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
-    with naming_wrong_file(path, "LPIPS's backbone"):
-        fill_network(network.net, _backbone_tensors(path, network.net))
+    network.load_state_dict(loading.load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
+    with loading.naming_wrong_file(path, "LPIPS's backbone"):
+        loading.fill_network(network.net, _backbone_tensors(path, network.net))
     return network.eval().requires_grad_(False).to(device)
 
 
 @functools.cache
 def _load_dists(path: Path, backbone: Path, device: str) -> nn.Module:
-    architecture = pyiqa_class("DISTS")
-    with without_trunk_downloads():
+    architecture = loading.pyiqa_class("DISTS")
+    with loading.without_trunk_downloads():
         network = architecture(pretrained=False)
     state = {name: value for name, value in network.state_dict().items() if not value.is_meta}
-    with naming_wrong_file(path, "DISTS"):
-        parameters = load_tensors(path)
+    with loading.naming_wrong_file(path, "DISTS"):
+        parameters = loading.load_tensors(path)
         if set(parameters) != {"alpha", "beta"}:
             raise UserError(f"it contains {', '.join(parameters)} instead of alpha and beta")
-    with naming_wrong_file(backbone, "DISTS's backbone"):
-        return fill_network(network, state | parameters | _backbone_tensors(backbone, network)).to(device)
+    with loading.naming_wrong_file(backbone, "DISTS's backbone"):
+        return loading.fill_network(network, state | parameters | _backbone_tensors(backbone, network)).to(device)
 
 
 def _backbone_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
     """Load torchvision's backbone tensors under `network`'s names, such as slice2.5 for features.5."""
-    stored = load_tensors(path)
+    stored = loading.load_tensors(path)
     missing = [name for name, value in network.state_dict().items() if value.is_meta]
     return {name: stored[f"features.{name.partition('.')[2]}"] for name in missing}
 
 
 @functools.cache
 def _load_clipiqa(path: Path, device: str) -> nn.Module:
-    with clip_importable():
+    with loading.clip_importable():
         from pyiqa.archs import clip_model, clipiqa_arch
-    with naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]):
-        network = _build_clip(clip_model.build_model, load_tensors(path))
+    with loading.naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]):
+        network = _build_clip(clip_model.build_model, loading.load_tensors(path))
         network.visual.attnpool.forward = partial(_pool_by_attention, network.visual.attnpool)
         with mock.patch.object(clipiqa_arch, "load", lambda *_: network):  # which needs torch.jit.load
             metric = clipiqa_arch.CLIPIQA().eval().to(device)
@@ -197,7 +189,7 @@ def _build_clip(build: Callable[[dict[str, Tensor]], Any], state: dict[str, Tens
             used[name].data.copy_(used[name].half())
     for block in network.transformer.resblocks:
         block.attn_mask = network.build_attention_mask()
-    return fill_network(network, used)
+    return loading.fill_network(network, used)
 
 
 def _encode_prompts_once(clip: Any, prompts: Tensor) -> None:
@@ -206,7 +198,7 @@ def _encode_prompts_once(clip: Any, prompts: Tensor) -> None:
         embeddings = clip.encode_text(prompts)
     clip.encode_text = lambda _: embeddings
     del clip.transformer, clip.token_embedding
-    fill_network(clip, {name: tensor.clone() for name, tensor in clip.state_dict().items()})  # unmaps the file
+    loading.fill_network(clip, {name: tensor.clone() for name, tensor in clip.state_dict().items()})  # unmaps the file
 
 
 def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) -> Float[Tensor, "b e"]:
@@ -224,11 +216,11 @@ def _pool_by_attention(pool: Any, features: Float[Tensor, "b c h w"], *_: bool) 
 @functools.cache
 def _load_koniq_network(name: str, path: Path, device: str, **options: float) -> nn.Module:
     # Import first, or its module would keep the functions that `without_trunk_downloads` patches.
-    architecture = pyiqa_class(name)
-    with without_trunk_downloads():
+    architecture = loading.pyiqa_class(name)
+    with loading.without_trunk_downloads():
         network = architecture(pretrained=False, **options)
-    with naming_wrong_file(path, name):
-        fill_network(network, load_tensors(path))
+    with loading.naming_wrong_file(path, name):
+        loading.fill_network(network, loading.load_tensors(path))
     if name == "MUSIQ" and device == "cpu":
         cpu_networks.reduce_musiq_memory(network)
     return network.to(device)
@@ -245,15 +237,15 @@ _NETWORKS: dict[str, Callable[..., nn.Module]] = {
 
 @functools.cache
 def _load_nrqm(path: Path, crop: int = 0, colour: str = "yiq") -> Score:
-    architecture = pyiqa_class("NRQM")
-    with naming_wrong_file(path, "NRQM"):
+    architecture = loading.pyiqa_class("NRQM")
+    with loading.naming_wrong_file(path, "NRQM"):
         network = architecture(crop_border=crop, color_space=colour, pretrained_model_path=str(path))
     return lambda frame, _: float(network(frame.tensor))
 
 
 def _load_niqe(to_luma: Callable[[Frame], Float[ndarray, "h w"]], path: Path, crop: int = 0) -> Score:
     """Return NIQE with the parameters of MATLAB's file or of BasicSR's."""
-    with naming_wrong_file(path, "NIQE"):
+    with loading.naming_wrong_file(path, "NIQE"):
         stored = scipy.io.loadmat(path) if path.suffix == ".mat" else np.load(path)
         suffix = "prisparam" if path.suffix == ".mat" else "pris_param"
         mean, covariance = stored[f"mu_{suffix}"].ravel(), stored[f"cov_{suffix}"]
@@ -283,8 +275,8 @@ def _luma_of_pyiqa(frame: Frame, colour: str = "yiq") -> Float[ndarray, "h w"]:
 def _load_brisque(path: Path) -> Score:
     from pyiqa.archs.brisque_arch import brisque
 
-    with naming_wrong_file(path, "BRISQUE"):
-        coefficients, vectors = load_tensors(path)
+    with loading.naming_wrong_file(path, "BRISQUE"):
+        coefficients, vectors = loading.load_tensors(path)
     return lambda frame, _: float(brisque(frame.tensor, sv_coef=coefficients, sv=vectors))
 
 
@@ -294,7 +286,7 @@ def _load_brisque_imquality(path: Path) -> Score:
     from pyiqa.archs.brisque_arch import natural_scene_statistics
     from pyiqa.matlab_utils import imresize
 
-    with naming_wrong_file(path, "BRISQUE"), np.load(path) as stored:
+    with loading.naming_wrong_file(path, "BRISQUE"), np.load(path) as stored:
         keys = ("sv", "sv_coef", "rho", "gamma", "feat_min", "feat_max")
         vectors, coefficients, rho, gamma, low, high = (stored[key].astype(np.float64) for key in keys)
 

@@ -12,16 +12,7 @@ from oasis.networks.inference import root_of
 from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
 from oasis.networks.reduced.steps import Step, describe_stand_ins
 from oasis.redundancy.inputs.original_model import OriginalModel
-from oasis.redundancy.ranking.axis import (
-    IMPORTANCE,
-    Axis,
-    NotApplicable,
-    Plan,
-    Removal,
-    Variant,
-    describe_unreached,
-    ranked_batches,
-)
+from oasis.redundancy.ranking import axis
 from oasis.redundancy.ranking.dataflow import returned_values
 from oasis.redundancy.ranking.removable_modules import find_removable, fit_stand_ins, refit_readers
 
@@ -36,7 +27,7 @@ FITTING_CLIPS = 3
 _REPLACEMENTS = {"zeros": "zeros", "mean": "its mean", "gain": "a constant gain", "input": "its input"}
 
 
-class Blocks(Axis):
+class Blocks(axis.Axis):
     """Ranks the modules that `oasis.redundancy.ranking.removable_modules` finds by the effect of their stand-ins."""
 
     name, verb = "blocks", "removed"
@@ -47,7 +38,7 @@ class Blocks(Axis):
         self._removable = find_removable(network)
         self.units = {name: unit for name, unit in self._removable.items() if network.selects(name)}
         if not self.units:
-            raise NotApplicable("no module adds its result to its input, or merges it with other features")
+            raise axis.NotApplicable("no module adds its result to its input, or merges it with other features")
         self._descriptions = {name: unit.description for name, unit in self.units.items()}
         self._stand_ins = make_stand_ins(network.root, self._descriptions)
         if any(_needs_fitting(description) for description in self._descriptions.values()):
@@ -93,18 +84,18 @@ class Blocks(Axis):
         descriptions = {name: self._descriptions[name] for name in names if self._descriptions[name] != FIRST_INPUT}
         return {"stand_ins": descriptions} if descriptions else {}
 
-    def plan(self) -> Plan:
+    def plan(self) -> axis.Plan:
         """Rank blocks and branches by error per FLOP. Blocks are removed in growing sets, branches one by one."""
         importance = {name: float(error) for name, error in self.effects.means().items()}
         names, flops = [name for name in self.units if name in importance], self.network.flops
         if not names:
-            raise NotApplicable("no gradient reaches a block; remove torch.no_grad() from the forward")
+            raise axis.NotApplicable("no gradient reaches a block; remove torch.no_grad() from the forward")
         ranking = sorted(names, key=lambda name: importance[name] / flops[name])
-        removals = {name: Removal({name: []}, 1, flops[name], importance[name] / flops[name]) for name in ranking}
+        removals = {name: axis.Removal({name: []}, 1, flops[name], importance[name] / flops[name]) for name in ranking}
         blocks = {name: removal for name, removal in removals.items() if self.units[name].is_block}
         branches = [name for name in ranking if name not in blocks]
         reach, unreached = self._reach(names)
-        return Plan(
+        return axis.Plan(
             units=[self.unit(name, 0, importance[name], flops[name]) for name in names],
             batches=[*self._block_batches(blocks), *self._branch_batches(branches)],
             removals=list(removals.values()),
@@ -113,21 +104,21 @@ class Blocks(Axis):
             unreached=unreached,
         )
 
-    def _block_batches(self, blocks: Mapping[str, Removal]) -> list[list[Variant]]:
+    def _block_batches(self, blocks: Mapping[str, axis.Removal]) -> list[list[axis.Variant]]:
         if not blocks:
             return []
         removals = list(blocks.values())
         template = self.template("{count} of {total} blocks removed", self._settings(list(blocks)))
-        rankings = {(IMPORTANCE, None): removals, **self.random_orders(removals)}
-        return ranked_batches(template, rankings, LEVELS, total=len(removals))
+        rankings = {(axis.IMPORTANCE, None): removals, **self.random_orders(removals)}
+        return axis.ranked_batches(template, rankings, LEVELS, total=len(removals))
 
-    def _branch_batches(self, ranking: Sequence[str]) -> list[list[Variant]]:
+    def _branch_batches(self, ranking: Sequence[str]) -> list[list[axis.Variant]]:
         flops, total = self.network.flops, self.network.count.total
         heavy = [name for name in ranking if flops[name] >= MIN_BRANCH_SHARE * total] or ranking[:2]
         heaviest = sorted(heavy, key=flops.__getitem__, reverse=True)[:HEAVIEST_BRANCHES]
         chosen = list(dict.fromkeys([*heaviest, *heavy]))[:EXECUTED_BRANCHES]
         variants = [
-            Variant(
+            axis.Variant(
                 axis=self.name,
                 name=BRANCH + name,
                 level=round(flops[name] / total, 4),
@@ -150,7 +141,7 @@ class Blocks(Axis):
             "excluded by --modules": removable - selected,
             "without a gradient": selected - reached,
         }
-        return min(1.0, reached / total), describe_unreached(reasons, total)
+        return min(1.0, reached / total), axis.describe_unreached(reasons, total)
 
     @staticmethod
     def build(model: nn.Module, step: Step, network: OriginalModel) -> nn.Module:

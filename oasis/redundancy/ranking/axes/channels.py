@@ -18,17 +18,7 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.steps import Step, remove_channels
 from oasis.redundancy.inputs.original_model import OriginalModel
-from oasis.redundancy.ranking.axis import (
-    IMPORTANCE,
-    RANDOM,
-    Axis,
-    NotApplicable,
-    Plan,
-    Removal,
-    describe_unreached,
-    merge_units,
-    ranked_batches,
-)
+from oasis.redundancy.ranking import axis
 from oasis.redundancy.ranking.channel_order import elimination_order
 from oasis.redundancy.ranking.coupling import Group, Member, trace_coupling
 from oasis.redundancy.ranking.removable_modules import filter_by_bisection
@@ -41,7 +31,7 @@ kernels gain nothing even from widths such as 24 or 40."""
 NARROW_STEPS = 8
 
 
-class Channels(Axis):
+class Channels(axis.Axis):
     """Ranks every removable channel by the error that remains after the other channels have taken over."""
 
     name, verb = "channels", "removed"
@@ -64,7 +54,7 @@ class Channels(Axis):
         if not self.groups:
             unreached = self._reach([])[1]
             reasons = f" (of the FLOPs, {unreached})" if unreached else ""
-            raise NotApplicable(
+            raise axis.NotApplicable(
                 f"no convolution or linear layer has channels that can be removed on their own{reasons}"
             )
         self.readers = sorted({member.module for group in self.groups for member in group.readers})
@@ -89,7 +79,7 @@ class Channels(Axis):
                 reasons["in grouped convolutions"] += flops[name]
         reach = sum(flops[name] for name in reached)
         reasons["in attention products or custom layers"] = total - reach - reasons.total()
-        return min(1.0, reach / max(total, 1)), describe_unreached(reasons, total)
+        return min(1.0, reach / max(total, 1)), axis.describe_unreached(reasons, total)
 
     @torch.no_grad()
     @exact_float32()
@@ -100,7 +90,7 @@ class Channels(Axis):
             layers.filters(root_of(model).get_submodule(reader.module))[:, reader.indices[0]] = 0
         masked = [forward_clip(model, lq) for lq in probes]
         try:
-            remove_channels(model, Step(self.name, merge_units(self._removal(group, [0]) for group in groups)))
+            remove_channels(model, Step(self.name, axis.merge_units(self._removal(group, [0]) for group in groups)))
             return all(
                 _is_close(forward_clip(model, lq), expected) for lq, expected in zip(probes, masked, strict=True)
             )
@@ -140,12 +130,12 @@ class Channels(Axis):
             self._gradients[number] += moments
             self._activations[number] += (values @ values.T).double().cpu() * moments.trace()
 
-    def plan(self) -> Plan:
+    def plan(self) -> axis.Plan:
         """Rank by error per FLOP; the controls remove the same share of every group, at random or by L1 norm."""
         importance = self.effects.means()
         groups = {number: group for number, group in enumerate(self.groups) if number in importance}
         if not groups:
-            raise NotApplicable("no gradient reaches a removable channel; remove torch.no_grad() from the forward")
+            raise axis.NotApplicable("no gradient reaches a removable channel; remove torch.no_grad() from the forward")
         units, removals = [], []
         for number, group in groups.items():
             order, errors = elimination_order(importance[number], self._activations[number], self._gradients[number])
@@ -156,30 +146,32 @@ class Channels(Axis):
             ]
             removals += self._removals(group, order, errors)
         removals.sort(key=lambda removal: removal.error_per_flop)
-        rankings: dict[tuple[str, int | None], list[Removal]] = {(IMPORTANCE, None): removals}
+        rankings: dict[tuple[str, int | None], list[axis.Removal]] = {(axis.IMPORTANCE, None): removals}
         for seed, generator in self.generators():
             orders = [(group, generator.permutation(group.width).tolist()) for group in groups.values()]
-            rankings[RANDOM, seed] = self._evenly(orders, generator)
+            rankings[axis.RANDOM, seed] = self._evenly(orders, generator)
         orders = [(group, self._by_magnitude(group)) for group in groups.values()]
         rankings["magnitude", None] = self._evenly(orders, np.random.default_rng(self.network.options.seed))
         settings = {"readers": self.readers}
         template = self.template("{count} of {total} channels removed", settings)
-        batches = ranked_batches(template, rankings, LEVELS, total=len(units))
+        batches = axis.ranked_batches(template, rankings, LEVELS, total=len(units))
         reach, unreached = self._reach(groups.values())
-        return Plan(
+        return axis.Plan(
             units=units, batches=batches, removals=removals, settings=settings, reach=reach, unreached=unreached
         )
 
-    def _removal(self, group: Group, channels: Sequence[int], error_per_flop: float = 0.0) -> Removal:
+    def _removal(self, group: Group, channels: Sequence[int], error_per_flop: float = 0.0) -> axis.Removal:
         units, flops = defaultdict[str, list[int]](list), 0.0
         for member in group.members:
             units[f"{member.module}:{member.side}"] += [member.indices[channel] for channel in channels]
             inputs, outputs = layers.widths(self.network.root.get_submodule(member.module))
             width = outputs if member.side == "out" else inputs
             flops += self.network.flops[member.module] * len(channels) / width
-        return Removal(dict(units), len(channels), flops, error_per_flop)
+        return axis.Removal(dict(units), len(channels), flops, error_per_flop)
 
-    def _removals(self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None) -> list[Removal]:
+    def _removals(
+        self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None
+    ) -> list[axis.Removal]:
         """Split ordered channels into removals; the last `_step_size` channels always stay.
 
         The error per FLOP is made non-decreasing, so that sorting by it keeps this order.
@@ -192,7 +184,7 @@ class Channels(Axis):
             removals.append(self._removal(group, order[start:stop], price))
         return removals
 
-    def _evenly(self, orders: Sequence[tuple[Group, list[int]]], generator: np.random.Generator) -> list[Removal]:
+    def _evenly(self, orders: Sequence[tuple[Group, list[int]]], generator: np.random.Generator) -> list[axis.Removal]:
         """Interleave the removals of all groups so that each loses about the same share."""
         placed = []
         for group, order in orders:

@@ -21,15 +21,7 @@ from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.steps import Step, restrict_heads
 from oasis.networks.stack.capabilities import capabilities_of
 from oasis.redundancy.inputs.original_model import OriginalModel
-from oasis.redundancy.ranking.axis import (
-    IMPORTANCE,
-    Axis,
-    NotApplicable,
-    Plan,
-    Removal,
-    describe_unreached,
-    ranked_batches,
-)
+from oasis.redundancy.ranking import axis
 from oasis.routing import Pattern
 
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
@@ -60,7 +52,7 @@ class RestrictedHeads(nn.Module):
         return change({(call.layer, head): self.pattern for head in heads})(call)
 
 
-class Heads(Axis):
+class Heads(axis.Axis):
     """Ranks heads by the effect of one local pattern. OASIS models run it natively, others through a hook."""
 
     name, verb = "heads", "restricted"
@@ -73,17 +65,17 @@ class Heads(Axis):
         model: Any = network.model
         calls = list[AttentionCall]()
         if capabilities_of(model).is_oasis and set(itertools.chain(*model.dit.patterns)) != {GLOBAL}:
-            raise NotApplicable("the model is routed already; analyse the dense model")
+            raise axis.NotApplicable("the model is routed already; analyse the dense model")
         try:
             with _observing(model, calls.append):
                 forward_clip(model, network.example)
         except UserError as error:
-            raise NotApplicable(
+            raise axis.NotApplicable(
                 str(error) if calls else "the model has no attention that torch can hook into"
             ) from error
         calls = [call for call in calls if call.layer is not None and network.selects(self._module(call.module))]
         if not calls:
-            raise NotApplicable("no self-attention runs over a known grid of pixels (channel attention has none)")
+            raise axis.NotApplicable("no self-attention runs over a known grid of pixels (channel attention has none)")
         self.pattern = parse_pattern(network.options.pattern or _default_pattern(model, calls[0].grid))
         if self.pattern.summary:
             _check_summaries(calls)
@@ -95,7 +87,7 @@ class Heads(Axis):
         self.saved = +self.saved  # drops the modules in which the pattern saves nothing
         if not self.saved:
             problem = "costs more than dense attention on the" if self.pattern.summary else "covers the whole"
-            raise NotApplicable(f"{self.pattern.name} {problem} token grid {calls[0].grid}; set --pattern")
+            raise axis.NotApplicable(f"{self.pattern.name} {problem} token grid {calls[0].grid}; set --pattern")
         self.sites = {
             Site(call.layer or 0, call.module, self.pattern): call.query.shape[1]
             for call in calls
@@ -119,18 +111,20 @@ class Heads(Axis):
             for module, site in by_module.items()
         }
 
-    def plan(self) -> Plan:
+    def plan(self) -> axis.Plan:
         """Rank heads by error per FLOP; the controls choose at random and by the lowest KL divergence."""
         errors = self._by_head(self.effects.means())
         kl = self._by_head({site: torch.stack(calls).mean(0) for site, calls in self.probe.kl.items()})
         if not errors:
-            raise NotApplicable("no gradient reaches the attention; remove torch.no_grad() from the forward")
+            raise axis.NotApplicable("no gradient reaches the attention; remove torch.no_grad() from the forward")
         removals = {
-            (module, head): Removal({self._module(module): [head]}, 1, self.saved[module], error / self.saved[module])
+            (module, head): axis.Removal(
+                {self._module(module): [head]}, 1, self.saved[module], error / self.saved[module]
+            )
             for (module, head), error in errors.items()
         }
         ranked = sorted(removals.values(), key=lambda removal: removal.error_per_flop)
-        rankings = {(IMPORTANCE, None): ranked, **self.random_orders([*removals.values()])}
+        rankings = {(axis.IMPORTANCE, None): ranked, **self.random_orders([*removals.values()])}
         if any(kl.values()):
             rankings["kl", None] = [removals[key] for key in sorted(removals, key=kl.__getitem__)]
         is_native, settings = capabilities_of(self.network.model).is_oasis, {"pattern": self.pattern.name}
@@ -142,15 +136,15 @@ class Heads(Axis):
             "outside the products of spatial self-attention": total - self._attention_flops.total(),
             "in attention that the pattern covers, or without a gradient": self._attention_flops.total() - reached,
         }
-        return Plan(
+        return axis.Plan(
             units=[
                 self.unit(self._module(name), head, error, self.saved[name]) for (name, head), error in errors.items()
             ],
-            batches=ranked_batches(template, rankings, LEVELS, total=len(removals), total_flops=total_flops),
+            batches=axis.ranked_batches(template, rankings, LEVELS, total=len(removals), total_flops=total_flops),
             removals=ranked if is_native else (),
             settings=settings,
             reach=min(1.0, reached / max(total, 1)),
-            unreached=describe_unreached(reasons, total),
+            unreached=axis.describe_unreached(reasons, total),
         )
 
     def _by_head(self, values: Mapping[Site, Tensor]) -> defaultdict[Head, float]:
@@ -174,7 +168,7 @@ def _check_summaries(calls: Sequence[AttentionCall]) -> None:
         for call in calls:
             call.check_summary()
     except UserError as error:
-        raise NotApplicable(str(error)) from error
+        raise axis.NotApplicable(str(error)) from error
 
 
 def _default_pattern(model: Any, grid: Grid) -> str:
