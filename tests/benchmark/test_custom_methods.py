@@ -131,6 +131,7 @@ def ran(finished: Path, empty_folder: None) -> Iterator[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip_at_its_length(ran: str) -> None:
     result = values()
     script = next(name for name in result if name.startswith("A-B"))

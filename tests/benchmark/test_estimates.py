@@ -194,6 +194,7 @@ def test_an_interrupted_sample_resumes_with_equal_scores_also_if_outputs_are_del
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.usefixtures("latex")
 def test_whole_clip_methods_get_random_whole_clips_and_every_table_shows_the_error(capsys):
     names = "abcdefghij"

@@ -73,6 +73,7 @@ def planted(
     return root / "work"
 
 
+@pytest.mark.exhaustive
 def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> None:
     rows, metadata = tables.read_rows(planted / "harm" / "harms.csv", tables.Harm)
     heads = read_heads(planted / "harm" / "heads.csv").groupby(["pattern", "layer", "head"]).max()

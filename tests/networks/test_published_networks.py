@@ -74,6 +74,7 @@ def test_profile_routes_the_heads_of_the_transformer() -> None:
     assert Path("out/index.html").is_file()
 
 
+@pytest.mark.exhaustive
 def test_harm_and_frontier_change_every_layer_of_the_transformer() -> None:
     # The time of `harm` grows with the square of the depth. Seven of the 18 blocks include shifted windows that run
     # after cached blocks; four of them attend over windows, twice each.

@@ -319,6 +319,7 @@ def test_the_benchmark_warns_and_does_not_restart(
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", [pytest.param("basicvsr-reds4", marks=pytest.mark.exhaustive), "animesr-v2"])
 def test_a_fixed_camera_is_as_good_as_in_short_clips(
     name: str,

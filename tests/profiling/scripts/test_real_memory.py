@@ -112,6 +112,7 @@ def run_observed(python, *arguments):
     return json.loads(Path("observed.json").read_text()), redundancy_of_trace(trace).memory
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("seed", "variable"), list(enumerate(["", *OTHER_PYTHONS])))
 def test_observing_changes_nothing_and_releasing_a_holder_frees_its_row(seed, variable):
     python = os.environ.get(variable) if variable else sys.executable

@@ -281,6 +281,7 @@ def test_the_gpu_in_use_is_awaited_and_peaks_between_calls_are_seen():
     assert (times.modules, times.peak) == (10, 777)
 
 
+@pytest.mark.exhaustive
 def test_a_cuda_graph_is_captured_undisturbed_and_counted_at_each_replay(shared, tmp_path):
     tools = shared("tools/standin_gpu")
     python = Path(sys.prefix, "bin", "python")
