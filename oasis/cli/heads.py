@@ -17,27 +17,26 @@ from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     PATTERNS_HELP,
-    check_result_folder,
     crop_size,
     dataclass_from_arguments,
     diffusers_options,
     model_name,
 )
 from oasis.cli.parser import Commands, add_command
-from oasis.cli.profiled import Profiled
 from oasis.cli.values import parse_sizes
 from oasis.core import files
 from oasis.core.files import tables
-from oasis.core.files.manifest import ALL, keeping_edits
+from oasis.core.files.manifest import ALL, check_owner, check_result_folder, command_of, keeping_edits
 from oasis.core.progress import logger
 from oasis.core.runs import allocator
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
-from oasis.core.runs.result_folders import check_folder_command, command_of
 from oasis.errors import UserError
 from oasis.heads.profile import startup
 from oasis.heads.studies import import_study
+from oasis.model import cost
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
+from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.routing import RoutingTable
 from oasis.score.devices import choose_device
 
@@ -119,7 +118,7 @@ def _profile(args: argparse.Namespace) -> None:
     _print_findings(out)
 
 
-def _profile_model(args: argparse.Namespace) -> Profiled:
+def _profile_model(args: argparse.Namespace) -> scripts.Profiled:
     logger.info(f"measuring the heads of {args.model} on {args.data}")  # before the slow imports
     allocator.keep_freed_memory()  # as in `oasis bench`, and before torch makes its first tensor
     with ExitStack() as stack:
@@ -128,7 +127,7 @@ def _profile_model(args: argparse.Namespace) -> Profiled:
         return _run_profile(args, rendered)
 
 
-def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> Profiled:
+def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> scripts.Profiled:
     with startup.importing():
         from oasis.heads.models import PREFIX, default_patterns
         from oasis.heads.profile import measure as profiling
@@ -152,13 +151,12 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> P
     model = model_text(args).removeprefix(PREFIX)
     inputs = [model] if args.data == ProfileRequest.data else [model, args.data]
     out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", inputs)
-    check_folder_command(out, "profile")
-    check_result_folder(out, "profiles.csv")
+    check_result_folder(out, "profile")
     is_parallel = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if is_parallel else nullcontext() as pool:
         table = profiling.profile(profile_request, out, pool, rendered)
-    return Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
+    return scripts.Profiled.with_bench_command(table, out, profile_request.bench, has_summaries=args.summaries)
 
 
 def _bench_command(args: argparse.Namespace) -> tuple[str, ...]:
@@ -200,7 +198,7 @@ def _plot(args: argparse.Namespace) -> None:
     if args.out:
         raise UserError(f"--out applies only when plotting a table, such as {args.folder}/heads.csv")
     command = command_of(args.folder) or "profile"
-    check_folder_command(args.folder, command)
+    check_owner(args.folder, command)
     if command == "study":
         from oasis.heads.studies.report import rewrite_pages
 
@@ -236,9 +234,6 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
 
 def _describe(args: argparse.Namespace) -> None:
     """Count the parameters of each part of a network."""
-    from oasis.model import cost
-    from oasis.model.cost.operations import SumLevel, sums_by_level
-
     config = PRESETS[args.preset]
     sums = sums_by_level(cost.operations(config, (1, 16, 16)))  # of any size: only parameters are shown
     phases = {level.phase: work.parameters for level, work in sums.items() if level == SumLevel(level.phase)}

@@ -131,6 +131,7 @@ def ran(finished: Path, empty_folder: None) -> Iterator[str]:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip_at_its_length(ran: str) -> None:
     result = values()
     script = next(name for name in result if name.startswith("A-B"))
@@ -162,6 +163,7 @@ def test_the_latex_compiles_alone_and_within_a_paper(ran: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran: str, capsys) -> None:
     command = ["bench", "--data", "clips", *OWN]
     before = values()
@@ -300,6 +302,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     ("method", "message"),
     [

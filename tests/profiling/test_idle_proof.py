@@ -10,10 +10,10 @@ from torch import nn
 
 from oasis import networks
 from oasis.profiling.flops import record_call
+from oasis.profiling.gpu.module_costs import scope_of
 from oasis.profiling.idle.findings import find_idle_memory
 from oasis.profiling.idle.spans import CONVERTED, IDLE_WEIGHTS, KINDS, PARTLY_READ, SAVED_FOR_BACKWARD, Usages
 from oasis.profiling.idle.stages import Stages
-from oasis.profiling.module_costs import scope_of
 from oasis.profiling.recording.meta_device import is_view
 from oasis.profiling.recording.recorder import Recorder
 from oasis.profiling.trace.model import Metadata, Trace
@@ -213,6 +213,7 @@ def test_the_decoder_of_stable_diffusion_gets_no_false_promise():
 
 
 @pytest.mark.slow
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("build", "shape"),
     [(cogvideox, (1, 4, 4, 4, 4)), (wan, (1, 4, 3, 4, 4)), (lambda: networks.build("realbasicvsr"), (1, 3, 2, 32, 32))],
