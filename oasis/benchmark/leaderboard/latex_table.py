@@ -7,6 +7,7 @@ in none is split. If the estimate was too low after all, LaTeX scales the table 
 import math
 import re
 import textwrap
+import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -157,14 +158,16 @@ def _rotated_length(head: str) -> float:
 def _width(text: str) -> float:
     """Return an upper estimate of the width of a text in em, for Computer Modern and narrower fonts."""
     classes = {r"[MWmw@%&#↑↓→±≈]": 1.0, r"[A-Z]": 0.82, r"[iljft.,:;()' -]": 0.38, r"[ -ÿ−§]": 0.58}  # noqa: RUF001
-    return sum(next((width for chars, width in classes.items() if re.match(chars, char)), 5.5) for char in text)
+    letters = [char for char in unicodedata.normalize("NFD", text) if not unicodedata.combining(char)]
+    widths = (next((width for chars, width in classes.items() if re.match(chars, char)), 1.0) for char in letters)
+    return sum(widths) + 4.5 * escape_latex(text).count("U+")
 
 
 def _pieces(word: str) -> list[str]:
     """Return the parts of a word between which a line may break."""
     if len(word.strip()) <= _LONGEST_WORD and _width(word) <= _MAX_PIECE:
         return [word]
-    return re.findall(r"[ -ÿ]{1,10}?[-_/.]|[ -ÿ]{1,8}|.", word)
+    return re.findall(r"[ -ÿ]{1,10}?[-_/.]|[ -ÿ]{1,8}|.", unicodedata.normalize("NFC", word))
 
 
 def _words(text: str) -> list[str]:

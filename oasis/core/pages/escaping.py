@@ -1,7 +1,16 @@
 """Escape arbitrary text for Markdown and LaTeX."""
 
+# ruff: noqa: RUF001
 import re
+import unicodedata
 
+_MATH = r"""
+    αalpha βbeta γgamma δdelta εvarepsilon ζzeta ηeta θtheta ιiota κkappa λlambda μmu νnu ξxi πpi ρrho ςvarsigma σsigma
+    τtau υupsilon φvarphi χchi ψpsi ωomega ΓGamma ΔDelta ΘTheta ΛLambda ΞXi ΠPi ΣSigma ΥUpsilon ΦPhi ΨPsi ΩOmega
+    ϵepsilon ϕphi ∆Delta ℓell ×times ÷div ·cdot •bullet ★star ⋆star ∗ast ≠neq ∼sim ←leftarrow ↔leftrightarrow
+    ∇nabla √surd
+"""
+"""Symbols, each followed by its command in math mode."""
 LATEX_CHARACTERS = {
     **{char: f"\\{char}" for char in "{}&#_%"},
     "$": r"{\char36}",  # \$ may come from a bitmap font
@@ -29,8 +38,27 @@ LATEX_CHARACTERS = {
     "↑": r"$\uparrow$",
     "↓": r"$\downarrow$",
     "→": r"$\rightarrow$",
-    "–": "--",  # noqa: RUF001
+    "≤": r"$\leq$",
+    "△": r"$\triangle$",
+    "°": r"$^\circ$",
+    "′": "$'$",
+    "™": r"\textsuperscript{TM}",
+    **{char: rf"\textsuperscript{{{digit}}}" for digit, char in enumerate("⁰¹²³⁴⁵⁶⁷⁸⁹")},
+    **{char: f"$_{digit}$" for digit, char in enumerate("₀₁₂₃₄₅₆₇₈₉")},
+    **dict.fromkeys("‐‑", "-"),
+    **dict.fromkeys("\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{ZERO WIDTH NO-BREAK SPACE}", ""),
+    **dict(zip("‒–—―‘’ʼ“”", ("--", "--", "---", "---", "{`}", "{'}", "{'}", "{``}", "{''}"), strict=True)),
+    **dict(zip("ΑΒΕΖΗΙΚΜΝΟΡΤΧο", "ABEZHIKMNOPTXo", strict=True)),
+    **{char: char for char in "ßÆæŒœØøŁłı¡¿©®£"},
+    **{char: rf"{{\fontencoding{{T1}}\selectfont {char}}}" for char in "ĄąĘęĮįŲųÐðĐđÞþŊŋ«»‹›„‚"},
+    **{pair[0]: f"$\\{pair[1:]}$" for pair in _MATH.split()},
 }
+_ACCENTS = {
+    **dict(zip("\u0300\u0301\u0302\u0303\u0304\u0306\u0307", "`'^~=u.", strict=True)),
+    **dict(zip("\u0308\u030a\u030b\u030c\u0323\u0327", '"rHvdc', strict=True)),
+    "\u0326": "textcommabelow",
+}
+"""The commands for combining accents."""
 
 
 def escape_markdown(text: object) -> str:
@@ -42,8 +70,21 @@ def escape_markdown(text: object) -> str:
 
 def escape_latex(text: object) -> str:
     """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
-    line = re.sub(r"[^\S\N{NO-BREAK SPACE}]+", " ", str(text))
-    known = (char for char in line if " " <= char <= "~" or ("À" <= char <= "ÿ" and char not in "ÐðÞþ"))
-    replacements = {char: char for char in known} | LATEX_CHARACTERS
-    parts = re.split(r"(?<=-)(?=-)", line)  # two hyphens would become a dash
-    return "{}".join("".join(replacements.get(char, f"{{[}}U+{ord(char):04X}{{]}}") for char in part) for part in parts)
+    line = re.sub(r"[^\S\N{NO-BREAK SPACE}]+", " ", unicodedata.normalize("NFC", str(text)))
+    parts = re.split(r"(?<=[-–—])(?=[-–—])", line)  # two hyphens would become a dash
+    return "{}".join("".join(map(_latex_character, part)) for part in parts)
+
+
+def _latex_character(char: str) -> str:
+    if char in LATEX_CHARACTERS:
+        return LATEX_CHARACTERS[char]
+    if " " <= char <= "~" or "À" <= char <= "ÿ":
+        return char
+    letter, *accents = unicodedata.normalize("NFD", char)
+    if accents and letter.isascii() and _ACCENTS.keys() >= set(accents):
+        for accent in accents:
+            letter = f"\\{_ACCENTS[accent]}{{{letter}}}"
+        return letter
+    if (plain := unicodedata.normalize("NFKC", char)) != char:  # ligatures, full-width forms, the ellipsis
+        return "".join(map(_latex_character, plain))
+    return f"{{[}}U+{ord(char):04X}{{]}}"
