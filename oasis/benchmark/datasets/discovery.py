@@ -43,6 +43,7 @@ class Dataset:
 
     Attributes:
         card: The card of the dataset with this input, such as vid4-bi.
+        title: For the user's own clips, the name of their folder, unless a published dataset has that name.
         clips: The names of the clips to benchmark.
         gt_paths: Ground-truth files by clip. The built-in clips have no files.
         inputs: LQ files by clip; empty if `recipe` generates them.
@@ -54,6 +55,7 @@ class Dataset:
     """
 
     card: DatasetCard
+    title: str = ""
     clips: tuple[str, ...]
     gt_paths: Mapping[str, Path]
     inputs: Mapping[str, Path]
@@ -72,7 +74,7 @@ class Dataset:
     def spellings(self) -> set[str]:
         """All names of the dataset, normalised by `plain_name`."""
         gt_card = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
-        names = [self.name, gt_card.name, gt_card.title, *gt_card.aliases]
+        names = [self.name, self.title or self.name, gt_card.name, gt_card.title, *gt_card.aliases]
         return set(map(plain_name, [*names, "builtin"] if self.name == BUILTIN else names))
 
     @property
@@ -214,7 +216,11 @@ def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: 
         custom = list(_custom_datasets(data, inputs, ignored))
         if any(dataset.inputs or dataset.folder == data for dataset in custom):
             return custom
-        return [_custom_dataset(data, data, _clips_in(data, ignored), {})]
+        every_clip, folders = _clips_in(data, ignored), [one.folder for one in custom if one.folder]
+        rest = {name: path for name, path in every_clip.items() if not dataset_discovery.is_inside(path, folders)}
+        if len(custom) == 1 and not rest:  # it has always had the name of `data`
+            custom, rest = [], every_clip
+        return [*custom, _custom_dataset(data, data, rest, {})] if rest else custom
     choices = [_published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
     by_name: dict[str, Dataset] = {}
     for dataset in choices:  # a downloaded input takes precedence over one that would be made
@@ -382,11 +388,12 @@ def _custom_dataset(data: Path, folder: Path, gt_paths: Mapping[str, Path], inpu
     label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
     name = file_name(label).replace("+", "-")
     if card_of(canonical_name(name)):
-        name = f"own-{name}"
+        name = label = f"own-{name}"
     names = tuple(gt_paths or inputs)
     how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input will be generated"
     return Dataset(
         card=layout.card_of_clip_names(name, names, has_gt=bool(gt_paths)),
+        title=label,
         clips=names,
         gt_paths=gt_paths,
         inputs=inputs,

@@ -72,6 +72,8 @@ def describe_misfits(seconds: Mapping[BenchRow, float], budget: float, spent: fl
     needs = defaultdict[str, list[str]](list)
     for row, estimate in seconds.items():
         if (needed := spent + BUDGET_MARGIN * estimate) > budget:
-            needs[row.method.title].append(f"{title(row.prepared.dataset)} (--budget {format_budget(needed)})")
+            needs[row.method.title].append(
+                f"{row.prepared.original.title or title(row.prepared.dataset)} (--budget {format_budget(needed)})"
+            )
     for method, datasets in needs.items():
         yield f"{method} will not fit: its first error bar needs more time on {'; '.join(datasets)}"
