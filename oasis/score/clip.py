@@ -25,7 +25,7 @@ from oasis.data.video import cuts, pixels
 from oasis.data.video.source import Info, clip_info, frame_arrays
 from oasis.errors import UserError
 from oasis.score import bit_depth, custom_meter, pairing, registry
-from oasis.score.align import check, matrix, policy
+from oasis.score.align import NOT_ALIGNED, check, matrix, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
@@ -78,18 +78,36 @@ class ClipScores:
     mismatch: str = ""
 
 
-def score_clip(job: ClipJob) -> ClipScores:
+def score_clip(job: ClipJob, *, is_strict: bool = False) -> ClipScores:
     """Compute all metrics of a clip.
 
     Errors become the `reason` of results without a value. Only a lack of memory is raised, because the job may succeed
-    when it runs alone.
+    when it runs alone. An output that is only displaced gets its no-reference scores, unless the job `is_strict`.
     """
     try:
         with torch_threads(job.threads), _aligned_clips(job) as clips:
             return clips.scores()
     except Exception as error:  # whatever is wrong with one clip must not stop the others
-        mismatch = error.finding if isinstance(error, check.Mismatch) else ""
-        return ClipScores(values=_results_of_error(job.measures, error), mismatch=mismatch)
+        failed = _results_of_error(job.measures, error)
+        if not isinstance(error, check.Mismatch):
+            return ClipScores(values=failed)
+        if is_strict or not error.displaced:
+            return ClipScores(values=failed, mismatch=error.finding)
+        if not error.displaced.registered:  # no --align can mend that, so it is no failure
+            failed = _results_of_error(job.measures, Unavailable(f"{NOT_ALIGNED}; {error.finding}"))
+    return _score_without_reference(job, failed)
+
+
+def _score_without_reference(job: ClipJob, failed: Mapping[str, Result]) -> ClipScores:
+    """Return the `failed` results, with scores for the metrics that need only the output."""
+    names = tuple(name for name in job.measures if registry.find(name).needs == "nothing")
+    alone = Policy(unregistered=True, matrix=policy.parse_policy(job.policy).matrix)
+    scores = score_clip(replace(job, measures=names, policy=str(alone)), is_strict=True)
+    noted = {
+        name: replace(result, reason="; ".join(filter(None, (result.reason, NOT_ALIGNED))))
+        for name, result in scores.values.items()
+    }
+    return replace(scores, values={**failed, **noted})
 
 
 @contextlib.contextmanager

@@ -51,10 +51,11 @@ def _gpu_bytes_per_pixel(metric: str) -> int:
     return _GPU_BYTES_PER_PIXEL.get(registry.split_name(metric).base, of_family)
 
 
-def score_group(job: ClipJob) -> ClipScores:
+def score_group(job: ClipJob, *, is_strict: bool = False) -> ClipScores:
     """Score a clip with a group from `split_by_device`. The CPU's group never initialises CUDA."""
     _make_room_for({weight for name in job.measures for weight in registry.find(name).weights})
-    return clip.score_clip(job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu"))
+    job = job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu")
+    return clip.score_clip(job, is_strict=is_strict)
 
 
 def _make_room_for(weights: set[str]) -> None:

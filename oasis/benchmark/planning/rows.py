@@ -19,6 +19,7 @@ from oasis.benchmark.store.records import ScoreRecord
 from oasis.benchmark.store.store import ResultStore
 from oasis.core import runs
 from oasis.score import registry, sampled_metrics, sampling
+from oasis.score.align import NOT_ALIGNED
 from oasis.score.clip import ClipFacts
 from oasis.score.execution import ScoreRun
 from oasis.score.request import ClipJob, Region
@@ -190,7 +191,8 @@ class BenchRow:
     def _alignment_finding(self, clip: str) -> str | None:
         """Return what the alignment check has found in an output that it let pass, or None if there was none."""
         known = (self.known(clip, sampled_metrics.sampled_name(metric)) for metric in self.jobs[clip].measures)
-        return max((record.misalignment for one in known if one.values for record in one.records), default=None)
+        passed = (record for one in known if one.values for record in one.records if NOT_ALIGNED not in record.reason)
+        return max((record.misalignment for record in passed), default=None)
 
     def add_scores(self, clip: str, wanted: Wanted, outcome: scores.CheckedScores) -> None:
         """Take over the outcome of a `clip_job`. A failure is stored only if every run would meet it."""
@@ -211,11 +213,13 @@ class BenchRow:
         return all(any(record.is_whole for record in records) for records in stored)
 
     def scored_outputs(self) -> dict[str, Path]:
-        """Return the outputs that have a score of the whole clip."""
+        """Return the outputs that have a score of the whole clip, or lack one only because they are displaced."""
 
         def has_score(clip: str) -> bool:
             records = (self.known(clip, metric).latest(is_whole=True) for metric in self.jobs[clip].measures)
-            return any(record and record.status == "ok" for record in records)
+            return any(
+                record and (record.status == "ok" or record.facts.get("compared") == "none") for record in records
+            )
 
         whole = ((clip, output.path) for clip, output in self.outputs.items() if output.frames is None)
         return {clip: path for clip, path in whole if path and has_score(clip)}

@@ -122,13 +122,13 @@ def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScore
         features: A folder in which the work on the ground truth is shared with other methods.
         was_run: Whether the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
             change is scored uncorrected, unless it is a known mistake of conversion. Outputs that the user supplied
-            fail the alignment check instead.
+            fail the alignment check instead, except for the metrics that need no reference.
     """
     with feature_cache.caching_in(features) if features else contextlib.nullcontext():
-        scores = workload.score_group(job)
+        scores = workload.score_group(job, is_strict=was_run)
         is_own_fault = scores.mismatch and was_run and not is_conversion_mistake(scores.mismatch)
         if is_own_fault and uncorrected(job) != job:
-            again = workload.score_group(uncorrected(job))
+            again = workload.score_group(uncorrected(job), is_strict=True)
             if not again.mismatch:
                 return CheckedScores(again, scores.mismatch)
     return CheckedScores(scores)

@@ -51,11 +51,13 @@ class Mismatch(UserError):
     """The clips cannot be compared under the given policy.
 
     The message gives the finding and a policy that would resolve it. `finding` is the first part alone.
+    `displaced` is the inspection of an output that shows the right frames and colours, but in another place.
     """
 
-    def __init__(self, finding: str, remedy: str = "") -> None:
+    def __init__(self, finding: str, remedy: str = "", displaced: Inspection | None = None) -> None:
         super().__init__(f"{finding}: {remedy}" if remedy else finding)
         self.finding = finding
+        self.displaced = displaced
 
 
 def check_alignment(inspection: Inspection, policy: Policy) -> Policy:
@@ -71,8 +73,21 @@ def check_alignment(inspection: Inspection, policy: Policy) -> Policy:
         remedy = "no suitable alignment could be inferred from the frames"
         if suggestion:
             remedy = f"--align {shlex.quote(str(suggestion))}"
-        raise Mismatch(f"{'; '.join(problems)}{stated_policy}", remedy)
+        raise Mismatch(
+            f"{'; '.join(problems)}{stated_policy}", remedy, inspection if _is_displaced(inspection) else None
+        )
     return exact
+
+
+def _is_displaced(inspection: Inspection) -> bool:
+    """Return whether only the position of the content differs. Other content may be another clip's output."""
+    placement, output, reference = inspection.placement, inspection.output, inspection.reference
+    if not (placement and placement.mostly_matched) or output.frames != reference.frames:
+        return False
+    if not inspection.registered:
+        return True
+    has_other_colours = inspection.colour and _has_colour_mismatch(inspection.colour, _limits(inspection))
+    return output == reference and not (has_other_colours or inspection.lag or inspection.runs)
 
 
 def mismatches(inspection: Inspection, policy: Policy) -> list[str]:
