@@ -228,7 +228,7 @@ def profile_script(args: argparse.Namespace) -> Profiled:
         command=args.command,
         bench=_bench_command(args),
     )
-    with _programs(args, _clips_to_profile(args)) as programs, contextlib.ExitStack() as cleanup:
+    with _programs(args, _clips_to_profile(args, request.thumbnails)) as programs, contextlib.ExitStack() as cleanup:
         inputs = args.script or [args.model, args.data]
         out = args.out or default_folder(f"profile-{short_name(programs[0].title)}", inputs)
         check_result_folder(out, "profile")
@@ -237,6 +237,7 @@ def profile_script(args: argparse.Namespace) -> Profiled:
             return Profiled.with_bench_command(table, out, request.bench, has_summaries=args.summaries)
         typed = _typed_command(args)
         programs[0].clip, programs[0].frames = typed.clip_names, typed.clip
+        request.thumbnails.update(typed.thumbnails())
         comparing = functools.partial(_comparing_command, args, typed)
         table = profile.profile_script(programs, request, out, comparing_command=comparing)
         return Profiled(table, out, comparing())
@@ -248,10 +249,11 @@ def _selection(args: argparse.Namespace) -> "ClipSelection":
     return clips.ClipSelection(frames=args.frames, crop=parse_sizes("--crop", args.crop or "48x80", 2))
 
 
-def _clips_to_profile(args: argparse.Namespace) -> Iterator[tuple[str, "Tensor"]]:
+def _clips_to_profile(args: argparse.Namespace, thumbnails: dict[str, str]) -> Iterator[tuple[str, "Tensor"]]:
     from oasis.data import clips
 
     for clip in clips.load_clips(args.data, frames=args.frames):
+        thumbnails[clip.name] = clip.thumbnail
         yield clip.name, clips.crop_centre(clip.lq, _selection(args), 1)
 
 

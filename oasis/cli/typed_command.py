@@ -30,6 +30,13 @@ class TypedCommand:
         self.clip = next(iter(self._clips.values())) if data or len(self._clips) == 1 else None
         self.clip_names = " + ".join(list(self._clips)[:MAX_NAMES])
 
+    def thumbnails(self) -> dict[str, str]:
+        """Return the thumbnails of all its clips under `clip_names`, if they can be read."""
+        with contextlib.suppress(ValueError, OSError, ImportError):
+            found = " ".join(clips.read_clip(name, path, 5).thumbnail for name, path in self._clips.items())
+            return {self.clip_names: found} if found else {}
+        return {}
+
     def with_placeholders(self) -> str:
         """Return the command for `--model`, after it has run. Its output is the last argument that it has written to.
 

@@ -27,7 +27,7 @@ from torch import Tensor
 
 from oasis import data
 from oasis.core.runs.formatting import list_names
-from oasis.data import builtin, unusable_files
+from oasis.data import builtin, thumbnails, unusable_files
 from oasis.data.video import containers, folders, reading
 from oasis.data.video.entries import visible_entries
 from oasis.data.video.tensors import frames_to_tensor
@@ -50,6 +50,11 @@ class LoadedClip:
     lq: UInt8[Tensor, "t 3 h w"]
     hr: UInt8[Tensor, "t 3 4*h 4*w"] | None
     fps: Fraction
+
+    @property
+    def thumbnail(self) -> str:
+        """What recognises its content; see `thumbnails`."""
+        return thumbnails.of_clip(rearrange(self.lq if self.hr is None else self.hr, "t c h w -> t h w c").numpy())
 
 
 def load_clips(

@@ -27,8 +27,10 @@ COLUMNS = (
 DENSITY = "density"
 """An optional column after `COLUMNS`; files of 0.1.0 lack it."""
 IMPORTANCE = "importance"
-"""An optional last column: the output error estimated from gradients (`oasis profile --importance`)."""
-_OPTIONAL = (DENSITY, *LAYER_COLUMNS, IMPORTANCE)
+"""An optional column: the output error estimated from gradients (`oasis profile --importance`)."""
+THUMBNAILS = "thumbnails"
+"""An optional last column, and an entry of a routing's `probe`: the profiled clips, as `oasis.data.thumbnails`."""
+_OPTIONAL = (DENSITY, *LAYER_COLUMNS, IMPORTANCE, THUMBNAILS)
 KEY_COLUMNS = ["layer", "head", "pattern", "clip"]
 CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "dtype")
 SPECIALISED_KL_REL = 0.7
@@ -219,7 +221,7 @@ _COLUMN_FORMS: dict[str, ColumnForm] = {
         ("kl_mean", "kl_p50", "kl_p95", "kl_rel"),
         (float, lambda value: -KL_ROUNDING <= value < math.inf, "a finite, non-negative number"),
     ),
-    **dict.fromkeys(("part", "module"), (str, lambda _: True, "a name")),
+    **dict.fromkeys(("part", "module", THUMBNAILS), (str, lambda _: True, "a name")),
     **dict.fromkeys(("dense_flops", "flops"), (_parse_flops, lambda n: 0 < n < MAX_FLOPS, "a positive number")),
     IMPORTANCE: (float, lambda value: 0 <= value < math.inf, "a finite, non-negative number"),
     DENSITY: (float, lambda value: 0 < value <= 1, "a number above 0 and at most 1"),

@@ -21,7 +21,7 @@ from oasis.attention.patterns.grid import Grid
 from oasis.attention.patterns.pairs import attended_pairs
 from oasis.errors import UserError
 from oasis.routing import Part, Pattern, RoutingTable, identity_of
-from oasis.routing.heads import IMPORTANCE, check_heads, worst_step_by_head
+from oasis.routing.heads import IMPORTANCE, THUMBNAILS, check_heads, worst_step_by_head
 from oasis.routing.layers import by_head, has_names, main_grid, parts_of
 
 STATISTICS = ("kl_mean", "kl_p50", "kl_p95", "kl_rel", "out_err")
@@ -84,7 +84,12 @@ class Choices:
         names, grid = [pattern.name for pattern in local], main_grid(rows)
         # Rounding can make a KL slightly negative, which must not look better than global.
         choices = cls.of_patterns(local, grid, worst_step_by_head(rows, column, names).clip(min=0))
-        record = {"clips": sorted(str(clip) for clip in rows["clip"].unique()), "grid": [grid.t, grid.h, grid.w]}
+        record: dict[str, Any] = {
+            "clips": sorted(str(clip) for clip in rows["clip"].unique()),
+            "grid": [grid.t, grid.h, grid.w],
+        }
+        if THUMBNAILS in rows:
+            record[THUMBNAILS] = sorted(set(rows[THUMBNAILS]))
         if not has_names(rows):
             model, sha256 = (str(rows[name].iloc[0]) for name in ("model", "weights_sha256"))
             return replace(choices, model=model, weights_sha256=sha256, record=record)

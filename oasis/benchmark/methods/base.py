@@ -75,6 +75,11 @@ class Method(ABC):
         return None
 
     @property
+    def weights(self) -> tuple[str, str]:
+        """The hash of its weights, and for a reduced model that of the original's; "" if there are none."""
+        return "", ""
+
+    @property
     def hardware(self) -> str:
         """The CPU or GPU on which this process would run it, or "" if it does not run."""
         return ""

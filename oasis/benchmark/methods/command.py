@@ -171,7 +171,7 @@ class CommandMethod(Method):
 
     def warnings(self, dataset: Dataset) -> list[str]:
         """Return a warning if its routing may have seen the clips."""
-        return routing_notes.warn_of_profiled_clips(self.title, self.routing, dataset.clips)
+        return routing_notes.warn_of_profiled_clips(self.title, self.routing, dataset, self._results)
 
     def expect(self, clips: Sequence[BenchClip]) -> None:
         """Remember the clips that will be asked for, if one call can take them all."""

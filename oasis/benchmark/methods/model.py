@@ -6,6 +6,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import asdict, replace
 from functools import cached_property, partial
+from pathlib import Path
 from typing import Any, TypeVar
 
 from oasis.benchmark.datasets.discovery import Dataset, InputSize
@@ -25,6 +26,7 @@ from oasis.core.runs.timing.machine import processor_name
 from oasis.model.loading import select_routing
 from oasis.networks import BICUBIC
 from oasis.networks.loader import LoadedModel
+from oasis.networks.reduced.recipe import RECIPE, original_weights
 from oasis.networks.stack.chunking import chunks
 from oasis.networks.stack.selection import frames_up_to_last_group
 from oasis.routing import RoutingTable
@@ -87,6 +89,13 @@ class ModelMethod(Method):
     def protocol(self) -> InferenceProtocol:
         """How the model runs."""
         return self.summary.protocol
+
+    @property
+    def weights(self) -> tuple[str, str]:
+        """The hash of its weights, and for a reduced model that of the original's; "" if there are none."""
+        source = self.summary.spec.source if self.summary.spec else ""
+        original = original_weights(Path(source)) if Path(source, RECIPE).is_file() and source else ""
+        return self.summary.weights_sha256 if original or self.summary.parameters else "", original
 
     @abstractmethod
     def call(self, context: str, function: Callable[..., T], *arguments: Any) -> T:
@@ -176,7 +185,7 @@ class ModelMethod(Method):
         lines = (line for line in self.summary.assumed if line.startswith("warning: "))
         warnings = [line.removeprefix("warning: ").partition("; ")[0] for line in lines]
         given = self.routing if self.overrides.routing else None
-        return warnings + routing_notes.warn_of_profiled_clips(self.title, given, dataset.clips)
+        return warnings + routing_notes.warn_of_profiled_clips(self.title, given, dataset, self.results)
 
     def describe_routing(self) -> list[str]:
         """Return a sentence on its routing, if it has one."""

@@ -1,13 +1,18 @@
 """What identifies the routing of a method, and what a caption says about it."""
 
+import contextlib
 import re
-from collections.abc import Collection
 from pathlib import Path
 
+from oasis.benchmark.datasets.discovery import Dataset
+from oasis.benchmark.store.store import ResultStore
 from oasis.core import runs
 from oasis.core.runs.formatting import list_names
+from oasis.data import builtin, thumbnails
+from oasis.data.video.source import frame_arrays
 from oasis.networks.loader import Routing
 from oasis.routing import RoutingTable
+from oasis.routing.heads import THUMBNAILS
 
 
 def routing_key(table: RoutingTable | None) -> str:
@@ -41,10 +46,24 @@ def describe_routing(title: str, table: RoutingTable | None, given: Routing | No
     return [f"{title} runs with {origin if given else 'the routing that it was trained with'} ({heads})"]
 
 
-def warn_of_profiled_clips(title: str, table: RoutingTable | None, clips: Collection[str]) -> list[str]:
-    """Return a warning if a routing may have been chosen on the clips that score it."""
-    profiled = table.probe.get("clips") if table else None
-    inputs = {str(name).partition(", forward ")[0] for name in profiled} if isinstance(profiled, list) else set()
-    names = inputs.union(*(name.split(" + ") for name in inputs))  # a script may have had several clips in one run
-    seen = [clip for clip in clips if clip in names]
-    return [f"The routing of {title} was profiled on clips of the same names: {list_names(seen)}"] if seen else []
+def warn_of_profiled_clips(
+    title: str, table: RoutingTable | None, dataset: Dataset, store: ResultStore | None
+) -> list[str]:
+    """Return a warning if a routing was chosen on frames of the clips that score it. Earlier routings do not tell."""
+    if table is None or not (profiled := table.probe.get(THUMBNAILS)):
+        return []
+    seen = [clip for clip in dataset.clips if thumbnails.any_match(profiled, _thumbnails(dataset, clip, store))]
+    return [f"The routing of {title} was profiled on the test clips {list_names(seen)}"] if seen else []
+
+
+def _thumbnails(dataset: Dataset, clip: str, store: ResultStore | None) -> list[str]:
+    """Return a thumbnail of every frame of a clip."""
+    path = (dataset.inputs or dataset.gt_paths).get(clip)
+
+    def read() -> list[str]:
+        with contextlib.suppress(OSError, ValueError):  # scoring reports an unreadable clip
+            frames = frame_arrays(path) if path else builtin.render_clip(clip, degraded=False).hr
+            return list(map(thumbnails.of_frame, frames))
+        return []
+
+    return store.cached([THUMBNAILS, dataset.hashes[path] if path else clip], read) if store else read()

@@ -101,6 +101,7 @@ class _ModelProfiler:
 
     def __init__(self, plan: ProfilePlan, pool: ThreadPoolExecutor | None) -> None:
         self.request = plan.request
+        self.thumbnails = plan.thumbnails
         self._plan = plan
         self._pool = pool
         clip, self._frames = plan.clips[len(plan.clips) // 2]

@@ -4,6 +4,7 @@ import json
 import time
 import warnings
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -18,7 +19,7 @@ from oasis.heads.probe import HeadTables
 from oasis.heads.profile import answer
 from oasis.heads.profile.plan import ProfileRequest
 from oasis.routing import RoutingTable, candidates, decide
-from oasis.routing.heads import read_heads
+from oasis.routing.heads import THUMBNAILS, clip_names, read_heads
 from oasis.routing.needs import Needs
 from oasis.routing.rules import Choices, Rule, default_rule, parse_rule
 
@@ -29,6 +30,10 @@ class Profiler(Protocol):
     @property
     def request(self) -> ProfileRequest:
         """The settings."""
+
+    @property
+    def thumbnails(self) -> Mapping[str, str]:
+        """The thumbnail of each clip before it was cropped, by name."""
 
     def measure(self) -> HeadTables:
         """Return the statistics of all heads on all clips."""
@@ -63,7 +68,10 @@ def write_profile(profiler: Profiler, out: Path) -> RoutingTable:
     elif request.explorer_detail:
         files.check_overwrite([out / storage.FOLDER])
     with replacing_results(out, "profile", *optional_files) as folder:
-        for name, rows in profiler.measure()._asdict().items():
+        tables = profiler.measure()
+        if (thumbnails := clip_names(tables.heads).map(profiler.thumbnails)).notna().all():
+            tables.heads[THUMBNAILS] = thumbnails
+        for name, rows in tables._asdict().items():
             if len(rows):  # there is no text.csv without text tokens
                 files.write_csv(folder / f"{name}.csv", rows, 9)
         # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
@@ -94,7 +102,9 @@ def _write_routings(profiler: Profiler, choices: Choices, rule: Rule, folder: Pa
     if profiler.request.summaries:
         tried = profiler.try_summaries()
         tried.save(folder / candidates.CANDIDATES_FILE)
-        routings[answer.SUMMARIES] = tried.route(candidates.budget_of(rule))
+        summarised = tried.route(candidates.budget_of(rule))
+        clips = {THUMBNAILS: table.probe[THUMBNAILS]} if THUMBNAILS in table.probe else {}
+        routings[answer.SUMMARIES] = replace(summarised, probe={**summarised.probe, **clips})
         routings[answer.SUMMARIES].save(folder / answer.FILES[answer.SUMMARIES])
     return routings
 

@@ -111,12 +111,14 @@ class ProfileRequest:
 class ProfilePlan:
     """A validated request with its loaded model and clips (name, frames); `started` is when loading began.
 
-    `explored` is the clip of the head explorer, and `run_grid` the token grid that summaries are chosen for.
+    `thumbnails` are of the whole frames. `explored` is the clip of the head explorer, and `run_grid` the token grid
+    that summaries are chosen for.
     """
 
     request: ProfileRequest
     adapter: ModelAdapter
     clips: Sequence[tuple[str, Tensor]]
+    thumbnails: Mapping[str, str]
     patterns: Sequence[Pattern]
     rule: Rule
     run_timesteps: Sequence[float]
@@ -165,9 +167,10 @@ def make_plan(
     for timestep in request.steps or ():
         with adapter.at_timestep(timestep):  # raises if the model does not support it
             pass
-    loaded_clips = _load_clips(request, pool, rendered())
-    description = adapter.description
-    selected = [clips.crop_clip(clip, request.cut, description.clean, description.enlarge) for clip in loaded_clips]
+    selected, thumbnails = [], {}
+    for clip in _load_clips(request, pool, rendered()):
+        selected.append(clips.crop_clip(clip, request.cut, adapter.description.clean, adapter.description.enlarge))
+        thumbnails[clip.name] = clip.thumbnail
     cropped = [(clip.name, clip.lq) for clip in selected]
     has_frames = False
     if every_grid and isinstance(adapter, UpscalerAdapter):
@@ -183,6 +186,7 @@ def make_plan(
         request=request,
         adapter=adapter,
         clips=cropped,
+        thumbnails=thumbnails,
         patterns=patterns,
         rule=rule or Rule(name="budget", parameters={"ratio": DEFAULT_BUDGET}),
         run_timesteps=run_timesteps,

@@ -36,10 +36,12 @@ class ScriptProfileRequest(ProfileRequest):
     Attributes:
         part: The name or class of the module to profile; by default all parts but autoencoders and text encoders.
         on_cpu: As in `Job`.
+        thumbnails: Those of the clips that are known, by name.
     """
 
     part: str | None = None
     on_cpu: bool = False
+    thumbnails: dict[str, str] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         parse_local_patterns(self.patterns)
@@ -85,6 +87,10 @@ class _ScriptProfiler:
     held_out: HeldOut | None
     comparing_command: Callable[[], str]
     _layers: ScriptLayers = field(init=False)
+
+    @property
+    def thumbnails(self) -> Mapping[str, str]:
+        return self.request.thumbnails
 
     def _run(self, name: Any, purpose: str, **options: Any) -> Runs:
         job = Job(name=name, on_cpu=self.request.on_cpu, options={**options, "part": self.request.part})

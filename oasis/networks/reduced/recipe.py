@@ -89,6 +89,11 @@ def add_measurements(folder: Path, measured: Mapping[str, Any]) -> None:
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
+def original_weights(folder: Path) -> str:
+    """Return the hash of the weights from which the model in a folder was made."""
+    return str(_read_recipe(folder).get("original_weights_sha256", ""))
+
+
 def add_key_frames(folder: Path, settings: KeyFrameSettings) -> None:
     """Let the model in a folder use key frames."""
     recipe = _read_recipe(folder) | {"key_frames": asdict(settings)}
