@@ -1,8 +1,10 @@
 """Comparison table of methods that were scored together: one row per method, one column per metric."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
+from statistics import fmean
 
 from oasis.core import files
 from oasis.core.files import cells, tables
@@ -50,7 +52,7 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
         paragraphs = [markdown_table(header, escaped, "llr", padded_rule=True), *map(escape_markdown, notes)]
         files.write_text(path, "\n\n".join(paragraphs) + "\n")
         return
-    values = [[one.plan.method, one.plan.card.name, *(mean.mean for mean in one.outcome.means)] for one in scored]
+    values = [[one.plan.method, one.plan.card.name, *(mean.mean for mean in _means(one))] for one in scored]
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
 
 
@@ -63,8 +65,18 @@ def _titles(scored: Sequence[ScoredMethod]) -> dict[str, str]:
 
 def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
     columns = [f"{title} {_ARROWS[registry.find(name).better]}" for name, title in _titles(scored).items()]
-    rows = [[result.plan.method, result.plan.card.name, *map(_cell, result.outcome.means)] for result in scored]
+    rows = [[result.plan.method, result.plan.card.name, *map(_cell, _means(result))] for result in scored]
     return [["method", "dataset", *columns], *rows]
+
+
+def _means(result: ScoredMethod) -> Iterator[MetricMean]:
+    """Yield the means that the significance test compares; see `Metric.folded`."""
+    for mean in result.outcome.means:
+        metric = registry.find(mean.measure)
+        if mean.mean is not None and metric.better in ("zero", "one") and result.plan.mean == "clips":
+            values = (row.value for row in result.outcome.scores if row.measure == mean.measure)
+            mean = replace(mean, mean=fmean(map(metric.folded, values)))
+        yield mean
 
 
 def _cell(mean: MetricMean) -> str:

@@ -3,7 +3,7 @@
 import re
 import textwrap
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import pandas as pd
 
@@ -23,18 +23,27 @@ _ALIGNMENTS = {
     "unregistered": "Alignment with the input was not checked",
     "common": "Scored on the pixels and frames that the outputs have in common (--align common)",
 }
+_FINDINGS = {
+    "tuned on crops of Vid4": "tuned on crops of Vid4",
+    "was profiled on clips of the same names": "routing profiled on clips of the same names",
+    "was profiled on": "routing profiled on the test clips",
+    "drifts from its input on": "drifts from its input",
+    "equals the ground truth on": "equals the ground truth",
+    "lacks frames of": "lacks some frames",
+    "would mix two versions": "changed during the run",
+}
+"""Parts of the warnings that concern a single method, and what a caption says for each."""
 
 
-def grouped(notes: Iterable[tuple[str, str]], everyone: Collection[str] = ()) -> Iterator[str]:
-    """Yield each text of some (subject, text) pairs once, after its subjects unless they are `everyone`."""
-    subjects = defaultdict[str, set[str]](set)
-    for subject, text in notes:
-        subjects[text].add(subject)
-    for text, names in subjects.items():
-        if names in ({""}, set(everyone)):
-            yield text
-        else:
-            yield f"{'; '.join(sorted(names))}: {text}"
+def finding_in(warning: str) -> str:
+    """Return the few words for a warning about a method, or "" for any other."""
+    return next((brief for part, brief in _FINDINGS.items() if part in warning), "")
+
+
+def shortened(warning: str) -> str:
+    """Return a warning in a few words, to follow the title of its method."""
+    text = finding_in(warning) or textwrap.shorten(re.sub(r" \(--.*?\)", "", warning), 80, placeholder=" ...")
+    return re.sub(r"^[A-Z](?=[a-z])", lambda match: match[0].lower(), text)
 
 
 def failing_methods(scores: pd.DataFrame) -> set[str]:
@@ -85,12 +94,15 @@ def alignment_notes(scores: pd.DataFrame) -> Iterator[tuple[str, str]]:
 
 def dataset_label(table: BoardTable) -> str:
     """Return the title of a table's dataset, with a mark if the table covers only a part of it."""
-    title = datasets.title(table.name)
-    return title + FRAGMENT if table.is_partial else title
+    return _title(table) + FRAGMENT * table.is_partial
+
+
+def _title(table: BoardTable) -> str:
+    return table.dataset_title or datasets.title(table.name)
 
 
 def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
-    """Return a caption of at most `MAX_CAPTION_WORDS`: the title, the marks, and the details that still fit.
+    """Return a caption: the title, the marks, what the numbers are, and details up to `MAX_CAPTION_WORDS`.
 
     Args:
         table: The table that gets the caption.
@@ -104,6 +116,7 @@ def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
         sentences.append(f"{FRAGMENT}\N{NO-BREAK SPACE}Only part of the dataset")
     if any(line.is_reported for line in table.lines):
         sentences.append(f"{REPORTED}\N{NO-BREAK SPACE}Reported by others{_ranking_of_reported(table)}")
+    sentences += dict.fromkeys(f"{_bare_name(column)} {column.brief}" for column in table.columns if column.brief)
     for detail in dict.fromkeys(filter(None, map(_short_definition, table.columns))):
         if len(" ".join([*sentences, detail]).split()) <= MAX_CAPTION_WORDS:
             sentences.append(detail)
@@ -116,15 +129,17 @@ def _ranking_of_reported(table: BoardTable) -> str:
     return ", ranked separately" if table.ranks_reported_apart else ", not tested for significance"
 
 
+def _bare_name(column: Column) -> str:
+    """Return the name of a column without its unit or variant."""
+    return re.sub(r" \(.*?\)", "", column.name, count=1)
+
+
 def _short_definition(column: Column) -> str:
-    """Return what a reader needs to understand a column's numbers, or ""."""
-    name = column.name.partition(" (")[0]
-    if column.key == "flops":
-        return "FLOPs are per 320x180 input frame"
+    """Return the hardware or the unit of a column's numbers, or ""."""
     if column.key == "time" and (hardware := column.note.partition(", on ")[2].partition(", with")[0]):
         return f"Runtime is on {hardware}"
     is_scaled = column.measure is not None and column.measure.unit.startswith("x1e")
-    return f"{name} is {column.unit}" if is_scaled else ""
+    return f"{_bare_name(column)} is {column.unit}" if is_scaled else ""
 
 
 def _definition(column: Column) -> str:
@@ -136,6 +151,7 @@ def _definition(column: Column) -> str:
         details.append("favours blurry outputs")
     if family(column.key) == "ewarp_excess":
         details.append("that of the output minus that of the ground truth")
+    details.append(column.brief.removeprefix("is "))
     return f"{column.name}: {', '.join(filter(None, details))}"
 
 
@@ -146,8 +162,8 @@ def notes_by_tables(tables: Sequence[BoardTable], *, with_captions: bool = True)
     """
     titles = defaultdict[str, list[str]](list)
     for table in tables:
-        title = datasets.title(table.name)
-        if sum(datasets.title(other.name) == title for other in tables) > 1:
+        title = _title(table)
+        if sum(_title(other) == title for other in tables) > 1:
             title = table.title
         for sentence in _sentences_on(table, with_captions=with_captions):
             titles[sentence].append(title)
@@ -169,7 +185,7 @@ def _definitions(tables: Sequence[BoardTable]) -> dict[str, list[str]]:
     titles = defaultdict[tuple[str, str], dict[str, None]](dict)
     for table in tables:
         for column in filter(_definition, table.columns):
-            titles[column.name, _definition(column)][datasets.title(table.name)] = None
+            titles[column.name, _definition(column)][_title(table)] = None
     counts = Counter(name for name, _ in titles)
     texts = []
     for (name, text), names in titles.items():

@@ -2,8 +2,8 @@
 
 import math
 import re
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, Self, TypeAlias, TypeVar
 
@@ -14,22 +14,25 @@ ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "on
 TEST = "paired t-test"
 """The significance test of every table and file: two-sided, over clips, at 5 %."""
 NOT_SIGNIFICANT = "†"
+UNTESTED = "#"
 UNDECIDED = "◊"
 DOUBTFUL = "‖"
 BUSY = "‡"
 COLD = "¶"
+TILED = "△"
 FRAGMENT = "*"
 REPORTED = "§"
 SIGNS = {
     NOT_SIGNIFICANT: f"Lead not significant ({TEST})",
+    UNTESTED: "Lead not tested (too few clips)",
     UNDECIDED: "Lead undecided by the sample",
     "±": "95 % sampling bound",
     "≈": "Estimate without a bound",
-    DOUBTFUL: "See the warning on this method",
     BUSY: "Timed on a busy machine",
     COLD: "Includes warm-up",
+    TILED: "Memory for one tile or chunk",
 }
-"""The marks in cells, and their meanings."""
+"""The marks in cells, and their meanings. That of `DOUBTFUL` is in each cell's `doubts`."""
 CAPTION_SENTENCES = 4
 OTHER_HARDWARE = "other machine"
 NOT_SCORED = "not scored"
@@ -41,7 +44,7 @@ class Column(NamedTuple):
     """A quantity: its heading, lookup key, direction of improvement and definition.
 
     `measure` is None for columns that are not metrics, such as time. In a table of several datasets, `dataset` is the
-    title of the column's own.
+    title of the column's own. `brief` follows the name in a paper's caption, as in "Runtime is per 320x180 frame".
     """
 
     name: str
@@ -50,6 +53,7 @@ class Column(NamedTuple):
     note: str = ""
     measure: Metric | None = None
     dataset: str = ""
+    brief: str = ""
 
     @property
     def head(self) -> str:
@@ -79,6 +83,7 @@ class TableCell(NamedTuple):
 
     If it `is_ranked`, `best` and `second` are its rank within its column. `sign` holds its marks from `SIGNS`.
     `gap` says in a few words why there is no text. `error` bounds the sampling error of an estimate.
+    `is_significant` is None unless its lead was tested. `doubts` say in a few words why it is marked `DOUBTFUL`.
     """
 
     text: str = ""
@@ -90,6 +95,8 @@ class TableCell(NamedTuple):
     gap: str = ""
     error: float | None = None
     is_ranked: bool = False
+    is_significant: bool | None = None
+    doubts: tuple[str, ...] = ()
 
     @property
     def shown_value(self) -> float:
@@ -129,6 +136,7 @@ class BoardTable:
     Attributes:
         name: The name of the dataset, or of the source of reported values.
         title: The heading.
+        dataset_title: The title of the dataset alone, if it was measured.
         columns: The columns.
         lines: The methods.
         notes: Background information; for a dataset, why a column is left out.
@@ -143,6 +151,7 @@ class BoardTable:
 
     name: str
     title: str
+    dataset_title: str = ""
     columns: tuple[Column, ...] = ()
     lines: tuple[Line, ...] = ()
     notes: tuple[str, ...] = ()
@@ -210,20 +219,37 @@ def with_ranks(cells: Mapping[Key, TableCell], metric: Metric) -> dict[Key, Tabl
     """Mark the best and the second of the cells that are ranked, if there are several. Equal digits share a rank."""
     badness = {key: metric.badness(cell.shown_value) for key, cell in cells.items() if cell.is_ranked}
     levels = sorted(set(badness.values())) if len(badness) > 1 else []
-    return {
-        key: cell._replace(best=badness.get(key) in levels[:1], second=badness.get(key) in levels[1:2])
-        for key, cell in cells.items()
-    }
+    ranked = {}
+    for key, cell in cells.items():
+        is_best = badness.get(key) in levels[:1]
+        sign = cell.sign if is_best else cell.sign.lstrip(NOT_SIGNIFICANT + UNTESTED + UNDECIDED)
+        ranked[key] = cell._replace(best=is_best, second=badness.get(key) in levels[1:2], sign=sign)
+    return ranked
 
 
 def legend(tables: Iterable[BoardTable]) -> list[str]:
     """Explain the marks that appear in the cells of some tables."""
-    cells = [cell for table in tables for line in table.lines for cell in line.cells]
+    titled = [(line.title, cell) for table in tables for line in table.lines for cell in line.cells]
+    cells = [cell for _, cell in titled]
     shown = "".join(cell.text + cell.sign for cell in cells)
     entries = [f"{sign}\N{NO-BREAK SPACE}{meaning}" for sign, meaning in SIGNS.items() if sign in shown]
+    if doubts := list(grouped((title, doubt) for title, cell in titled for doubt in cell.doubts)):
+        entries.append(f"{DOUBTFUL}\N{NO-BREAK SPACE}{'. '.join(doubts)}")
     if any(cell.second for cell in cells):
         return ["Best in bold, second underlined", *entries]
     return ["Best in bold", *entries] if any(cell.best for cell in cells) else entries
+
+
+def grouped(notes: Iterable[tuple[str, str]], everyone: Collection[str] = ()) -> Iterator[str]:
+    """Yield each text of some (subject, text) pairs once, after its subjects unless they are `everyone`."""
+    subjects = defaultdict[str, set[str]](set)
+    for subject, text in notes:
+        subjects[text].add(subject)
+    for text, names in subjects.items():
+        if names in ({""}, set(everyone)):
+            yield text
+        else:
+            yield f"{'; '.join(sorted(names))}: {text}"
 
 
 def cost_cell(key: str, value: float, exact: str = "", sign: str = "") -> TableCell:

@@ -22,6 +22,10 @@ class Conditions:
     """The conditions of one method's scores on one dataset; files not written by `oasis bench` have the defaults.
 
     Attributes:
+        title: The title of a dataset that has no card.
+        size: The size of the input frames, such as "320x180", if all clips have the same.
+        weights: The hash of the model's weights, if the benchmark loaded any.
+        original_weights: For a reduced model, that of the weights from which it was made.
         part: An addition to the title if the clips are incomplete, such as "first 10 frames".
         warnings: Sentences that cast doubt on a score, with which a caption starts.
         caveats: Other sentences that must accompany the numbers.
@@ -40,6 +44,10 @@ class Conditions:
         made_by: A hash of the method and metrics, for the same purpose.
     """
 
+    title: str = ""
+    size: str = ""
+    weights: str = ""
+    original_weights: str = ""
     part: str = ""
     warnings: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()

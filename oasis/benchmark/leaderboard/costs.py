@@ -49,18 +49,33 @@ def memory_clip(rows: Rows, dataset: str) -> str:
     return max(sizes, key=lambda size: (sizes[size], size.endswith(f"x{TIMED}"), size), default="")
 
 
+def frame_size(clip: str) -> str:
+    """Return "320x180" for a clip of "32x180x320"."""
+    return "x".join(reversed(clip.split("x")[1:]))
+
+
+def describe_clip(clip: str) -> str:
+    """Return "32 frames of 320x180" for "32x180x320"."""
+    return f"{counted(int(clip.partition('x')[0]), 'frame')} of {frame_size(clip)}"
+
+
+def is_split(clip: str, protocol: str) -> bool:
+    """Return whether a protocol in the words of `InferenceProtocol` cuts a clip of this size into chunks or tiles."""
+    limits = (r"(\d+)(?:-frame chunks| frames per call)", r"x(\d+) tiles", r"(\d+)x\d+ tiles")
+    pairs = zip(limits, map(int, clip.split("x")), strict=True)
+    return any(int(limit) < length for pattern, length in pairs for limit in re.findall(pattern, protocol))
+
+
 def describe_memory(clip: str) -> str:
     """Return how the peak memory on a clip of this size was obtained."""
-    frames, *sides = clip.split("x")
-    size = f"{counted(int(frames), 'frame')} of {'x'.join(reversed(sides))}"
+    size = describe_clip(clip)
     return f"the peak of tensors and weights in a model's largest call on {size}, counted for its dtype and device"
 
 
 def describe_timing(runs: pd.DataFrame) -> str:
     """Return how the times of `seconds_per_frame` were taken."""
     first = runs.iloc[0]
-    frames, *sides = str(first["case"]).split("x")
-    clip = f"{'x'.join(reversed(sides))} input frame in a {frames}-frame clip"
+    clip = f"{frame_size(first['case'])} input frame in a {first['case'].partition('x')[0]}-frame clip"
     rounds = " to ".join(map(str, sorted({runs["rounds"].min(), runs["rounds"].max()})))
     return f"seconds per {clip}, median of {rounds} rounds"
 

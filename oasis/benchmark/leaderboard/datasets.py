@@ -4,8 +4,10 @@ Rows name a dataset with its input, such as reds4-bi. A suffix after "+" disting
 as in reds4-bi+estimates.
 """
 
+import itertools
 from functools import lru_cache
 
+from oasis.core.pages.html import file_name
 from oasis.data import cards
 from oasis.data.cards.dataset import DatasetCard
 
@@ -98,9 +100,13 @@ def canonical_name(dataset: str) -> str:
 
 
 def title(dataset: str) -> str:
-    """Return the title of a dataset with its input: "Vid4 (BI)"; the name itself without a card."""
+    """Return the title of a dataset with its input: "Vid4 (BI)". Without a card, see `ScoredDataset.title`."""
     card = card_of(dataset)
     if card is None:
-        return _without_suffix(dataset)
+        name = _without_suffix(dataset)
+        words = name.split("-")[:-1]  # earlier versions stored only my-clips-4b1d5feb, whose hash can confirm a guess
+        gaps = itertools.islice(itertools.product(" -", repeat=len(words)), 256)
+        guesses = ("".join(map(str.__add__, words, between))[:-1] for between in gaps)
+        return next((guess for guess in guesses if file_name(guess) == name), name)
     name, kind = card.title.partition(" (")[0], input_name(dataset)
     return f"{name} ({_INPUTS.get(kind, kind)})" if kind else name

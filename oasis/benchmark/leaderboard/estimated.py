@@ -5,8 +5,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property
 
-from oasis.benchmark.leaderboard import captions, columns
-from oasis.benchmark.leaderboard.cells import UNDECIDED, TableCell, fixed_decimals
+from oasis.benchmark.leaderboard import columns
+from oasis.benchmark.leaderboard.cells import UNDECIDED, TableCell, fixed_decimals, grouped
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED, SampledMean, describe_sizes
 from oasis.benchmark.leaderboard.rows import KINDS
 from oasis.benchmark.leaderboard.scored_dataset import Entry, ScoredDataset
@@ -67,7 +67,7 @@ class EstimatedDataset(ScoredDataset):
         for (metric, _), mean in self._sampled.items():
             if mean.bound.error is None:
                 reasons[self.metric_titles[metric]][mean.bound.reason] = None
-        yield from captions.grouped(
+        yield from grouped(
             (name, f"Marked ≈, because {', or because '.join(texts)}") for name, texts in reasons.items()
         )
         yield from super()._remarks()

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from statistics import fmean
-from typing import Self
+from typing import Any, Self
 
 import numpy as np
 import pandas as pd
@@ -95,12 +95,18 @@ def sampled_means(scores: pd.DataFrame) -> dict[tuple[str, str, str], SampledMea
     sampled = scores[scores["dataset"].astype(str).str.endswith(datasets.ESTIMATES)]
     for (dataset, metric, method), part in sampled.groupby(["dataset", "measure", "method"], observed=True):
         scored = part[part["status"] == "ok"].to_dict("records")
-        clips = {
-            row["clip"]: ClipSample(Estimate.parse_sample(row["sample"]), int(row["population"])) for row in scored
-        }
+        clips = {row["clip"]: _folded_sample(row, registry.find(str(metric))) for row in scored}
         if clips and not (part["status"] == "failed").any():
             means[str(dataset), str(metric), str(method)] = SampledMean(clips, len(part), str(metric))
     return means
+
+
+def _folded_sample(row: Mapping[Any, Any], metric: Metric) -> ClipSample:
+    """Return the sample of a clip, with all its frames mirrored so that their mean is `Metric.folded`."""
+    values = Estimate.parse_sample(row["sample"])
+    if (folded := metric.folded(mean := fmean(values.values()))) != mean:
+        values = {frame: folded + mean - value for frame, value in values.items()}
+    return ClipSample(values, int(row["population"]))
 
 
 def add_to_summary(summary: pd.DataFrame, means: Mapping[tuple[str, str, str], SampledMean]) -> pd.DataFrame:

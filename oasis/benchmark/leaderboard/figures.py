@@ -12,10 +12,10 @@ import seaborn as sns
 from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 
-from oasis.benchmark.leaderboard import costs, datasets, measured
+from oasis.benchmark.leaderboard import costs, measured
 from oasis.benchmark.leaderboard.cells import COSTS
 from oasis.benchmark.leaderboard.rows import KINDS, Rows
-from oasis.benchmark.leaderboard.scored_dataset import REDUCED, ScoredDataset
+from oasis.benchmark.leaderboard.scored_dataset import ScoredDataset
 from oasis.core.pages import charts, plotting
 from oasis.core.pages.stacked_bars import draw_stacked
 from oasis.routing.shares import THIRDS
@@ -36,7 +36,6 @@ _FULL_SIZE = {
     "random-wan-1.3b dense": "OASIS full size",
     f"random-wan-1.3b {THIRDS}": "OASIS full size (routed)",
 }
-_VARIANT = f"({REDUCED}|-dense|(-trained)?-routed)$"
 
 
 class Plot(NamedTuple):
@@ -113,7 +112,8 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
             hardware = costs.short_hardware(scored.hardware)
             xlabel = "\non ".join(filter(None, (COSTS["time"][0].name, hardware)))
             extent = "part of " if scored.parts else ""
-            ylabel = f"{column.head}\non {extent}{datasets.title(scored.dataset)}"
+            ylabel = f"{column.head}\non {extent}{scored.title}"
+            points["network"] = points["method"].map(scored.networks)
             parts.append(points.assign(xlabel=xlabel, ylabel=ylabel, better=column.better))
     if not parts:
         return pd.DataFrame()
@@ -139,7 +139,7 @@ def draw_quality(table: pd.DataFrame) -> Figure:
     points = pd.DataFrame(
         {
             "series": table["title"].mask(table["title"].duplicated(keep=False), table["method"]),
-            "group": table["method"].str.replace(_VARIANT, "", regex=True),
+            "group": table["network"],
             **{"x": table["p50"], "x_low": table["p20"], "x_high": table["p80"], "value": table["mean"]},
             "low": table["mean"] - table["sampling_error"].astype(float),
             "high": table["mean"] + table["sampling_error"].astype(float),

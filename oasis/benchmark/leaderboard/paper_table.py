@@ -75,14 +75,14 @@ def cost_table(tables: Sequence[BoardTable]) -> BoardTable:
 def _cost_columns(tables: Sequence[BoardTable], key: str) -> list[ColumnWithCells]:
     """Return one column of a cost, or one for each dataset if the cost or its protocol differs between them."""
     filled = [
-        (datasets.title(table.name), column, cells)
+        (table.dataset_title or datasets.title(table.name), column, cells)
         for table in tables
         for column, cells in table.columns_with_cells()
         if column.key == key
     ]
     known = [(method, cell) for _, _, cells in filled for method, cell in cells.items() if cell.text]
     texts = {(method, cell.text) for method, cell in known}
-    if len(texts) > len(dict(known)) or len({column.note for _, column, _ in filled} - {""}) > 1:
+    if len(texts) > len(dict(known)) or len({(column.note, column.brief) for _, column, _ in filled} - {("", "")}) > 1:
         return [(column._replace(name=f"{column.name} on {dataset}"), cells) for dataset, column, cells in filled]
     return [(column, cells | dict(known)) for _, column, cells in filled[:1]]
 

@@ -10,7 +10,6 @@ from oasis.benchmark.leaderboard.cells import BUSY, TableCell
 from oasis.benchmark.leaderboard.columns import family
 from oasis.benchmark.leaderboard.measured import scored_datasets
 from oasis.benchmark.leaderboard.rows import Rows
-from oasis.benchmark.leaderboard.scored_dataset import REDUCED
 from oasis.core.files.markdown import markdown_table
 from oasis.core.pages.escaping import escape_markdown
 from oasis.errors import UserError
@@ -61,10 +60,13 @@ def _short_leaderboard(rows: Rows, names: list[str]) -> str:
     titles = [datasets.title(name.partition(":")[0]) for name in names]
     if len(set(titles)) > 1:
         headings = tuple(f"{title}: {heading}" for title, heading in zip(titles, headings, strict=True))
+    reduced = {
+        row["method"] for row in rows.summary.to_dict("records") if rows.conditions[row["file"]].original_weights
+    }
     lines = [
         [escape_markdown(rows.cards[method].title), *(_unranked(cells[method]) for cells in columns)]
         for method in columns[0]
-        if not method.endswith(REDUCED) and all(method in cells for cells in columns)
+        if method not in reduced and all(method in cells for cells in columns)
     ]
     return markdown_table(["Method", *map(escape_markdown, headings)], lines, "lr")
 

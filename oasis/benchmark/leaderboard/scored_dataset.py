@@ -12,7 +12,7 @@ from typing import Any, ClassVar, TypeAlias
 import pandas as pd
 
 from oasis.benchmark.leaderboard import captions, columns, costs, datasets
-from oasis.benchmark.leaderboard.captions import IS_MISSING
+from oasis.benchmark.leaderboard.captions import IS_MISSING, finding_in, shortened
 from oasis.benchmark.leaderboard.cells import (
     BUSY,
     COLD,
@@ -21,6 +21,8 @@ from oasis.benchmark.leaderboard.cells import (
     NOT_SCORED,
     NOT_SIGNIFICANT,
     OTHER_HARDWARE,
+    TILED,
+    UNTESTED,
     BoardTable,
     Column,
     ColumnWithCells,
@@ -28,30 +30,29 @@ from oasis.benchmark.leaderboard.cells import (
     TableCell,
     cost_cell,
     fixed_decimals,
+    grouped,
     with_ranks,
 )
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.rows import KINDS, Rows
 from oasis.core.files.tables import KEY_FRAMES_ON
 from oasis.core.runs.formatting import counted
+from oasis.data.cards.methods import MethodCard
 from oasis.score import registry
-from oasis.score.intervals import MIN_CLIPS
+from oasis.score.align import NOT_ALIGNED
 from oasis.score.registry import Metric
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
-DEMONSTRATION = "oasis-tiny"
-"""What the names of the packaged demonstration models start with."""
-REDUCED = "-reduced"
-"""What the name of a network's reduced copy adds to its name."""
+DEMONSTRATION_WEIGHTS = ("1bea4ea4", "1fe255af", "0a5279bf", "c6a45b96")
+"""How the hashes of the packaged demonstration models start, in every version."""
 TUNING_SET = "vid4"
 """The dataset on whose crops their training was tuned; see their model card."""
 CONTROL = " was timed on clip "
 """Marks the stored caveats that compare a routed script with its control. They come first."""
 _RUNTIME = " runs in "
 """Marks the stored caveats that only name a method's runtime."""
-_SIDES = {"a": ("a", "b"), "b": ("b", "a")}
 _PLAIN_PROTOCOL = re.compile(r"Protocol: [^;]*|Scored with DOVE's protocol: .*")
 """The caveats of earlier versions that only repeat the definitions of the columns."""
 
@@ -61,6 +62,16 @@ MODEL_TIME_LABEL = "seconds per frame of these clips in the modules of each mode
 def badness(value: float, metric: str) -> float:
     """Return `Metric.badness`, infinite for no value."""
     return math.inf if math.isnan(value) else float(registry.find(metric).badness(value))
+
+
+def is_demonstration(card: MethodCard, stated: Conditions) -> bool:
+    """Return whether scores are those of a packaged demonstration model, or of a reduced copy of one.
+
+    Score files of earlier versions and of `oasis score` lack the weights, so there the card decides.
+    """
+    if stated.weights:
+        return (stated.original_weights or stated.weights).startswith(DEMONSTRATION_WEIGHTS)
+    return card.kind == "ours" and (card.note.startswith("A demonstration") or card.name == "oasis-tiny-trained-routed")
 
 
 @dataclass
@@ -90,6 +101,26 @@ class ScoredDataset:
     def conditions(self) -> dict[Entry, Conditions]:
         """The benchmark conditions of each row of the table."""
         return {(row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self._records}
+
+    @cached_property
+    def title(self) -> str:
+        """The title of the dataset: as on its card, or else the name of its folder."""
+        return max(stated.title for stated in self.conditions.values()) or datasets.title(self.dataset)
+
+    @cached_property
+    def demonstrations(self) -> list[str]:
+        """The methods that are `is_demonstration`."""
+        return [
+            name for (name, _), stated in self.conditions.items() if is_demonstration(self.rows.cards[name], stated)
+        ]
+
+    @cached_property
+    def networks(self) -> dict[str, str]:
+        """A key for each method, which the dense, routed and reduced variants of one network share."""
+        keys = {
+            name: stated.original_weights or stated.weights or name for (name, _), stated in self.conditions.items()
+        }
+        return keys | dict.fromkeys(self.demonstrations, DEMONSTRATION_WEIGHTS[0])
 
     @cached_property
     def metric_columns(self) -> list[Column]:
@@ -125,7 +156,8 @@ class ScoredDataset:
         missing = [f"Not scored: {omitted}"] if omitted else []
         return BoardTable(
             name=self.dataset,
-            title=", ".join((datasets.title(self.dataset), *self.parts)),
+            title=", ".join((self.title, *self.parts)),
+            dataset_title=self.title,
             notes=tuple(self._omitted_metrics(cells_by_key)),
             caveats=(*warnings, *missing, *self._caveats()),
             warnings=warnings,
@@ -156,7 +188,7 @@ class ScoredDataset:
     def _line(self, entry: Entry) -> Line:
         method, kind = entry
         card, frames = self.rows.cards[method], self._frames.get(entry, [])
-        venue = card.venue or ("demonstration model" if method.startswith(DEMONSTRATION) else "")
+        venue = card.venue or ("demonstration model" if method in self.demonstrations else "")
         return Line(method, card.title, venue, kind, clips=len(frames), frames=sum(frames))
 
     @cached_property
@@ -181,10 +213,16 @@ class ScoredDataset:
         cells = with_ranks(self._metric_cells(name), registry.find(name))
         ranked = [entry for entry, cell in cells.items() if cell.is_ranked]
         for entry, cell in cells.items():
-            sign = self._sign_of_lead(name, entry, [other for other in ranked if other != entry]) if cell.best else ""
-            if not math.isnan(cell.value) and entry[0] in self._doubtful:
-                sign += DOUBTFUL
-            cells[entry] = cell._replace(sign=sign)
+            if cell.best:
+                others = [other for other in ranked if other != entry]
+                sign = self._sign_of_lead(name, entry, others)
+                cell = cell._replace(
+                    sign=sign, is_significant=not sign if self._is_tested(name, entry, others) else None
+                )
+            doubts = self._doubts.get(entry[0], ())
+            if doubts and (not math.isnan(cell.value) or entry[0] in self._failing | self._unaligned):
+                cell = cell._replace(sign=cell.sign + DOUBTFUL, doubts=doubts)
+            cells[entry] = cell
         return cells
 
     def _metric_cells(self, name: str) -> dict[Entry, TableCell]:
@@ -198,17 +236,23 @@ class ScoredDataset:
         return cells
 
     def _sign_of_lead(self, metric: str, best: Entry, others: list[Entry]) -> str:
-        return "" if all((metric, best, other) in self._wins for other in others) else NOT_SIGNIFICANT
+        if not self._is_tested(metric, best, others):
+            return UNTESTED
+        return "" if all(self._tests[metric, best, other] for other in others) else NOT_SIGNIFICANT
+
+    def _is_tested(self, metric: str, best: Entry, others: list[Entry]) -> bool:
+        return all((metric, best, other) in self._tests for other in others)
 
     @cached_property
-    def _wins(self) -> set[tuple[str, Entry, Entry]]:
-        """The metric, the winner and the loser of every significant difference in comparisons.csv."""
+    def _tests(self) -> dict[tuple[str, Entry, Entry], bool]:
+        """By metric and pair of methods, whether the first is significantly better, if comparisons.csv has a test."""
         pairs = self.rows.comparisons
-        wins = set()
-        for pair in pairs[(pairs["dataset"] == self.dataset) & (pairs["better"] != "neither")].to_dict("records"):
-            winner, loser = ((pair[f"method_{side}"], pair[f"kind_{side}"]) for side in _SIDES[pair["better"]])
-            wins.add((pair["measure"], winner, loser))
-        return wins
+        tests = {}
+        for pair in pairs[(pairs["dataset"] == self.dataset) & pairs["p"].notna()].to_dict("records"):
+            a, b = ((pair[f"method_{side}"], pair[f"kind_{side}"]) for side in "ab")
+            tests[pair["measure"], a, b] = pair["better"] == "a"
+            tests[pair["measure"], b, a] = pair["better"] == "b"
+        return tests
 
     @cached_property
     def _reasons(self) -> dict[tuple[str, str, str], str]:
@@ -277,14 +321,17 @@ class ScoredDataset:
     def _times(self) -> ColumnWithCells:
         cells = {entry: self._time_on_dataset(entry) for entry in self.seconds_on_dataset}
         timed, note = costs.seconds_per_frame(self.rows), self.time_label
+        size = max(stated.size for stated in self.conditions.values())
+        brief = f"is per {size} input frame" if size else f"is per frame of {self.title}"
+        brief += ", including file I/O" * ("including file I/O" in note)
         if not cells and len(timed):
-            note = costs.describe_timing(timed)
+            note, brief = costs.describe_timing(timed), f"is per {costs.frame_size(timed['case'].iloc[0])} input frame"
             for method, run in timed.iterrows():
                 details, sign = f"{run['p20']:.3g} to {run['p80']:.3g} s", BUSY if run["busy"] else ""
                 cells[str(method), KINDS["measured"]] = cost_cell("time", run["p50"], details, sign)
             cells = {entry: cell for entry, cell in cells.items() if entry in self.conditions}
         note = ", on ".join(filter(None, (note, costs.short_hardware(self.hardware))))
-        return _cost_column("time", self._with_tf32_setting(note, cells)), cells
+        return _cost_column("time", self._with_tf32_setting(note, cells), brief), cells
 
     def _with_tf32_setting(self, note: str, timed: Collection[Entry]) -> str:
         """Add the TF32 setting to the note of the time column, with the commands for which it was not recorded.
@@ -303,7 +350,7 @@ class ScoredDataset:
         counts |= {entry: stated.flops for entry, stated in self.conditions.items() if stated.flops is not None}
         counts = {entry: count * self._computed.get(entry, 1) for entry, count in counts.items()}
         cells = {entry: cost_cell("flops", count, f"{count:.4g}") for entry, count in counts.items()}
-        return _cost_column("flops", FLOPS_NOTE), self._without_network | cells
+        return _cost_column("flops", FLOPS_NOTE, "are per 320x180 input frame"), self._without_network | cells
 
     def _parameters(self) -> ColumnWithCells:
         cells = {}
@@ -317,18 +364,20 @@ class ScoredDataset:
         cells = {}
         for entry, stated in self.conditions.items():
             if peak := stated.peak_bytes.get(clip):
-                cells[entry] = cost_cell("memory", peak, f"{peak:,} bytes")
-        return _cost_column("memory", costs.describe_memory(clip) if clip else ""), self._without_network | cells
+                sign = TILED if costs.is_split(clip, stated.protocol) else ""
+                cells[entry] = cost_cell("memory", peak, f"{peak:,} bytes", sign)
+        texts = (costs.describe_memory(clip), f"is the peak on {costs.describe_clip(clip)}") if clip else ("", "")
+        return _cost_column("memory", *texts), self._without_network | cells
 
     def _of_methods(self, notes: Iterable[tuple[str, str]]) -> Iterator[str]:
         """Yield each text once, with the titles of its methods unless it holds for all."""
-        return captions.grouped(((self._titles[method], text) for method, text in notes), self._titles.values())
+        return grouped(((self._titles[method], text) for method, text in notes), self._titles.values())
 
     def _warnings(self, shown_keys: Collection[str]) -> Iterator[str]:
         """Yield what casts doubt on a score, the gravest first."""
         relevant = self.scores[self.scores["measure"].isin(shown_keys) | (self.scores["status"] == "failed")]
         notes = captions.score_notes(relevant, self.metric_titles)
-        yield from captions.grouped((self._titles[method], text) for method, text in notes)
+        yield from grouped((self._titles[method], text) for method, text in notes)
         yield from self._of_methods((method, f"Not ranked ({reason})") for method, reason in self._unranked.items())
         yield from dict.fromkeys(text for _, text in self._stated_warnings)
         yield from self._of_methods(captions.alignment_notes(self.scores))
@@ -346,18 +395,23 @@ class ScoredDataset:
         """The methods with each warning about their outputs or weights."""
         warnings = [(entry[0], text) for entry, stated in self.conditions.items() for text in stated.warnings]
         if datasets.dataset_name(self.dataset) == TUNING_SET:
-            tuned = (method for method in self._titles if method.startswith(DEMONSTRATION))
-            warnings += [(method, "OASIS tiny's training was tuned on crops of Vid4") for method in tuned]
+            warnings += [(method, "OASIS tiny's training was tuned on crops of Vid4") for method in self.demonstrations]
         return warnings
 
     @cached_property
-    def _doubtful(self) -> set[str]:
-        """The methods whose cells are marked: they failed somewhere, or have a warning of their own."""
-        warnings = {*self._stated_warnings, *captions.alignment_notes(self.scores)}
+    def _unaligned(self) -> set[str]:
+        return set(self.scores["method"][self.scores["reason"].astype(str).str.contains(NOT_ALIGNED)])
+
+    @cached_property
+    def _doubts(self) -> dict[str, tuple[str, ...]]:
+        """Why the cells of some methods are marked: they failed somewhere, or have a warning of their own."""
+        warnings = dict.fromkeys((*self._stated_warnings, *captions.alignment_notes(self.scores)))
         counts = Counter(text for _, text in warnings)
-        warned = {method for method, text in warnings if counts[text] < len(self._titles)}
-        warned |= {method for method, text in self._stated_warnings if self._titles[method] in text}
-        return warned | self._failing | set(self._unranked)
+        own = [(method, text) for method, text in warnings if counts[text] < len(self._titles) or finding_in(text)]
+        own += [(method, NOT_ALIGNED) for method in self._unaligned]
+        own += [(method, f"not ranked ({reason})") for method, reason in self._unranked.items()]
+        own += [(method, "frames without a score") for method in self._failing - self._unranked.keys()]
+        return {method: tuple(shortened(text) for other, text in own if other == method) for method, _ in own}
 
     def _coverage(self) -> Iterator[str]:
         if self.parts and self._frames:
@@ -370,8 +424,6 @@ class ScoredDataset:
         stored = dict.fromkeys(text for stated in self.conditions.values() for text in stated.caveats)
         shown = (text for text in stored if _RUNTIME not in text and not _PLAIN_PROTOCOL.fullmatch(text))
         yield from sorted(shown, key=lambda text: CONTROL not in text)
-        if self.scores["clip"].nunique() < MIN_CLIPS and len(self.conditions) > 1:
-            yield f"No lead can be significant, because the test needs {MIN_CLIPS} clips"
 
     def _remarks(self) -> Iterator[str]:
         notes = []
@@ -400,8 +452,8 @@ class ScoredDataset:
                 yield f"{column.name}{IS_MISSING}({reason.replace('`', '')})"  # tables show texts as they are
 
 
-def _cost_column(key: str, note: str) -> Column:
-    return COSTS[key][0]._replace(note=note)
+def _cost_column(key: str, note: str, brief: str = "") -> Column:
+    return COSTS[key][0]._replace(note=note, brief=brief)
 
 
 def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> TableCell:

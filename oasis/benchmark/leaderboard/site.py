@@ -85,14 +85,14 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
             sheet_metrics = [registry.find(str(name)) for name in sheet["measure"].unique()]
             sheets.append({"kind": kind, "file": file, "measures": sheet_metrics, "clips": _cells_by_clip(sheet)})
         card, site = rows.cards[str(method)], f"../../{parent}site"
-        name, titles = title(str(dataset)), scored_datasets(rows)[str(dataset)].metric_titles
+        scored = scored_datasets(rows)[str(dataset)]
         text = render_template(
             "benchmark/leaderboard/templates/rows.html.j2",
             card=card,
             sheets=sheets,
             site=site,
-            dataset=name,
-            titles=titles,
+            dataset=scored.title,
+            titles=scored.metric_titles,
         )
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
 
@@ -138,7 +138,7 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
 def _numbers_by_pair(compared: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
     """Return the numbers of every comparison by "a,b", the indices of its two entries."""
     sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
-    reasons = map(why_no_winner, compared["p"])
+    reasons = map(why_no_winner, compared["difference"], compared["p"])
     numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), reasons, strict=True)
     return {
         f"{indices[a]},{indices[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)
@@ -165,7 +165,7 @@ def _clips_with_frames(rows: Rows, frames: Path) -> list[dict[str, Any]]:
     return [
         {
             "dataset": dataset,
-            "title": title(dataset),
+            "title": scored_datasets(rows)[dataset].title if dataset in order else title(dataset),
             "name": clip,
             "shots": [(name, titles.get(name, name), shot) for name, shot in shots.items()],
         }

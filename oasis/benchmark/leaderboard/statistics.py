@@ -1,7 +1,6 @@
 """Means and ranks with confidence intervals, and paired comparisons of methods. There is no composite score.
 
-Ranks and tests use `Metric.badness`, for which lower is better: the value, its negative, or each clip's distance from
-an ideal value of 0 or 1.
+Means, ranks and tests all use `Metric.folded`, so clips on either side of an ideal value of 0 or 1 do not cancel.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -40,7 +39,7 @@ class ComparedValues:
         clips: The clips that a method needs in order to be complete: those of the dataset card or, if some of these
             were never scored, all that were.
         entries: One row per method and kind, sorted, with the columns method, kind, apart, align and file.
-        values: An array of shape (entries, clips), with NaN for missing values.
+        values: The folded values, an array of shape (entries, clips), with NaN for missing values.
         complete: Whether each entry has a value for every clip.
         compared: Whether each entry is ranked and compared, which needs it to be complete and of the common protocol.
     """
@@ -72,12 +71,13 @@ def group_by_metric(scores: pd.DataFrame) -> Iterator[ComparedValues]:
         entries = entries.reset_index().astype(object).fillna(_NO_MARK).astype(str)
         for metric, rows in entries.groupby("measure"):
             complete = ~np.isnan(values[rows.index]).any(axis=1)
+            measure = registry.find(str(metric))
             yield ComparedValues(
                 dataset=str(dataset),
-                measure=registry.find(str(metric)),
+                measure=measure,
                 clips=tuple(clips),
                 entries=rows.drop(columns="measure").reset_index(drop=True),
-                values=values[rows.index],
+                values=measure.folded(values[rows.index]),
                 complete=complete,
                 compared=complete & (rows["apart"].to_numpy() == ""),
             )
@@ -149,11 +149,11 @@ def _ranks_of_group(group: ComparedValues) -> Values:
 def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
     """Return one row per dataset, metric and pair of methods, including pairs of different kinds.
 
-    `difference` is the mean of a - b over the `n` common clips (of the distances from the ideal value, if that is 0 or
-    1), and `low` and `high` are its 95 % confidence interval; all are NaN if a value is infinite. `p` is from the
-    paired t-test, which `test` names. `better` is "a" or "b" if `p` is below 0.05, and otherwise "neither"; the marks
-    of all tables follow it. `p_holm` is corrected for all pairs of the dataset and metric, for those who search among
-    them. Pairs that are incomplete or differ in protocol have only `n`.
+    `difference` is the mean of a - b over the `n` common clips, and `low` and `high` are its 95 % confidence interval;
+    all are NaN if a value is infinite. `p` is from the paired t-test, which `test` names; both are missing if it could
+    not run. `better` is "a" or "b" if `p` is below 0.05, and otherwise "neither"; the marks of all tables follow it.
+    `p_holm` is corrected for all pairs of the dataset and metric, for those who search among them. Pairs that are
+    incomplete or differ in protocol have only `n`.
     """
     groups = (group for group in group_by_metric(scores) if len(group.entries) > 1)
     return _map_groups(_comparisons_of_group, groups, COMPARISONS)
@@ -177,15 +177,14 @@ def _comparisons_of_group(group: ComparedValues) -> pd.DataFrame:
             **{name: tests[name] for name in ("difference", "low", "high", "p")},
             "p_holm": intervals.correct_by_holm(tests["p"]),
             "better": np.where(is_compared, tests["better"], "neither"),
-            "test": TEST,
+            "test": np.where(is_compared, tests["test"], ""),
         }
     )
 
 
 def paired_tests(metric: Metric, first: Values, second: Values) -> dict[str, NDArray[Any]]:
-    """Return the `difference`, `low`, `high`, `p` and `better` of `comparisons` for arrays of shape (pairs, clips)."""
-    if metric.better in ("zero", "one"):
-        first, second = metric.badness(first), metric.badness(second)
+    """Return the columns of `comparisons` from `difference` on, but `p_holm`, for arrays of shape (pairs, clips)."""
+    first, second = metric.folded(first), metric.folded(second)
     clips = first.shape[1]
     with np.errstate(invalid="ignore"):  # of infinite values
         differences = first - second
@@ -194,17 +193,18 @@ def paired_tests(metric: Metric, first: Values, second: Values) -> dict[str, NDA
     reach = np.full(len(mean), np.nan)
     if clips >= intervals.MIN_CLIPS:
         reach = significance.min_significant_lead(differences.std(axis=1, ddof=1), clips)
-    p = significance.p_values(differences)
+    p = np.where(np.isnan(reach), np.nan, significance.p_values(differences))
+    test = np.where(np.isnan(p), "", TEST)
     winner = np.where((mean > 0) == (metric.better == "higher"), "a", "b")
     better = np.where(p < ALPHA, winner, "neither")
-    return {"difference": mean, "low": mean - reach, "high": mean + reach, "p": p, "better": better}
+    return {"difference": mean, "low": mean - reach, "high": mean + reach, "p": p, "better": better, "test": test}
 
 
-def why_no_winner(p: float) -> str:
+def why_no_winner(difference: float, p: float) -> str:
     """Return what to show for a row of `comparisons` whose `better` is "neither".
 
     A significant lead is not enough on a sample of frames: it must also exceed the sampling error.
     """
     if np.isnan(p):
-        return "not compared"
+        return "not compared" if np.isnan(difference) else "too few clips for a test"
     return "undecided by the sample" if p < ALPHA else "not significant"

@@ -6,12 +6,13 @@ from typing import Any
 import pandas as pd
 
 from oasis.benchmark.leaderboard import costs, datasets
-from oasis.benchmark.leaderboard.cells import COSTS, NOT_SIGNIFICANT, TEST, UNDECIDED, BoardTable, Line, TableCell
+from oasis.benchmark.leaderboard.cells import COSTS, TEST, BoardTable, Line, TableCell
 from oasis.benchmark.leaderboard.conditions import Conditions
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.leaderboard.measured import measured_tables
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.core.files import cells
+from oasis.score import registry
 
 CSV_COLUMNS = (
     *("set", "input", "method", "measure", "protocol", "value"),
@@ -42,7 +43,7 @@ def printed_fields(tables: Sequence[BoardTable]) -> dict[PrintedKey, dict[str, A
     fields = {}
     for table in tables:
         for line in table.lines:
-            shared = {"dataset_title": datasets.title(table.name), "method_title": line.title, **_costs(table, line)}
+            shared = {"dataset_title": table.dataset_title, "method_title": line.title, **_costs(table, line)}
             for column, cell in zip(table.columns, line.cells, strict=True):
                 text = cell.text.replace("\N{MINUS SIGN}", "-")
                 own = {"metric_title": column.name, "text": text, **_rank(cell)}
@@ -57,7 +58,11 @@ def _costs(table: BoardTable, line: Line) -> dict[str, str]:
 
 def _rank(cell: TableCell) -> dict[str, Any]:
     if cell.best:
-        return {"mark": "best", "significant": not {NOT_SIGNIFICANT, UNDECIDED} & set(cell.sign), "test": TEST}
+        return {
+            "mark": "best",
+            "significant": cell.is_significant,
+            "test": None if cell.is_significant is None else TEST,
+        }
     return {"mark": "second"} if cell.second else {}
 
 
@@ -109,6 +114,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     failed = scores[scores["status"] != "ok"]
     notes = [f"{clip}: {reason}" for clip, reason in zip(scored["clip"], scored["reason"], strict=True) if reason]
     metric, _, protocol = first["measure"].partition("@")
+    values = registry.find(first["measure"]).folded(scored["value"])
     if len(scored) == expected:
         status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
     else:
@@ -119,7 +125,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
         "method": first["method"],
         "measure": metric,
         "protocol": protocol,
-        "value": float(scored["value"].mean()) if len(scored) == expected else None,
+        "value": float(values.mean()) if len(scored) == expected else None,
         "clips": len(scored),
         "clips_of": datasets.clip_count(first["dataset"]) or expected,
         "frames": int(scored["frames"].sum()),

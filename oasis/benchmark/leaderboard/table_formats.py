@@ -54,7 +54,7 @@ def markdown_board(table: BoardTable, format_title: Callable[[Line], str] | None
 def markdown_cell(cell: TableCell) -> Markup:
     """Return a cell in Markdown: the best bold, the second underlined."""
     if cell.gap:
-        return Markup(f"*{cell.gap}*")
+        return Markup(f"*{cell.gap}*{cell.sign}")
     text = escape_markdown(cell.text) or "-"
     if cell.best or cell.second:
         text = f"**{text}**" if cell.best else f"<ins>{text}</ins>"

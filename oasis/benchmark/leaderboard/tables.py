@@ -6,10 +6,10 @@ from typing import Any
 
 from oasis.benchmark.leaderboard import captions, datasets
 from oasis.benchmark.leaderboard.cells import SIGNS, TEST, BoardTable, Column, Line, TableCell, legend, three_digits
-from oasis.benchmark.leaderboard.measured import measured_tables
+from oasis.benchmark.leaderboard.measured import measured_tables, scored_datasets
 from oasis.benchmark.leaderboard.published import published_beside_ours, tables_by_source
 from oasis.benchmark.leaderboard.rows import Rows
-from oasis.benchmark.leaderboard.scored_dataset import DEMONSTRATION, badness
+from oasis.benchmark.leaderboard.scored_dataset import badness
 from oasis.score import intervals, registry
 
 COSTS = {
@@ -102,7 +102,8 @@ def fidelity_table(rows: Rows) -> BoardTable | None:
         Column("PSNR (Y) drop, random routing", "", "lower"),
     )
     notes = ["Brackets are 95 % confidence intervals over built-in clips, some of whose frames are heavily degraded."]
-    if lines[0].title.startswith(DEMONSTRATION):
+    is_benchmarked = any(scored.demonstrations for scored in scored_datasets(rows).values())
+    if is_benchmarked and data["model"].iloc[0] == "oasis-tiny":  # the architecture, as its checkpoint states it
         notes.append("OASIS tiny is a demonstration model, so small drops prove little.")
     title = "Head routing: KL-based against random"
     return BoardTable(name="fidelity", title=title, columns=columns, lines=tuple(lines), notes=tuple(notes))

@@ -8,6 +8,8 @@ import pandas as pd
 
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.cells import TEST, fixed_decimals
+from oasis.benchmark.leaderboard.datasets import ESTIMATES, card_of
+from oasis.benchmark.leaderboard.measured import scored_datasets
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.benchmark.leaderboard.statistics import why_no_winner
 from oasis.core.files import tables
@@ -74,6 +76,8 @@ def compare_methods(rows: Rows, one: str, other: str) -> Iterator[str]:
         UserError: If a method is unknown, or the two have nothing in common.
     """
     method_names = list(rows.scores["method"].cat.categories)
+    by_title = {rows.cards[name].title: name for name in method_names}
+    one, other = (name if name in method_names else by_title.get(name, name) for name in (one, other))
     for name in (one, other):
         if name not in method_names:
             scored = ", ".join(method_names) or "none"
@@ -86,24 +90,29 @@ def compare_methods(rows: Rows, one: str, other: str) -> Iterator[str]:
     if comparisons.empty:
         raise UserError(f"{one!r} and {other!r} share no metric on any dataset. Score both on the same dataset first.")
     header = ("dataset", "metric", f"{first} - {second}", "95 % CI", "clips", "p", "better")
-    yield from tables.align_columns([header, *map(_comparison_row, comparisons.to_dict("records"))])
-    yield f"Mean difference over clips, with its confidence interval (CI) and the p of a {TEST}."
+    yield from tables.align_columns([header, *(_comparison_row(rows, row) for row in comparisons.to_dict("records"))])
+    test = f", with its confidence interval (CI) and the p of a {TEST}" if comparisons["p"].notna().any() else ""
+    yield f"Mean difference over clips{test}."
 
 
-def _comparison_row(row: dict[str, Any]) -> tuple[str, ...]:
+def _comparison_row(rows: Rows, row: dict[str, Any]) -> tuple[str, ...]:
+    dataset = row["dataset"]
+    if not card_of(dataset):
+        dataset = scored_datasets(rows)[dataset].title + ESTIMATES * dataset.endswith(ESTIMATES)
     metric = registry.find(row["measure"])
     digits = metric.digits
-    if pd.isna(row["p"]):
-        reason = "not compared: incomplete, or another protocol"
-        return (row["dataset"], metric.title, "-", "-", str(row["n"]), "-", reason)
-    change = "-" if pd.isna(row["difference"]) else f"{row['difference'] + 0.0:+.{digits}f}"
+    if pd.isna(row["difference"]):
+        reason = "not compared: incomplete, infinite, or another protocol"
+        return (dataset, metric.title, "-", "-", str(row["n"]), "-", reason)
+    change = f"{row['difference'] + 0.0:+.{digits}f}"
     bounds = "-" if pd.isna(row["low"]) else " .. ".join(fixed_decimals(row[end], digits) for end in ("low", "high"))
     names = {
         side: row[f"method_{side}"] + ("" if row[f"kind_{side}"] == "measured here" else " (others)")
         for side in ("a", "b")
     }
-    winner = names.get(row["better"]) or why_no_winner(row["p"])
-    return (row["dataset"], metric.title, change, bounds, str(row["n"]), f"{row['p']:.3g}", winner)
+    winner = names.get(row["better"]) or why_no_winner(row["difference"], row["p"])
+    p = "-" if pd.isna(row["p"]) else f"{row['p']:.3g}"
+    return (dataset, metric.title, change, bounds, str(row["n"]), p, winner)
 
 
 def verdict_table(comparisons: Sequence[Comparison]) -> str:

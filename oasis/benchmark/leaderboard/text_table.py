@@ -6,7 +6,18 @@ import textwrap
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from oasis.benchmark.leaderboard.cells import BUSY, COLD, NOT_SIGNIFICANT, TEST, UNDECIDED, BoardTable, TableCell
+from oasis.benchmark.leaderboard.cells import (
+    BUSY,
+    COLD,
+    NOT_SIGNIFICANT,
+    SIGNS,
+    TEST,
+    TILED,
+    UNDECIDED,
+    UNTESTED,
+    BoardTable,
+    TableCell,
+)
 from oasis.benchmark.leaderboard.table_formats import grid_of
 from oasis.core.files.tables import align_columns
 
@@ -17,7 +28,13 @@ MIN_LABEL, MAX_LABEL = 12, 50
 _LEADS = {
     "": "Best",
     NOT_SIGNIFICANT: f"Best, but not significantly ({TEST} over clips, 5 %)",
+    UNTESTED: "Best, with too few clips for a significance test",
     UNDECIDED: "Best in the sample, which is too small to be sure",
+}
+_COSTS = {
+    BUSY: "Timed on a busy machine",
+    COLD: "Timed with warm-up, and so not comparable with warm times",
+    TILED: SIGNS[TILED],
 }
 _NUMBERS = {
     "±": "The number after ± is the 95 % bound of the sampling error",
@@ -86,7 +103,7 @@ def _shortened(label: str) -> str:
 
 
 def _notes(table: BoardTable) -> Iterator[str]:
-    """Yield which method is best in which columns, which times are in doubt, and what ±, ≈ and the memory mean."""
+    """Yield which method is best in which columns, which costs are in doubt, and what ±, ≈ and the memory mean."""
     cells: list[tuple[str, str, TableCell]] = [
         (_shortened(line.title), column.name, cell)
         for line in table.lines
@@ -99,10 +116,9 @@ def _notes(table: BoardTable) -> Iterator[str]:
                 columns[title].append(name)
         if columns:
             yield f"{start}: " + "; ".join(f"{title} in {', '.join(won)}" for title, won in columns.items())
-    if busy := dict.fromkeys(title for title, _, cell in cells if BUSY in cell.sign):
-        yield f"Timed on a busy machine: {'; '.join(busy)}"
-    if cold := dict.fromkeys(title for title, _, cell in cells if COLD in cell.sign):
-        yield f"Timed with warm-up, and so not comparable with warm times: {'; '.join(cold)}"
+    for sign, start in _COSTS.items():
+        if titles := dict.fromkeys(title for title, _, cell in cells if sign in cell.sign):
+            yield f"{start}: {'; '.join(titles)}"
     if meanings := [text for sign, text in _NUMBERS.items() if any(sign in cell.text for _, _, cell in cells)]:
         yield ". ".join(meanings)
     yield from table.memory_protocol

@@ -28,6 +28,7 @@ from oasis.core.files.tables import Estimate, Score
 from oasis.core.runs.formatting import list_names
 from oasis.profiling.gpu.module_costs import format_size
 from oasis.score import bit_depth, registry, undefined_frames
+from oasis.score.align import NOT_ALIGNED
 from oasis.score.align.inspection import PLACED
 from oasis.score.align.matrix import describe_matrices
 from oasis.score.clip import ClipFacts, ClipScores
@@ -185,8 +186,8 @@ class _RowExport:
         if draw is None or known.failure:
             return value
         undefined = undefined_frames.describe(metric, dict.fromkeys(value.undefined, "in the sample"), len(draw.frames))
-        rounding = [note for note in bit_depth.NOTES if any(note in record.reason for record in known.records)]
-        reason = "; ".join(filter(None, (undefined, value.reason, *rounding)))
+        notes = [note for note in (*bit_depth.NOTES, NOT_ALIGNED) if any(note in one.reason for one in known.records)]
+        reason = "; ".join(filter(None, (undefined, value.reason, *notes)))
         is_skipped = unit_of(metric) == "pair" and not value.sample  # the protocol skips pairs, as at cuts
         return replace(value, reason=reason, status="unavailable" if is_skipped else value.status)
 
@@ -229,7 +230,13 @@ class _RowExport:
         computed = self._mean([output.record.computed for output in self.outputs.values()])
         flops = self._flops_of_command()
         warm = [clip for clip, output in self.outputs.items() if output.record.is_warm]
+        sizes = {f"{size.width}x{size.height}" for size in prepared.sizes.values()}
+        weights, original_weights = method.weights
         return Conditions(
+            title=dataset.title,
+            size=sizes.pop() if len(sizes) == 1 else "",
+            weights=weights,
+            original_weights=original_weights,
             part=", ".join(filter(None, (prepared.part, sample))),
             warnings=(
                 *self.warnings(),

@@ -139,6 +139,10 @@ class Metric:
             return abs(value - (self.better == "one"))
         return -value if self.better == "higher" else value
 
+    def folded(self, value: Any) -> Any:
+        """Return a clip's value as methods are compared: mirrored if it is below an ideal 0 or 1, so none cancel."""
+        return (self.better == "one") + self.badness(value) if self.better in ("zero", "one") else value
+
 
 @dataclass(frozen=True, kw_only=True)
 class Profile:

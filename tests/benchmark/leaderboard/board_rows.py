@@ -90,3 +90,9 @@ def board(root: Path, methods: Mapping[str, Sequence[float | None]], **more: Any
         card(root, name)
         scores(root, f"{name}.csv", of_values(name, values, **more))
     return root
+
+
+def weights(method: str) -> dict[str, str]:
+    """Return the conditions of a network, or with "-reduced" those of its reduced copy."""
+    original, is_reduced, _ = method.partition("-reduced")
+    return {"weights": method, "original_weights": original if is_reduced else ""}

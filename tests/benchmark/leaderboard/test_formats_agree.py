@@ -40,8 +40,9 @@ def write_folder(root, metrics, seed):
                 values = [level + generator.uniform(-noise, noise) for _ in clips]
                 fields = {"method": method, "dataset": dataset, "measure": metric.name, "version": metric.version}
                 scores += [board_rows.score(clip=c, value=v, **fields) for c, v in zip(clips, values, strict=True)]
-                means[dataset, metric.name, method] = sum(values) / len(values)
-            board_rows.scores(root, f"{method}-{dataset}.csv", scores, fingerprint={"bench": {"seconds": 1.5**number}})
+                means[dataset, metric.name, method] = sum(map(metric.folded, values)) / len(values)
+            stated = {"seconds": 1.5**number, "size": "64x48"}
+            board_rows.scores(root, f"{method}-{dataset}.csv", scores, fingerprint={"bench": stated})
     return means
 
 
@@ -189,7 +190,7 @@ def test_samples_are_compared_alike_in_the_table_and_in_the_pairs(tmp_path):
     assert paper_table.paper_tables(loaded)[0].lines[0].cells[0].sign == "◊"
 
 
-def test_a_caption_with_every_mark_has_at_most_sixty_words(tmp_path):
+def test_a_caption_with_every_mark_is_short(tmp_path):
     write_folder(tmp_path, ["dists@pyiqa-every10", "niqe@pyiqa-every10", "ewarp@dis-output-full-occ-x1000"], 0)
     reported = [ReportedRow(method="Theirs", dataset="", source="a long title " * 20, values={"niqe": "3"})]
     boards = paper_table.paper_tables(rows.load(tmp_path / "results", tmp_path / "methods"), reported=reported)
@@ -201,5 +202,5 @@ def test_a_caption_with_every_mark_has_at_most_sixty_words(tmp_path):
     for some in (marked, marked[-1:]):
         for caption in re.findall(r"\\caption\{(.*)\}\n\\label", paper_table.as_latex(some)):
             sentences = caption.split(". ")
-            assert 10 < len(caption.replace("~", " ").split()) <= 60 and len(set(sentences)) == len(sentences)
+            assert 10 < len(caption.replace("~", " ").split()) <= 80 and len(set(sentences)) == len(sentences)
             assert "@" not in caption

@@ -11,7 +11,7 @@ def timed_on(folder, hardware, busy=False):
     for number, (method, name) in enumerate(hardware.items()):
         board_rows.card(folder, method)
         scores = board_rows.of_values(method, [30.0, 31.0 + number], dataset="timed")
-        fingerprint = {"bench": {"seconds": 1.0 + number, "hardware": name, "busy": busy}}
+        fingerprint = {"bench": {"seconds": 1.0 + number, "hardware": name, "busy": busy} | board_rows.weights(method)}
         board_rows.scores(folder, f"{method}-timed.csv", scores, fingerprint=fingerprint)
     return rows.load(folder / "results", folder / "methods")
 

@@ -65,7 +65,7 @@ def texts(board: Path) -> dict[str, str]:
 def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[str, str]) -> None:
     page = texts["leaderboard.md"]
     assert cells(page, "Two") == ["**32.62**"] and cells(page, "One") == ["<ins>31.50</ins>"]
-    assert cells(page, "Part") == ["3 of 4 clips"]
+    assert cells(page, "Part") == ["3 of 4 clips‖"]
     assert page.index("| Two ") < page.index("| One ") < page.index("| Part ")
     assert "| Method | PSNR (Y) ↑ |\n" in page
     # What others measured says so, and is never marked.
@@ -188,8 +188,9 @@ def test_escaped_markdown_has_no_live_character(text: str) -> None:
 @given(st.text(max_size=20))
 def test_escaped_latex_has_no_live_character(text: str) -> None:
     result = escaping.escape_latex(text)
-    for command in {*escaping.LATEX_CHARACTERS.values()}:
+    for command in sorted(escaping.LATEX_CHARACTERS.values(), key=len, reverse=True):
         result = result.replace(command, "")
+    result = re.sub(r"""\\([`'^~=u."rHvdc]|textcommabelow)(?=\{)""", "", result)  # accents
     assert re.search(r"[\\$&#_%^~<>|\"`]", result) is None
     assert result.isprintable() or result == ""
     assert balanced(escaping.escape_latex(text))
@@ -330,13 +331,6 @@ def test_the_fullest_complete_table_comes_first_then_the_core_datasets_and_fragm
     assert notes.count("47 %") == 1  # agreement with viewers is stated once
 
 
-def test_a_table_of_one_clip_claims_no_significance(tmp_path: Path) -> None:
-    root = board_rows.board(tmp_path, {"one": [30.0], "two": [40.0]})
-    (table,) = measured_tables(rows.load(root / "results", root / "methods"))
-    assert [(line.cells[0].best, line.cells[0].sign) for line in table.lines] == [(True, "†"), (False, "")]
-    assert "significant" in table.caveats[-1]
-
-
 def test_every_cell_without_a_value_says_why(tmp_path: Path) -> None:
     root = board_rows.board(tmp_path, {"one": [30.0, 31.0], "two": [32.0, 33.0], "three": [20.0, 21.0]})
     board_rows.scores(root, "a.csv", board_rows.of_values("one", [0.1, 0.2], measure="lpips@alex"))
@@ -344,7 +338,9 @@ def test_every_cell_without_a_value_says_why(tmp_path: Path) -> None:
     (root / "results" / "timings").mkdir()
     write_rows(root / "results" / "timings" / "a.csv", Timing, [board_rows.timing("one", "10x48x80", 7.0)], {})
     page = leaderboard.markdown(rows.load(root / "results", root / "methods"))
-    assert [cells(page, name)[1:] for name in ("Two", "Three")] == [["*not scored*", "*not timed*"]] * 2
+    assert [cells(page, name)[1:] for name in ("Two", "Three")] == [
+        [f"*not scored*{mark}", "*not timed*"] for mark in ("‖", "")
+    ]
     assert re.search("Two: LPIPS .*crashed", page)
 
 
@@ -370,7 +366,9 @@ def test_each_main_table_with_times_has_its_plot_and_names_its_timing_runs(tmp_p
 def test_the_plot_joins_a_network_and_its_reduced_copy(tmp_path: Path) -> None:
     for method, psnr, seconds in (("one", 30.0, 4.0), ("one-reduced", 29.9, 1.0), ("two", 31.0, 9.0)):
         board_rows.card(tmp_path, method)
-        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+        write_scores(
+            tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds} | board_rows.weights(method)
+        )
         write_scores(tmp_path, method, "videolq", {"000": psnr})
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
     (plot,) = figures.find_plots(loaded)
@@ -383,7 +381,9 @@ def test_no_label_lies_on_the_line_to_a_reduced_copy(tmp_path: Path) -> None:
     points = (("one", 30.0, 9.0), ("one-reduced", 30.0, 1.0), ("two", 29.95, 2.0), ("low", 28.0, 0.1))
     for method, psnr, seconds in points:
         board_rows.card(tmp_path, method)
-        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+        write_scores(
+            tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds} | board_rows.weights(method)
+        )
     (plot,) = figures.find_plots(rows.load(tmp_path / "results", tmp_path / "methods"))
     (axes,) = plot.draw(plot.rows).axes
     (left, height), (right, _) = axes.transData.transform([(1.0, 30.0), (9.0, 30.0)])
@@ -395,7 +395,9 @@ def test_no_label_lies_on_the_line_to_a_reduced_copy(tmp_path: Path) -> None:
 def test_no_label_lies_on_an_error_bar(tmp_path: Path) -> None:
     for method, psnr, seconds in (("one", 30.0, 4.0), ("two", 29.7, 4.7), ("low", 28.0, 0.1)):
         board_rows.card(tmp_path, method)
-        write_scores(tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds})
+        write_scores(
+            tmp_path, method, "reds4-bi", {"011": psnr}, bench={"seconds": seconds} | board_rows.weights(method)
+        )
     (plot,) = figures.find_plots(rows.load(tmp_path / "results", tmp_path / "methods"))
     (axes,) = plot.draw(plot.rows.assign(sampling_error=[0.8 if x == 4.7 else None for x in plot.rows["p50"]])).axes
     (x, bottom), (_, top) = axes.transData.transform([(4.7, 28.9), (4.7, 30.5)])
@@ -503,21 +505,3 @@ def test_a_column_without_any_value_is_left_out_with_its_reason(tmp_path: Path) 
     assert [column.key for column in table.columns] == ["psnr@y"]
     lines = [line for line in written(tmp_path)["leaderboard.md"].splitlines() if "DOVER" in line]
     assert any("no weights" in line for line in lines) and all(not line.startswith("|") for line in lines)
-
-
-@pytest.mark.parametrize(("dataset", "is_tuned"), [("vid4-bi", True), ("reds4-bi", False)])
-def test_the_tiny_model_is_marked_on_the_dataset_it_was_tuned_on(tmp_path: Path, dataset: str, is_tuned: bool) -> None:
-    board_rows.card(tmp_path, "oasis-tiny-dense")
-    clip = cards.load(dataset).clips.names[0]
-    board_rows.scores(tmp_path, "tiny.csv", [board_rows.score(method="oasis-tiny-dense", dataset=dataset, clip=clip)])
-    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
-    assert any("tuned" in warning for warning in table.warnings) == is_tuned
-
-
-def test_the_plot_states_the_ideal_value_of_a_metric_that_has_one(tmp_path: Path) -> None:
-    root = board_rows.board(tmp_path, {"one": [0.1], "two": [0.5]}, measure="ewarp_excess@dis-full-occ-x1000")
-    (root / "results" / "timings").mkdir()
-    timings = [board_rows.timing(method, "10x48x80", 7.0) for method in ("one", "two")]
-    write_rows(root / "results" / "timings" / "a.csv", Timing, timings, {})
-    (label,) = set(figures.quality_and_time(rows.load(root / "results", root / "methods"))["ylabel"])
-    assert "→" in label and "↑" not in label

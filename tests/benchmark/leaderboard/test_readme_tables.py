@@ -24,7 +24,12 @@ def table_rows(text: str) -> list[str]:
 def score_on_videolq(folder: Path, method: str, niqe: float, seconds: float) -> None:
     scores = board_rows.of_values(method, [niqe - 1, niqe + 1], dataset="videolq", measure="niqe@pyiqa")
     scores += board_rows.of_values(method, [seconds / 10] * 2, dataset="videolq", measure="clipiqa@dove")
-    board_rows.scores(folder, f"{method}-videolq.csv", scores, fingerprint={"bench": {"seconds": seconds}})
+    board_rows.scores(
+        folder,
+        f"{method}-videolq.csv",
+        scores,
+        fingerprint={"bench": {"seconds": seconds} | board_rows.weights(method)},
+    )
 
 
 @pytest.fixture

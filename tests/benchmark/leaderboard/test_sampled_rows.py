@@ -23,7 +23,7 @@ def write_estimates(root, method, psnr, clips, rise=0.0, metric="psnr@y"):
     board_rows.card(root, method, title=f"{method}, a network with a title that fills a whole label")
     path = root / "results" / "estimates" / f"{method}.csv"
     path.parent.mkdir(parents=True, exist_ok=True)
-    fingerprint = {"method": method, "dataset": "own-set", "bench": {"seconds": psnr}}
+    fingerprint = {"method": method, "dataset": "own-set", "bench": {"seconds": psnr} | board_rows.weights(method)}
     tables.write_rows(path, tables.Estimate, estimates, fingerprint)
 
 

@@ -92,7 +92,7 @@ def test_ranks_follow_the_direction_of_the_metric(tmp_path: Path, metric: str, b
     wins = {row[f"method_{row['better']}"] for row in result.to_dict("records") if row["better"] != "neither"}
     assert best in wins
     if best == "zero":
-        assert summary.loc["cancels", "mean"] == 0 and summary.loc["cancels", "rank"] == 3
+        assert summary.loc["cancels", "mean"] == 0.5 and summary.loc["cancels", "rank"] == 3
 
 
 def test_rows_of_another_reference_have_a_mean_but_no_rank_and_no_comparison(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_rows_of_another_reference_have_a_mean_but_no_rank_and_no_comparison(tmp
     assert summary.loc["odd", "apart"] == "other reference"
     assert summary.loc[["one", "two"], "rank"].tolist() == [2, 1]
     pairs = statistics.comparisons(scores(root))
-    assert pairs["p"].notna().tolist() == [
+    assert pairs["difference"].notna().tolist() == [
         bool({"one", "two"} == {a, b}) for a, b in pairs[["method_a", "method_b"]].to_numpy()
     ]
 
@@ -125,7 +125,7 @@ def test_infinite_values_are_ranked_without_interval(tmp_path: Path) -> None:
     assert summary.loc["equal", "mean"] == math.inf and math.isnan(summary.loc["equal", "low"])
     assert summary["rank"].to_dict() == {"equal": 1, "near": 2}
     pair = statistics.comparisons(scores(root)).iloc[0]
-    assert math.isnan(pair["difference"]) and pair["p"] == 1
+    assert math.isnan(pair["difference"]) and math.isnan(pair["p"]) and not pair["test"]
 
 
 def test_one_clip_has_no_interval_and_no_uncertainty_of_rank(tmp_path: Path) -> None:
@@ -174,6 +174,9 @@ def test_no_scores_give_empty_tables(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.parametrize(("p", "word"), [(float("nan"), "compared"), (0.02, "sample"), (0.05, "significant")])
-def test_a_pair_without_a_winner_has_a_reason_that_fits_its_p(p: float, word: str) -> None:
-    assert word in statistics.why_no_winner(p)
+@pytest.mark.parametrize(
+    ("difference", "p", "word"),
+    [(math.nan, math.nan, "compared"), (1, math.nan, "few"), (1, 0.02, "sample"), (1, 0.05, "significant")],
+)
+def test_a_pair_without_a_winner_has_a_reason_that_fits_its_p(difference: float, p: float, word: str) -> None:
+    assert word in statistics.why_no_winner(difference, p)
