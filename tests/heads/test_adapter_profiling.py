@@ -15,6 +15,7 @@ from oasis.core.files.manifest import MANIFEST
 from oasis.data.video.target import write_clip
 from oasis.heads.profile.measure import profile
 from oasis.heads.profile.plan import ProfileRequest
+from oasis.heads.profile.results import prefers_one_frame
 from oasis.heads.profile.typical_heads import select_typical_heads
 from oasis.routing import RoutingTable, densities
 from oasis.routing.heads import COLUMNS, DENSITY, read_heads
@@ -68,7 +69,8 @@ def test_a_run_holds_all_its_files(finished):
     names = {path.name for path in finished.iterdir()}
     assert {*WRITTEN, "index.html", "kl-frame.png", "kl-window-4x4.png", "looks.png"} <= names
     heads = read_heads(finished / "heads.csv")
-    assert tuple(heads.columns) == (*COLUMNS, DENSITY) and len(heads) == 2 * 2 * 2 * 2  # clips, layers, heads, patterns
+    assert tuple(heads.columns) == (*COLUMNS, DENSITY, "thumbnails")
+    assert len(heads) == 2 * 2 * 2 * 2  # clips, layers, heads, patterns
     assert set(heads["clip"]) == {"a", "b"} and set(heads["pattern"]) == {"frame", "window-4x4"}
     assert tuple(heads.loc[0, ["T", "H", "W"]]) == (2, 8, 8) and set(heads["queries"]) == {96}
     assert heads["kl_mean"].gt(0).all() and heads["kl_rel"].nunique() == len(heads)
@@ -164,7 +166,7 @@ def statistics(rows):
     """`rows`: kl_rel by (layer, head, pattern), one clip each."""
     return pd.DataFrame(
         [(*key, "clip", value) for key, value in rows.items()], columns=["layer", "head", "pattern", "clip", "kl_rel"]
-    )
+    ).assign(entropy_mean=lambda table: 5 - table["layer"])
 
 
 def test_typical_heads_are_the_extremes():
@@ -177,6 +179,12 @@ def test_typical_heads_are_the_extremes():
     result = select_typical_heads(statistics(rows))
     assert result == {"most global": (0, 0), "most intra-frame": (0, 1), "most local": (1, 0)}
     assert list(result) == ["most global", "most intra-frame", "most local"]
+    assert select_typical_heads(statistics(rows), in_one_frame=[(0, 0)])["most global"] == (1, 1)
+
+
+@pytest.mark.parametrize(("masses", "expected"), [([0.9, 0.05, 0.05], True), ([0.5, 0.3, 0.2], False), ([1], False)])
+def test_a_head_that_attends_to_one_of_several_frames_is_not_global(masses, expected):
+    assert prefers_one_frame(np.array(masses)[:, None, None] * np.full((2, 2), 0.25)) == expected
 
 
 @pytest.mark.parametrize(

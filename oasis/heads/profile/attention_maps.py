@@ -1,15 +1,18 @@
 """Attention maps of one query, drawn as heat maps over the frames of its clip."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import matplotlib
 import numpy as np
 from einops import rearrange
 from jaxtyping import Float, UInt8
+from matplotlib.cm import ScalarMappable
+from matplotlib.colors import PowerNorm
 from matplotlib.figure import Figure
 from scipy import ndimage
 
-from oasis.core.pages.plotting import PAGE_WIDTH, STYLE, new_figure
+from oasis.core.pages.plotting import PAGE_WIDTH, PLAIN_NUMBERS, STYLE, new_figure
 from oasis.heads.profile.results import AttentionMaps
 
 MAX_FRAMES = 7
@@ -63,10 +66,10 @@ def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], q
 
 @matplotlib.rc_context(STYLE)
 def draw_mosaic(panels: Sequence[Sequence[RgbImage]], rows: Sequence[str], columns: Sequence[str]) -> Figure:
-    """Draw equally sized images in a grid with labelled rows and columns."""
+    """Draw equally sized images in a grid with labelled rows and columns, above the colour bar of `brightness`."""
     padded = np.pad(panels, ((0, 0), (0, 0), (GAP, GAP), (GAP, GAP), (0, 0)), constant_values=1)
     mosaic = rearrange(padded, "rows columns y x rgb -> (rows y) (columns x) rgb")
-    figure = new_figure(0.5 + min((PAGE_WIDTH - 1.2) * mosaic.shape[0] / mosaic.shape[1], 8), PAGE_WIDTH)
+    figure = new_figure(1.0 + min((PAGE_WIDTH - 1.2) * mosaic.shape[0] / mosaic.shape[1], 8), PAGE_WIDTH)
     figure.set_layout_engine("compressed")  # the default cuts off the labels of an image with a fixed aspect ratio
     axes = figure.subplots()
     axes.imshow(mosaic, interpolation="nearest")
@@ -74,4 +77,8 @@ def draw_mosaic(panels: Sequence[Sequence[RgbImage]], rows: Sequence[str], colum
     axes.set_yticks([padded.shape[2] * (number + 0.5) for number in range(len(rows))], rows)
     axes.tick_params(length=0)
     axes.spines[:].set_visible(False)
+    scale = ScalarMappable(PowerNorm(0.5, 0, 1), "inferno")
+    label = "attention weight, relative to the head's largest"
+    ticks: dict[str, Any] = {"ticks": [0, 0.01, 0.1, 0.25, 0.5, 1], "format": PLAIN_NUMBERS}
+    figure.colorbar(scale, ax=axes, location="bottom", label=label, shrink=0.6, aspect=40, pad=0.02, **ticks)
     return figure

@@ -80,8 +80,8 @@ pictures:
   looks:
     alt: Attention heat maps over the frames of a clip, one row per head, with the query token marked in cyan.
     caption: >-
-      Attention maps of representative heads for one query token (inside the cyan frame) on the clip {{ clip }}. Columns are latent frames. Brighter means more attention (on a square-root scale), and
-      each row has its own colour scale.
+      Attention maps of representative heads for one query token (inside the cyan frame) on the clip {{ clip }}. Columns are latent frames.
+      The most global head has the highest entropy among those that do not prefer one frame.
   routing:
     alt: Grid of layers by heads with the letter of each head's pattern.
     caption: The attention pattern that routing.json assigns to each head. The legend gives the number of heads per pattern.

@@ -122,7 +122,14 @@ def _read_attention_maps(path: Path) -> AttentionMaps:
         raise UserError(f"{path}: shapes do not fit each other: {shapes}. {_RERUN}")
     if not ((maps["query"] >= 0) & (maps["query"] < maps["attention"].shape[1:])).all():
         raise UserError(f"{path}: query {maps['query'].tolist()} lies outside {maps['attention'].shape[1:]}. {_RERUN}")
-    return maps
+    is_mislabelled = (maps["labels"] == "most global") & list(map(prefers_one_frame, maps["attention"]))
+    return maps | {"labels": np.where(is_mislabelled, "least local", maps["labels"])}  # as earlier versions chose it
+
+
+def prefers_one_frame(attention: NDArray[Any]) -> bool:
+    """Return whether a map (frames, rows, columns) is nearer to attending to one frame than to all of them alike."""
+    masses = attention.sum(axis=(1, 2))
+    return bool(masses.max() > masses.sum() * (1 + 1 / len(masses)) / 2)
 
 
 def _read_record(file: records.Field) -> Mapping[str, Any]:

@@ -1,5 +1,6 @@
 """Record looks.npz: the attention of one query in the most global, most intra-frame and most local head."""
 
+from collections.abc import Collection
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +14,7 @@ from torch import Tensor
 from oasis.attention.patterns.grid import Grid
 from oasis.heads.maps import QueryAttention
 from oasis.heads.models import ModelAdapter
+from oasis.heads.profile.results import prefers_one_frame
 
 
 class TypicalMaps(QueryAttention):
@@ -25,7 +27,9 @@ class TypicalMaps(QueryAttention):
 
     def save(self, path: Path, heads: pd.DataFrame) -> None:
         """Write the maps of the heads that `select_typical_heads` chooses from the rows of heads.csv."""
-        typical = select_typical_heads(heads)
+        numbers = list({*zip(heads["layer"], heads["head"], strict=True)})
+        in_one_frame = [head for head, row in zip(numbers, self.maps(numbers), strict=True) if prefers_one_frame(row)]
+        typical = select_typical_heads(heads, in_one_frame)
         np.savez_compressed(
             path,
             clip=np.array(self.clip),
@@ -37,12 +41,14 @@ class TypicalMaps(QueryAttention):
         )
 
 
-def select_typical_heads(heads: pd.DataFrame) -> dict[str, tuple[int, int]]:
+def select_typical_heads(
+    heads: pd.DataFrame, in_one_frame: Collection[tuple[int, int]] = ()
+) -> dict[str, tuple[int, int]]:
     """Return (layer, head) of the most global, most intra-frame and most local head.
 
-    Heads are compared by relative KL, averaged over clips. The most local head has the lowest value for any window
-    pattern, and the most intra-frame head the lowest for the frame pattern. The most global head has the highest value
-    for its best pattern. No head is selected twice.
+    Statistics are averaged over clips. The most local head has the lowest relative KL for any window pattern, and the
+    most intra-frame head the lowest for the frame pattern. The most global head has the highest entropy among those
+    that are not `in_one_frame`. No head is selected twice.
     """
     relative = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean().unstack("pattern")
     columns_by_label = {
@@ -54,8 +60,9 @@ def select_typical_heads(heads: pd.DataFrame) -> dict[str, tuple[int, int]]:
         if len(columns) and len(relative):
             chosen[label] = relative[columns].min(axis=1).idxmin()
             relative = relative.drop(index=[chosen[label]])
-    if len(relative):
-        chosen["most global"] = relative.min(axis=1).idxmax()
+    entropy = heads.groupby(["layer", "head"])["entropy_mean"].mean()
+    if len(entropy := entropy[~entropy.index.isin([*chosen.values(), *in_one_frame])]):
+        chosen["most global"] = entropy.idxmax()
     labels = ("most global", "most intra-frame", "most local")
     return {label: (int(chosen[label][0]), int(chosen[label][1])) for label in labels if label in chosen}
 
