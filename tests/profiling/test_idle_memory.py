@@ -180,7 +180,7 @@ def test_the_page_and_the_table_of_a_trace_keep_its_names_as_text(capsys):
     assert len(capsys.readouterr().out.splitlines()) <= 40
     page = Path("out", "index.html").read_text(encoding="utf-8")
     assert "<script>" not in page and "cmd<b>" not in page and "cmd&lt;b&gt;" in page
-    assert Path("out", "memory.png").is_file()
+    assert Path("out", "memory.png").is_file() and "`" not in page and "&lt;code" not in page
     first, *others = rows_of("out")
     assert (first["kind"], Path(first["file"]).name, int(first["bytes"])) == (NEVER_READ, Path(__file__).name, 32 * MIB)
     assert int(first["line"]) == wasteful.__code__.co_firstlineno + 1

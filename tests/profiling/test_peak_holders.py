@@ -280,6 +280,21 @@ def test_the_figure_marks_every_high_spike_of_a_short_stage():
     assert len(spikes.get_xdata()) == 3
 
 
+def test_the_areas_of_the_figure_reach_the_needed_peak_and_the_peak(monkeypatch):
+    def function(_, x):
+        held = x.repeat(1, 8, 1, 1)
+        x = x + held.mean()
+        x = x + x.repeat(1, 4, 1, 1).mean()
+        del held
+        return x + x.repeat(1, 10, 1, 1).mean()
+
+    monkeypatch.setattr("oasis.profiling.idle.page.POINTS", 1)
+    memory = estimate(function).idle_memory
+    heights = [area.get_paths()[0].vertices[:, 1].max() * 2**20 for area in draw_memory(memory).axes[0].collections]
+    assert memory.needed_bytes < memory.peak_bytes
+    assert (heights[0], heights[-1]) == pytest.approx((memory.needed_bytes, memory.peak_bytes))
+
+
 def parking(_, x):
     skip = x.repeat(1, 16, 1, 1).cpu()
     for step in range(120):

@@ -36,7 +36,13 @@ def _template_environment(escape: Callable[[object], str] | None) -> Environment
         lstrip_blocks=True,
     )
     environment.globals["address"] = link_address
+    environment.filters["code"] = _with_code_elements
     return environment
+
+
+def _with_code_elements(text: str) -> Markup:
+    """Return HTML in which `code` has its element instead of backticks."""
+    return Markup(re.sub(r"`([^`<\n]+)`", r"<code>\1</code>", str(Markup.escape(text))))
 
 
 def link_address(*parts: str) -> str:

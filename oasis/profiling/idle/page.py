@@ -82,17 +82,18 @@ def draw_memory(memory: IdleMemory) -> Figure:
     unit, size = ("GiB", 2**30) if memory.peak_bytes >= 2**30 else ("MiB", 2**20)
     used = np.flatnonzero(memory.in_use >= 0.01 * memory.peak_bytes)  # a script first loads its weights on the CPU
     shown = np.arange(used[0], used[-1] + 1)
-    moments = [steps[memory.in_use[steps].argmax()] for steps in np.array_split(shown, min(POINTS, len(shown)))]
-    idle = {
-        kind: np.maximum(memory.idle[kind][moments], 0) / size
-        for kind in KINDS
-        if memory.idle[kind].max() > 0.002 * memory.peak_bytes
-    }
-    needed = np.maximum(memory.in_use[moments] / size - sum(idle.values()), 0)
+    groups = np.array_split(shown, min(POINTS, len(shown)))
+    moments = [steps[memory.in_use[steps].argmax()] for steps in groups]
+    needed_by_step = np.clip(memory.in_use - sum(memory.idle.values()), 0, memory.needed_bytes)
+    needed = np.array([needed_by_step[steps].max() for steps in groups]) / size  # it may peak at another step
+    kinds = [kind for kind in KINDS if memory.idle[kind].max() > 0.002 * memory.peak_bytes]
+    shares = {kind: np.maximum(memory.idle[kind][moments], 0) for kind in kinds}
+    above = np.maximum(memory.in_use[moments] / size - needed, 0) / np.maximum(sum(shares.values()), 1)
+    idle = {kind: share * above for kind, share in shares.items()}
     figure = plotting.new_figure(4.2)
     axes = figure.subplots()
     colors = ["0.72", *map(KIND_COLORS.__getitem__, idle)]
-    axes.stackplot(moments, needed, *idle.values(), labels=["in use", *idle], colors=colors, linewidth=0, step="mid")
+    axes.stackplot(moments, needed, *idle.values(), labels=["needed", *idle], colors=colors, linewidth=0, step="mid")
     for name, peak, style in (("peak", memory.peak_bytes, "-"), ("needed peak", memory.needed_bytes, "--")):
         label = f"{name}: {peak / size:,.1f} {unit}"
         axes.axhline(peak / size, color="0.15", linewidth=0.8, linestyle=style, label=label)

@@ -152,6 +152,15 @@ class ExactRedundancy:
         texts = (tuple(map(self.format_bytes, pair)) for pair in peaks)
         return ["with the next" if before == after else after for before, after in texts]
 
+    def on_smaller_edits(self) -> str:
+        """Return what lies between the last finding and the needed peak, or "" if nothing does."""
+        after, needed = map(self.format_bytes, (self.memory.findings[-1].peak_after, self.memory.needed_bytes))
+        return (
+            ""
+            if after == needed
+            else f"Edits that are too small to list lower the remaining {after} to the needed {needed}."
+        )
+
     def describe_remedy(self, finding: Finding) -> str:
         """Return what to change, and what that costs beside the model's own time."""
         if not finding.transfer_seconds:
@@ -196,6 +205,7 @@ class ExactRedundancy:
                 f"The page has {counted(len(more), 'further finding')}, after which {remaining} remain. "
                 f"The largest: {self.format_bytes(largest.bytes)} in {largest.part} ({largest.kind})."
             )
+        yield from filter(None, [self.on_smaller_edits()])
 
     def __str__(self) -> str:
         findings = self._findings() if self.memory.findings else ()
