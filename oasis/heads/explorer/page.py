@@ -4,7 +4,7 @@ A page is one file, because JupyterLab's viewer and notebook cells cannot load t
 """
 
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,7 @@ from oasis.routing.rules import STATISTICS, Choices, Rule, default_rule, values_
 MAX_PAGE_BYTES = 40_000_000
 """Larger maps are thinned to this size, and a second page in their folder shows all of them."""
 COMPLETE_PAGE = "index.html"
+Describe = Callable[[RoutingTable, str], Mapping[str, str]]
 BUDGETS = tuple(percent / 100 for percent in range(5, 101, 5))
 STATISTICS_OF_PATTERN = {
     "mass_mean": "mass inside",
@@ -53,6 +54,7 @@ def layer_groups(
     *,
     layers: Sequence[int] = (),
     table: RoutingTable | None = None,
+    describe: Describe = lambda table, file_name: {},
 ) -> list[dict[str, Any]]:
     """Describe the layers of each shape, which the page shows together. All shapes share the routings of the slider.
 
@@ -61,6 +63,7 @@ def layer_groups(
         heads_csv_sha256: The hash of that file, which routings record.
         layers: The numbers of all layers in the recordings, if those differ from the numbers in `heads`.
         table: The routing at which the slider starts; by default that of the default rule.
+        describe: Returns the texts of the surrounding page for another routing, given the name of its file.
 
     Returns:
         Each `Group` of templates/types.d.ts.
@@ -72,7 +75,7 @@ def layer_groups(
     table = table or decide.route(choices, default_rule(choices))
     tables = _tables_of_slider(choices, table)
     patterns = [{"name": name, "color": color} for name, color in plotting.series_colors(needs.names).items()]
-    routings = [_routing(other, needs) for other in tables]
+    routings = [_routing(other, needs, None if other is table else describe) for other in tables]
     names, groups = table.layer_names, []
     for shape, numbers in shapes_of(heads).items():
         rows = select_layers(heads, numbers)
@@ -107,17 +110,23 @@ def _tables_of_slider(choices: Choices, initial: RoutingTable) -> list[RoutingTa
     return sorted([initial, *tables], key=lambda t: (choices.ratio(choices.indices_of(t)), t.rule.get("ratio", 0)))
 
 
-def _routing(table: RoutingTable, needs: Needs) -> dict[str, Any]:
+def _routing(table: RoutingTable, needs: Needs, describe: Describe | None) -> dict[str, Any]:
+    """Return a `Routing` of templates/types.d.ts. The initial one needs no `describe`, and is routing.json."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "routing.json")
         table.save(path)
         text = path.read_text(encoding="utf-8")
     chosen, rule = needs.choices.indices_of(table), table.rule.get("name")
+    file_name = "routing.json"
+    if describe:
+        file_name = f"routing-{100 * table.rule['ratio']:.0f}-{files.sha256_of_text(text)[:6]}.json"
     return {
         "name": f"{100 * table.rule['ratio']:.4g}%" if rule == "budget" else f"{rule} rule",
         "ratio": needs.choices.ratio(chosen),
         "kept": float(needs.kept_by(chosen)[needs.choices.exists].mean()),
         "file": text,
+        "fileName": file_name,
+        "texts": describe(table, file_name) if describe else {},
     }
 
 

@@ -42,6 +42,19 @@ class Answer:
         lines += textwrap.wrap(" ".join(self.notes), width, break_on_hyphens=False)
         return [*lines, "", self.hint, f"  {self.command}"] if self.command else lines
 
+    def for_budget(self, ratio: float, file_name: str) -> dict[str, str]:
+        """Return the `note`, `hint` and `command` for a routing of the explorer's slider, which was not measured."""
+        rule = f"--rule budget:ratio={ratio}"
+        hint, command = self.hint, f"{self.command} {rule}"
+        if self.hint == BENCH_HINT:
+            hint = f"Save {file_name} into your working folder. {hint}"
+            command = f"{self.command.rpartition(' --routing ')[0]} --routing {file_name}"
+        return {
+            "note": f"This routing was not measured. To measure it, profile with {rule}.",
+            "hint": hint,
+            "command": command,
+        }
+
 
 def routing_hash(table: RoutingTable) -> str:
     """Return a hash of the pattern of every head."""

@@ -16,10 +16,10 @@ from matplotlib.patches import Patch
 from oasis.core import files
 from oasis.core.pages import charts, plotting
 from oasis.core.pages.html import embedded_png
-from oasis.core.pages.sections import Section, write_section
+from oasis.core.pages.sections import Section, fill_findings, fill_paragraphs, read_texts, write_section
 from oasis.errors import errors_as_warnings
 from oasis.heads.explorer import storage
-from oasis.heads.explorer.page import Explorer, layer_groups
+from oasis.heads.explorer.page import Describe, Explorer, layer_groups
 from oasis.heads.profile.answer import read_answer
 from oasis.heads.profile.attention_maps import draw_attention_maps
 from oasis.heads.profile.results import LOOKS, RUN_FILES, ProfiledRun, read_run
@@ -70,7 +70,38 @@ def write_page(folder: Path) -> Section:
     hashes = {name: files.sha256(folder / name) for name in hashed}
     record = {**run.record, "routing rule": run.table.rule, "routing made with": run.table.made_with, "sha256": hashes}
     counts = run.table.counts()
-    explorer = _explorer(folder, run, measured)
+    values = {
+        "heads": sum(counts.values()),
+        "local": needs.local_counts,
+        "local_mass": float(needs.kept_by(needs.needed)[needs.needed > 0].mean()) if needs.needed.any() else None,
+        "local_ratio": needs.choices.ratio(needs.needed),
+        "tau": TAU,
+        "attention_share": run.record.get("attention_share"),
+        "other_grids": run.record.get("other grids"),
+        "left_out": run.record.get("left out"),
+        "saves_nothing": run.record.get("saves nothing"),
+        "grid": ", ".join(
+            "x".join(map(str, sides)) for sides in run.heads[["T", "H", "W"]].drop_duplicates().to_numpy()
+        ),
+        "text": run.table.text,
+        "text_mass": None if run.text is None else run.text["text_mass"].mean(),
+    }
+
+    def values_for(table: RoutingTable) -> dict[str, Any]:
+        ratio = needs.choices.ratio(needs.choices.indices_of(table)) if table.parts else routing_ratio(table, grid)
+        timed = run.record.get("savings") if table is run.table else None
+        return values | {"ratio": ratio, "cost": needs.cost_of(table), "rule": table.rule.get("name"), "timed": timed}
+
+    comparison, texts = read_answer(folder), read_texts("profile")
+
+    def describe(table: RoutingTable, file_name: str) -> dict[str, str]:
+        own = values_for(table)
+        return comparison.for_budget(table.rule["ratio"], file_name) | {
+            "answer": " ".join(fill_paragraphs(texts["answer"], own)),
+            "finding": fill_findings(texts["findings"], own)[0].text,
+        }
+
+    explorer = _explorer(folder, run, measured, describe)
     return write_section(
         folder,
         "profile",
@@ -79,40 +110,23 @@ def write_page(folder: Path) -> Section:
         figures=figures,
         record=record,
         page_template="heads/profile/profile.html.j2",
-        comparison=read_answer(folder),
+        comparison=comparison,
         explorer=explorer,
         image_address=(lambda name: embedded_png(folder / name)) if explorer else None,
         hidden_figures=["looks", "routing", *(f"kl-{name}" for name in patterns[1:])] if explorer else [],
         grids=run.record.get("folders of grids"),
         model=run.table.model,
-        heads=sum(counts.values()),
-        ratio=needs.choices.ratio(needs.choices.indices_of(run.table))
-        if run.table.parts
-        else routing_ratio(run.table, grid),
-        cost=needs.cost_of(run.table),
-        local=needs.local_counts,
-        local_mass=float(needs.kept_by(needs.needed)[needs.needed > 0].mean()) if needs.needed.any() else None,
-        local_ratio=needs.choices.ratio(needs.needed),
-        tau=TAU,
-        rule=run.table.rule.get("name"),
-        attention_share=run.record.get("attention_share"),
-        other_grids=run.record.get("other grids"),
-        left_out=run.record.get("left out"),
-        timed=run.record.get("savings"),
         clips=clip_names(run.heads).nunique(),
         clip=maps["clip"].item() if maps else "",
-        saves_nothing=run.record.get("saves nothing"),
-        grid=", ".join("x".join(map(str, sides)) for sides in run.heads[["T", "H", "W"]].drop_duplicates().to_numpy()),
-        text=run.table.text,
-        text_mass=None if run.text is None else run.text["text_mass"].mean(),
+        **values_for(run.table),
     )
 
 
-def _explorer(folder: Path, run: ProfiledRun, heads: pd.DataFrame) -> Explorer | None:
+def _explorer(folder: Path, run: ProfiledRun, heads: pd.DataFrame, describe: Describe) -> Explorer | None:
     """Return the head explorer, or None for a run without maps, whose page shows figures instead."""
     if "explorer" in run.record:
         with errors_as_warnings("the head explorer"):
-            groups = layer_groups(heads, files.sha256(folder / "heads.csv"), table=run.table)
+            groups = layer_groups(heads, files.sha256(folder / "heads.csv"), table=run.table, describe=describe)
             complete = Explorer(run.table.model, groups, storage.read_maps(folder / storage.FOLDER))
             explorer = complete.fitted()
             if explorer.is_thinned:

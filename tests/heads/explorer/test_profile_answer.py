@@ -88,6 +88,29 @@ def test_the_page_shows_the_answer_and_the_model_at_each_timestep(root, read, tm
     assert reader.find("html").evaluate("page => page.scrollWidth") <= 380
 
 
+def test_all_text_follows_the_slider_also_after_back(root, read) -> None:
+    reader = read(root / "run/index.html")
+    reader.find("body").evaluate("() => document.querySelectorAll('details').forEach(one => one.open = true)")
+    before = reader.text("body")
+    reader.find("#budget").press("End")
+    assert "dB" in before and "dB" not in reader.text("body") and "restricts no head" in reader.text("#result")
+    assert "keeps all" in reader.text("#query-summary") and not (reader.pixels() == (0x5D, 0xFF, 0x8F)).all(-1).any()
+    chosen = reader.find("table:has(th:text-is('chosen')) td:nth-child(3)")
+    assert set(chosen.all_inner_texts()) == {"global"}
+    with reader.tab.expect_download() as download:
+        reader.find("#save-routing").click()
+    *words, scored = shlex.split(reader.text("pre:visible"))
+    assert words == shlex.split(read_answer(root / "run").command)[:-1]
+    assert scored == download.value.suggested_filename != "routing.json"
+    assert RoutingTable.load(download.value.path()).ratio == 1
+
+    reader.tab.wait_for_function("location.hash.includes('budget=100')")
+    result = reader.text("#result"), reader.find("#budget").input_value()
+    reader.tab.goto("about:blank")
+    reader.tab.go_back()
+    assert (reader.text("#result"), reader.find("#budget").input_value()) == result
+
+
 def test_a_new_routing_does_not_inherit_measurements(root, read, tmp_path) -> None:
     run = shutil.copytree(root / "run", tmp_path / "run")
     assert main(["route", str(run / "heads.csv"), "--rule=uniform:pattern=window"]) == main(["plot", str(run)]) == 0

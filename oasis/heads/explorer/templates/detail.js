@@ -17,6 +17,7 @@ function querySummary({ view, maps, row, outline, clicked }) {
   const otherTokens = offGrid > 0.0005 ? `, including ${formatMass(offGrid)} on text or class tokens` : "";
   const query = `Query ${hasSnapped ? "snapped to" : "at"} ${tokenName(maps, view.query)}.`;
   if (!row.peak && !outline.mass) return `${query} The model's mask hides every key from it.`;
+  if (!outline.name) return `${query} The head keeps all of its attention${otherTokens}.`;
   return `${query} ${formatMass(outline.mass)} of its attention is inside ${outline.name} (green)${otherTokens}.`;
 }
 

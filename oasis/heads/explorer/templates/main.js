@@ -44,6 +44,7 @@ async function show(view, clicked) {
   if (differs("grid", "pass")) createHeads(view);
   if (differs("grid", "pass", "sort")) arrangeHeads(view);
   if (differs("grid", "pass", "sort", "colour", "budget")) labelHeads(view);
+  if (differs("budget")) describeRouting(view);
   if (differs("grid", "pass", "layer", "head")) selectHead(view);
   if (differs("grid")) revealHead(view);
   showControls(view);

@@ -133,6 +133,26 @@ function labelHeads(view) {
   byId("routing-summary").replaceChildren(element("b", routing.name), `: ${cost}${changes}`);
 }
 
+/**
+ * Let the button and the page around the explorer describe the slider's routing.
+ * @param {View} view
+ */
+function describeRouting(view) {
+  const { routings, initialRouting } = groupOf(view);
+  const routing = routingOf(view);
+  byId("save-routing").textContent = `Save ${routing.fileName}`;
+  document.body.classList.toggle("other-routing", routing !== routings[initialRouting]);
+  for (const target of document.querySelectorAll("[data-routing]")) {
+    target.textContent = routing.texts[target.getAttribute("data-routing") ?? ""] ?? "";
+  }
+  const means = [...document.querySelectorAll("table")].find(({ rows }) => rows[0]?.cells[2]?.textContent === "chosen");
+  for (const { cells } of means?.tBodies[0].rows ?? []) {
+    const [layer, head] = [cells[0], cells[1]].map(({ textContent }) => Number(textContent));
+    const grid = data.groups.findIndex(({ numbers }) => numbers.includes(layer));
+    cells[2].textContent = routedPattern({ ...view, grid, layer: data.groups[grid].numbers.indexOf(layer), head });
+  }
+}
+
 /** @param {View} view */
 function selectHead(view) {
   headButtons.forEach((button, number) => {

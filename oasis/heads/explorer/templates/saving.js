@@ -34,11 +34,11 @@ function download(name, content) {
 
 /** @param {View} view */
 function saveRouting(view) {
-  const { file } = routingOf(view);
-  download("routing.json", new Blob([file], { type: "application/json" }));
+  const { file, fileName } = routingOf(view);
+  download(fileName, new Blob([file], { type: "application/json" }));
   if (!mayBeSandboxed) return;
-  const text = Object.assign(element("textarea"), { value: file, readOnly: true, rows: 16, ariaLabel: "routing.json" });
-  offerCopy("copy this text with Ctrl+C or ⌘C, and paste it into a file named routing.json.", text);
+  const text = Object.assign(element("textarea"), { value: file, readOnly: true, rows: 16, ariaLabel: fileName });
+  offerCopy(`copy this text with Ctrl+C or ⌘C, and paste it into a file named ${fileName}.`, text);
   text.select();
   text.scrollTop = 0;
 }

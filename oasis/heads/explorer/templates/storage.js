@@ -124,7 +124,7 @@ function placeInGrid(stored, { keys, of_query, largest, pool }, query, grid) {
 }
 
 /**
- * Load all that a view shows. A global head gets the outline of the pattern that holds most of the query's attention.
+ * Load all that a view shows.
  * @param {View} view
  * @returns {Promise<Scene>}
  */
@@ -138,7 +138,7 @@ async function loadScene(view) {
     keys: axes.map((keysByQuery, axis) => keysByQuery[indices[axis]]),
     mass: row.patternMasses[pattern],
   }));
-  outlines.sort((a, b) => b.mass - a.mass);
   const wanted = view.outline === "routed" ? routedPattern(view) : view.outline;
-  return { view, maps, row, images, outline: outlines.find(({ name }) => name === wanted) ?? outlines[0] };
+  const none = { name: "", keys: [[], [], []], mass: Math.max(...row.patternMasses) };
+  return { view, maps, row, images, outline: outlines.find(({ name }) => name === wanted) ?? none };
 }

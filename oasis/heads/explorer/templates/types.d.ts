@@ -38,6 +38,9 @@ interface Routing {
   patterns: number[];
   letters: string;
   file: string;
+  fileName: string;
+  /** What the elements with the attribute `data-routing` show, by its value. The initial routing has none. */
+  texts: Record<string, string>;
 }
 
 interface Recording {
@@ -94,6 +97,7 @@ interface Scene {
   maps: LayerMaps;
   row: Row;
   images: ImageBitmap[];
+  /** A global head has an outline without a name and without keys. */
   outline: { name: string; keys: number[][]; mass: number };
   clicked?: Position;
 }
