@@ -93,8 +93,8 @@ def score_clip(job: ClipJob, *, is_strict: bool = False) -> ClipScores:
             return ClipScores(values=failed)
         if is_strict or not error.displaced:
             return ClipScores(values=failed, mismatch=error.finding)
-        if not error.displaced.registered:  # no --align can mend that, so it is no failure
-            failed = _results_of_error(job.measures, Unavailable(f"{NOT_ALIGNED}; {error.finding}"))
+        if not error.displaced.registered:
+            failed = _results_of_error(job.measures, UserError(f"{NOT_ALIGNED}; {error}"))
     return _score_without_reference(job, failed)
 
 

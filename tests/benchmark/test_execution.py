@@ -164,7 +164,7 @@ def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on
 def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypatch):
     scored = []
     score_group = workload.score_group
-    monkeypatch.setattr(workload, "score_group", lambda job: scored.append(job.clip) or score_group(job))
+    monkeypatch.setattr(workload, "score_group", lambda job, **how: scored.append(job.clip) or score_group(job, **how))
     for _ in range(2):
         result = run({"mine": recording([], lambda frames: frames / 2)}, version="1")
         assert result.complete and set(result.rows.scores["align"]) == {"as-is"}

@@ -101,6 +101,10 @@ def test_an_output_that_is_not_aligned_gets_its_no_reference_scores(sample, monk
     assert set(values["status"]["Other"]) == {"failed"}
     assert "Warped: not aligned" in (result.out / "table.tex").read_text().partition("caption{")[2]
     if not sample:
+        alone = oasis.evaluate("warped/a", metrics="sharpness")["mean"].item()
+        assert values["value"]["Warped", "sharpness"] == pytest.approx(alone)
+        with pytest.raises(ValueError, match="not aligned"):
+            oasis.evaluate("warped/a", "mes vidéos/a", "psnr")
         shown = []
         scored_outputs = BenchRow.scored_outputs
         monkeypatch.setattr(BenchRow, "scored_outputs", lambda row: shown.append(scored_outputs(row)) or shown[-1])

@@ -14,11 +14,12 @@ from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.store.records import ScoreRecord
 from oasis.core.files import tables
 from oasis.score import registry, undefined_frames, workload
+from oasis.score.align import NOT_ALIGNED
 from oasis.score.align.colour import AS_IF
 from oasis.score.align.policy import parse_policy
 from oasis.score.clip import ClipScores, find_region
 from oasis.score.metrics import feature_cache
-from oasis.score.metrics.meter import NO_USABLE_PAIR
+from oasis.score.metrics.meter import NO_USABLE_PAIR, Result
 from oasis.score.pairing import PairedFrames, frame_numbers
 from oasis.score.request import ClipJob, FrameSample, KnownClip, Plan, Region, plan_known_clips
 from oasis.score.sampled_metrics import frames_read, unit_of
@@ -131,7 +132,14 @@ def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScore
             again = workload.score_group(uncorrected(job), is_strict=True)
             if not again.mismatch:
                 return CheckedScores(again, scores.mismatch)
-    return CheckedScores(scores)
+    return CheckedScores(replace(scores, values={name: _excused(result) for name, result in scores.values.items()}))
+
+
+def _excused(result: Result) -> Result:
+    """Let a metric be unavailable, and not fail, for a method whose output no --align can register."""
+    if result.status == "failed" and result.reason.startswith(NOT_ALIGNED):
+        return Result(status="unavailable", reason=NOT_ALIGNED, lasting=True)
+    return result
 
 
 def is_conversion_mistake(finding: str) -> bool:
