@@ -213,14 +213,7 @@ def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: 
     try:
         published = dataset_discovery.find_copies(data, ignored)
     except FileNotFoundError:
-        custom = list(_custom_datasets(data, inputs, ignored))
-        if any(dataset.inputs or dataset.folder == data for dataset in custom):
-            return custom
-        every_clip, folders = _clips_in(data, ignored), [one.folder for one in custom if one.folder]
-        rest = {name: path for name, path in every_clip.items() if not dataset_discovery.is_inside(path, folders)}
-        if len(custom) == 1 and not rest:  # it has always had the name of `data`
-            custom, rest = [], every_clip
-        return [*custom, _custom_dataset(data, data, rest, {})] if rest else custom
+        return _own_datasets(data, inputs, ignored)
     choices = [_published_dataset(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
     by_name: dict[str, Dataset] = {}
     for dataset in choices:  # a downloaded input takes precedence over one that would be made
@@ -232,6 +225,19 @@ def _datasets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: 
             "inputs of a dataset."
         )
     return list(by_name.values())
+
+
+def _own_datasets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> list[Dataset]:
+    """Return the datasets of a folder without published ones. Unless one has LQ input, loose clips form another."""
+    custom = list(_custom_datasets(data, inputs, ignored))
+    if any(dataset.inputs or dataset.folder == data for dataset in custom):
+        return custom
+    every_clip, folders = _clips_in(data, ignored), [one.folder for one in custom if one.folder]
+    rest = {name: path for name, path in every_clip.items() if not dataset_discovery.is_inside(path, folders)}
+    is_labelled = any(path.parent.name.lower() in ("gt", "hr") for one in custom for path in one.paths)
+    if len(custom) < 2 and not (rest and is_labelled):  # one dataset, with the name of `data`
+        custom, rest = [], every_clip
+    return [*custom, _custom_dataset(data, data, rest, {})] if rest else custom
 
 
 def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) -> list[str]:
