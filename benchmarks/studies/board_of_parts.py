@@ -20,7 +20,6 @@ from scripts import run_commands, run_script
 
 from oasis.benchmark.leaderboard import rows
 from oasis.benchmark.leaderboard.conditions import Conditions
-from oasis.benchmark.leaderboard.scored_dataset import REDUCED
 from oasis.benchmark.planning.scores import Scored
 from oasis.benchmark.tables.output_folder import ResultsFolder
 from oasis.core.files import tables
@@ -42,6 +41,7 @@ TITLES = {
 }
 """Titles of the methods whose outputs were published."""
 _SHORT = "--clips 3 --crop 32x32 --frames 3 --budget 20"
+REDUCED = "-reduced"
 ANALYSES = {"rlfn": _SHORT, "span-48": _SHORT, "realesr-general-x4v3": "", "basicvsr-reds4": _SHORT}
 """The networks that have a reduced copy, and their options for `oasis redundancy --axes precision,frames`."""
 NETWORKS = ("bicubic", *ANALYSES, "tiny", "tiny-routed")

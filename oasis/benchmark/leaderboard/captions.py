@@ -13,7 +13,6 @@ from oasis.benchmark.leaderboard.columns import WON_BY_BLUR, family
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.score import bit_depth, undefined_frames
 
-MAX_CAPTION_WORDS = 60
 ALL_DATASETS = "All datasets"
 IS_MISSING = " is missing "
 MAX_CLIPS = 3
@@ -102,7 +101,7 @@ def _title(table: BoardTable) -> str:
 
 
 def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
-    """Return a caption: the title, the marks, what the numbers are, and details up to `MAX_CAPTION_WORDS`.
+    """Return a caption: the title, the marks, and what a reader needs to understand the numbers.
 
     Args:
         table: The table that gets the caption.
@@ -116,10 +115,7 @@ def paper_caption(table: BoardTable, sources: Sequence[BoardTable]) -> str:
         sentences.append(f"{FRAGMENT}\N{NO-BREAK SPACE}Only part of the dataset")
     if any(line.is_reported for line in table.lines):
         sentences.append(f"{REPORTED}\N{NO-BREAK SPACE}Reported by others{_ranking_of_reported(table)}")
-    sentences += dict.fromkeys(f"{_bare_name(column)} {column.brief}" for column in table.columns if column.brief)
-    for detail in dict.fromkeys(filter(None, map(_short_definition, table.columns))):
-        if len(" ".join([*sentences, detail]).split()) <= MAX_CAPTION_WORDS:
-            sentences.append(detail)
+    sentences += dict.fromkeys(filter(None, [*map(_short_definition, table.columns), *map(_hardware, table.columns)]))
     return " ".join(f"{sentence}." for sentence in sentences)
 
 
@@ -129,17 +125,17 @@ def _ranking_of_reported(table: BoardTable) -> str:
     return ", ranked separately" if table.ranks_reported_apart else ", not tested for significance"
 
 
-def _bare_name(column: Column) -> str:
-    """Return the name of a column without its unit or variant."""
-    return re.sub(r" \(.*?\)", "", column.name, count=1)
-
-
 def _short_definition(column: Column) -> str:
-    """Return the hardware or the unit of a column's numbers, or ""."""
-    if column.key == "time" and (hardware := column.note.partition(", on ")[2].partition(", with")[0]):
-        return f"Runtime is on {hardware}"
-    is_scaled = column.measure is not None and column.measure.unit.startswith("x1e")
-    return f"{_bare_name(column)} is {column.unit}" if is_scaled else ""
+    """Return what a column's numbers are, or "" if its name says so."""
+    name = re.sub(r" \(.*?\)", "", column.name, count=1)
+    if column.measure is not None and column.measure.unit.startswith("x1e"):
+        return f"{name} {column.brief}, {column.unit}" if column.brief else f"{name} is {column.unit}"
+    return column.brief and f"{name} {column.brief}"
+
+
+def _hardware(column: Column) -> str:
+    hardware = column.note.partition(", on ")[2].partition(", with")[0]
+    return f"Runtime is on {hardware}" if column.key == "time" and hardware else ""
 
 
 def _definition(column: Column) -> str:

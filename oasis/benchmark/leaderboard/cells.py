@@ -14,7 +14,7 @@ ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "on
 TEST = "paired t-test"
 """The significance test of every table and file: two-sided, over clips, at 5 %."""
 NOT_SIGNIFICANT = "†"
-UNTESTED = "#"
+UNTESTED = "♯"
 UNDECIDED = "◊"
 DOUBTFUL = "‖"
 BUSY = "‡"
@@ -84,6 +84,7 @@ class TableCell(NamedTuple):
     If it `is_ranked`, `best` and `second` are its rank within its column. `sign` holds its marks from `SIGNS`.
     `gap` says in a few words why there is no text. `error` bounds the sampling error of an estimate.
     `is_significant` is None unless its lead was tested. `doubts` say in a few words why it is marked `DOUBTFUL`.
+    A value that `is_apart` is not comparable with the others, and follows them in any order.
     """
 
     text: str = ""
@@ -95,6 +96,7 @@ class TableCell(NamedTuple):
     gap: str = ""
     error: float | None = None
     is_ranked: bool = False
+    is_apart: bool = False
     is_significant: bool | None = None
     doubts: tuple[str, ...] = ()
 

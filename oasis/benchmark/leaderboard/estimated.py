@@ -31,7 +31,8 @@ class EstimatedDataset(ScoredDataset):
             if other == name:
                 entry = method, KINDS["measured"]
                 is_ranked = mean.is_representative and method not in self._failing
-                cells[entry] = _with_error(cells[entry], mean, metric)._replace(is_ranked=is_ranked)
+                cell = _with_error(cells[entry], mean, metric)
+                cells[entry] = cell._replace(is_ranked=is_ranked, is_apart=not mean.is_representative)
         return cells
 
     def _sign_of_lead(self, metric: str, best: Entry, others: list[Entry]) -> str:

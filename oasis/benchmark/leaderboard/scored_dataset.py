@@ -146,9 +146,15 @@ class ScoredDataset:
         cells_by_key = {column.key: cells for column, cells in filled}
         sorted_by = self.sort_column.key if self.sort_column else ""
 
-        def sort_key(entry: Entry) -> tuple[float, float, str]:
-            distance = badness(cells_by_key[sorted_by].get(entry, TableCell()).value, sorted_by) if sorted_by else 0.0
-            return self._missing_clips(entry[0], sorted_by), distance, self._titles[entry[0]]
+        def sort_key(entry: Entry) -> tuple[float, bool, float, str]:
+            cell = cells_by_key.get(sorted_by, {}).get(entry, TableCell())
+            is_last = cell.is_apart or math.isnan(cell.value)
+            return (
+                self._missing_clips(entry[0], sorted_by),
+                is_last,
+                badness(cell.value, sorted_by),
+                self._titles[entry[0]],
+            )
 
         lines = {entry: self._line(entry) for entry in sorted(self.conditions, key=sort_key)}
         warnings = tuple(self._warnings(cells_by_key))
@@ -472,4 +478,4 @@ def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> TableCel
     if row["apart"]:
         details.append(f"not ranked: {row['apart']}")
     text = fixed_decimals(row["mean"], columns.reported_decimals(metric)).replace("-", "\N{MINUS SIGN}")
-    return TableCell(text, ", ".join(details), float(row["mean"]))
+    return TableCell(text, ", ".join(details), float(row["mean"]), is_apart=bool(row["apart"]))

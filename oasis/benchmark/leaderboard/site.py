@@ -45,7 +45,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
 
     inside_report = (home.resolve().parent / "site" / "style.css").is_file()
     methods, datasets = (file_names(rows.scores[name].cat.categories) for name in ("method", "dataset"))
-    contents, clips = tables.contents(rows), _clips_with_frames(rows, frames)
+    contents, clips = tables.contents(rows), _clips_with_frames(rows, frames, methods, datasets)
     with files.replacing_folder(out) as temporary:
         texts = dict(_row_pages(rows, methods, datasets, "../" if inside_report else ""))
         texts |= {f"data/{datasets[name]}.js": text for name, text in _data_scripts(rows)}
@@ -114,8 +114,8 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
     """Yield one script per dataset with the per-clip values and all pairwise comparisons.
 
     A page opened from disk can load scripts but cannot fetch data. The script calls `oasisData` with `entries` (method,
-    kind) and, per metric, `title`, `digits`, `values` (a list per entry) and `pairs`. `pairs` maps the entry indices
-    "a,b" to n, the difference a - b, its interval, p, the better entry, and what to show if neither is better.
+    kind) and, per metric, `title`, `digits`, `values` (by clip, for each entry) and `pairs`. That maps the entry
+    indices "a,b" to n, the difference a - b, its interval, p, the better entry, and what to show if neither is better.
     """
     pairs = {key: part for key, part in rows.comparisons.groupby(["dataset", "measure"], observed=True)}
     for dataset, scored in scored_datasets(rows).items():
@@ -123,11 +123,14 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
         indices = {entry: number for number, entry in enumerate(entries)}
         by_metric = {}
         for metric, part in scored.scores.groupby("measure", observed=True, sort=True):
-            values = part.groupby(["method", "kind"], observed=True)["value"].agg(list).to_dict()
+            values = {
+                entry: dict(zip(own["clip"], map(_json_value, own["value"]), strict=True))
+                for entry, own in part.groupby(["method", "kind"], observed=True)
+            }
             by_metric[str(metric)] = {
                 "title": scored.metric_titles[str(metric)],
                 "digits": registry.find(str(metric)).digits,
-                "values": [list(map(_json_value, values.get(entry, ()))) for entry in entries],
+                "values": [values.get(entry, {}) for entry in entries],
                 "pairs": _numbers_by_pair(pairs.get((dataset, metric), rows.comparisons[:0]), indices),
             }
         text = json.dumps({"entries": entries, "measures": by_metric}, allow_nan=False, separators=(",", ":"))
@@ -152,14 +155,20 @@ def _json_value(value: Any) -> Any:
     return value
 
 
-def _clips_with_frames(rows: Rows, frames: Path) -> list[dict[str, Any]]:
-    """Return all clips with example images, and the URLs of their frames and x-t slices by method."""
+def _clips_with_frames(
+    rows: Rows, frames: Path, methods: dict[str, str], datasets: dict[str, str]
+) -> list[dict[str, Any]]:
+    """Return all clips with example images, and the URLs of their frames, x-t slices and scores by method."""
+    scored = set(zip(rows.scores["method"], rows.scores["dataset"], rows.scores["clip"], strict=True))
     shots_by_clip: dict[tuple[str, str], dict[str, dict[str, str]]] = {}
     for path in sorted(Path(frames).glob("*/*/*.png")):
         dataset, clip, file = path.relative_to(frames).parts
         method = path.stem.removesuffix(SLICE)
         shots = shots_by_clip.setdefault((dataset, clip), {}).setdefault(method, {"frame": "", "slice": ""})
         shots["slice" if path.stem.endswith(SLICE) else "frame"] = link_address("frames", dataset, clip, file)
+        if (method, dataset, clip) in scored:
+            page = link_address("rows", methods[method], f"{datasets[dataset]}.html")
+            shots["scores"] = f"{page}#clip-{link_address(clip)}"
     order = {dataset: index for index, dataset in enumerate(scored_datasets(rows))}
     titles = {GT_NAME: "Ground truth"} | {name: card.title for name, card in rows.cards.items()}
     return [

@@ -8,7 +8,7 @@ _MATH = r"""
     αalpha βbeta γgamma δdelta εvarepsilon ζzeta ηeta θtheta ιiota κkappa λlambda μmu νnu ξxi πpi ρrho ςvarsigma σsigma
     τtau υupsilon φvarphi χchi ψpsi ωomega ΓGamma ΔDelta ΘTheta ΛLambda ΞXi ΠPi ΣSigma ΥUpsilon ΦPhi ΨPsi ΩOmega
     ϵepsilon ϕphi ∆Delta ℓell ×times ÷div ·cdot •bullet ★star ⋆star ∗ast ≠neq ∼sim ←leftarrow ↔leftrightarrow
-    ∇nabla √surd
+    ∇nabla √surd ♯sharp
 """
 """Symbols, each followed by its command in math mode."""
 LATEX_CHARACTERS = {
@@ -80,7 +80,7 @@ def _latex_character(char: str) -> str:
         return LATEX_CHARACTERS[char]
     if " " <= char <= "~" or "À" <= char <= "ÿ":
         return char
-    letter, *accents = unicodedata.normalize("NFD", char)
+    letter, *accents = list(unicodedata.normalize("NFD", char))
     if accents and letter.isascii() and _ACCENTS.keys() >= set(accents):
         for accent in accents:
             letter = f"\\{_ACCENTS[accent]}{{{letter}}}"

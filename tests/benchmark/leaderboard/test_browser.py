@@ -5,6 +5,7 @@ The `page` fixture fails a test that fetched, failed or complained of anything.
 
 import io
 import re
+from collections import Counter
 from pathlib import Path
 
 import board_rows
@@ -13,6 +14,7 @@ from hostile import load
 from PIL import Image
 
 from oasis.benchmark.leaderboard.site import write_site
+from oasis.data import cards
 from oasis.score import registry
 
 pytestmark = pytest.mark.slow
@@ -80,6 +82,8 @@ def test_the_plot_follows_the_dataset_and_the_metric(page) -> None:
     assert output.inner_text().startswith("LPIPS")
     page.locator(f"{TABLE} th[data-measure='psnr@rgb'] button").click()
     assert output.inner_text().startswith("PSNR")
+    page.locator(f"{TABLE} th[data-key=time] button").click()
+    assert output.inner_text().startswith("PSNR")
     assert page.locator("#speed circle").count() == 4  # one method is measured by others
     names = page.locator("#speed .name").all_text_contents()
     assert "Bicubic" in names and len(names) == len(set(names))
@@ -124,7 +128,8 @@ def test_two_methods_are_compared_from_disk(page) -> None:
     assert texts[3] == turned[3]
     page.get_by_role("tab", name="UDM10").click()
     until(page, "document.querySelector('#pair-table td')?.textContent === '10'")
-    assert page.locator("#strips circle").count() == 50
+    names = [text.partition(":")[0] for text in page.locator("#strips circle title").all_text_contents()]
+    assert Counter(names) == dict.fromkeys(cards.load("udm10").clips.names, 5)
 
 
 def test_a_method_that_lacks_a_clip_is_not_compared(page) -> None:
@@ -224,6 +229,42 @@ def test_the_viewer_opens_on_two_methods_and_shows_their_difference(page, tmp_pa
         assert shown.getpixel((x, 100)) == pytest.approx((40, 20, 0), abs=1)
     page.select_option("#view-clip", "0")
     assert {page.input_value("#view-a"), page.input_value("#view-b")} == {"bicubic", "ground-truth"}
+
+
+def test_the_viewer_leads_to_the_scores_of_its_clip_and_back_restores_the_page(page) -> None:
+    def shown() -> list[object]:
+        until(page, "document.querySelector('#pair-table td') !== null")
+        images = page.locator(".pane img").evaluate_all("all => all.map(image => image.src)")
+        return [images, page.locator("option:checked").all_text_contents(), page.inner_text("main")]
+
+    page.locator(f"{TABLE} th[data-measure='psnr@rgb'] button").click()
+    page.locator(f"{TABLE} th[data-key=time] button").click()
+    page.check("#exact")
+    page.select_option("#paper", index=1)
+    page.select_option("#view-a", label="Star")
+    page.select_option("#view-b", label="Bicubic")
+    page.select_option("#view-clip", label="b <i> (UDM10)")
+    page.get_by_text("Scores per clip and paired comparison").click()
+    page.select_option("#pair-a", label="Bicubic")
+    before = shown()
+    page.locator(f"{TABLE} a").first.click()
+    page.wait_for_url("**/rows/**")
+    page.go_back()
+    assert shown() == before
+    page.select_option("#view-clip", label="archwall (UDM10)")
+    page.locator("#view-scores a", has_text="Star").click()
+    assert page.inner_text("h1").startswith("Star on UDM10") and page.inner_text("tr:target th") == "archwall"
+
+
+def test_rows_that_are_not_comparable_stay_last(page, tmp_path) -> None:
+    board_rows.board(tmp_path, {"one": [30.0], "two": [31.0]})
+    board_rows.card(tmp_path, "odd")
+    board_rows.scores(tmp_path, "odd.csv", board_rows.of_values("odd", [50.0], reference_sha256="c" * 64))
+    write_site(load(tmp_path), tmp_path, tmp_path / "frames", tmp_path)
+    page.goto((tmp_path / "index.html").as_uri())
+    for order in (["31.00", "30.00"], ["30.00", "31.00"], ["31.00", "30.00"]):
+        assert column(page, "psnr@y") == [*order, "50.00"]
+        page.locator(f"{TABLE} th[data-measure] button").click()
 
 
 def test_a_phone_needs_no_sideways_scrolling(page) -> None:

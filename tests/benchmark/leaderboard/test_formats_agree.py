@@ -202,5 +202,5 @@ def test_a_caption_with_every_mark_is_short(tmp_path):
     for some in (marked, marked[-1:]):
         for caption in re.findall(r"\\caption\{(.*)\}\n\\label", paper_table.as_latex(some)):
             sentences = caption.split(". ")
-            assert 10 < len(caption.replace("~", " ").split()) <= 80 and len(set(sentences)) == len(sentences)
+            assert 10 < len(caption.replace("~", " ").split()) <= 90 and len(set(sentences)) == len(sentences)
             assert "@" not in caption

@@ -93,6 +93,7 @@ def test_a_profiled_routing_equals_its_mask_in_the_benchmark(monkeypatch: pytest
     assert 0 < table["model_seconds_per_frame"]["routed"] < table["file_to_file_seconds_per_frame"]["routed"]
     (scores,) = Path("out/results/measured").glob("routed-*.csv")
     stated = json.loads(pd.read_csv(scores)["fingerprint"].dropna().sum())["bench"]
+    assert "profiled on the test clips a" in stated["warnings"][0]
     pairs = 3 * 14_400 * 14_403 + 3 * 43_203  # at 320x180, a frame has 14,400 tokens, which see each other and the text
     assert 3 * stated["flops"] == pytest.approx(4 * 16 * pairs + 150 * (sum(FLOPS.values()) - ATTENTION), rel=1e-3)
     assert_mentions(printed.out, "control speed-up warm-up")
