@@ -345,12 +345,14 @@ class Bench:
             self.results.put_rows(rows, fingerprint, row_type, self.request.chosen_device, ())
 
     def _sampling(self, plan: RunPlan, planned: forecast.PlanForecast, resources: Resources) -> Sampling:
-        """Return the sample that was asked for, or else a first one of the long datasets that are unfinished."""
+        """Return the sample that was asked for, or else a first one of a long run's unfinished, long datasets."""
         unfinished = {job.item.dataset for job in planned.jobs if job.kind == "score"}
         if plan.sample_size or (self.request.budget and unfinished):
             return Sampling(plan.rows, plan.sample_size, plan.planner, resources)
         long = [row for row in plan.rows if row.prepared.is_long and row.prepared.dataset in unfinished]
-        return Sampling(long if self.request.can_sample else [], FIRST_SIZE, plan.planner, resources)
+        is_predictable = all(plan.planner.seconds_per_frame(row.method) is not None for row in long)
+        is_short = is_predictable and FIRST_LOOK * planned.estimate().seconds < PUBLISHING_SECONDS
+        return Sampling(long if self.request.can_sample and not is_short else [], FIRST_SIZE, plan.planner, resources)
 
     def _estimate(self, plan: RunPlan, sampling: Sampling, planned: forecast.PlanForecast, executor: Executor) -> bool:
         """Enlarge a sample and publish its tables. Return whether all frames are to be scored next."""

@@ -2,35 +2,34 @@
 
 Both steps share one decoding pass. If a clip does not fit into memory, the alignment is first estimated on its
 beginning and confirmed after the metrics have run. The clip is decoded again only if the two results differ.
+Several outputs of one clip take turns frame by frame, so that they share the work on the reference.
 """
 
-import collections
 import contextlib
 import functools
 import itertools
 import math
 import statistics
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from tqdm import tqdm
 
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.core.runs.user_code import describe_bug
 from oasis.data import builtin, opencv, weights
-from oasis.data.clips import HashingFrames
 from oasis.data.video import cuts, pixels
 from oasis.data.video.source import Info, clip_info, frame_arrays
 from oasis.errors import UserError
 from oasis.score import bit_depth, custom_meter, pairing, registry
 from oasis.score.align import NOT_ALIGNED, check, matrix, policy
-from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
-from oasis.score.align.lag import SketchingFrames
+from oasis.score.align.inspection import Inspection, measure_alignment
 from oasis.score.align.policy import MATRICES, Matrix, Policy
-from oasis.score.decoded import DecodedClip, Rgb
+from oasis.score.decoded import DecodedClip, Grid, Rgb
 from oasis.score.devices import torch_threads
+from oasis.score.metrics import sharing
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
 from oasis.score.metrics.psnr import MAX_PSNR, MAX_PSNR_OF_16_BITS
@@ -39,6 +38,9 @@ from oasis.score.registry import Metric
 from oasis.score.request import ClipJob, Region, has_untagged_video
 
 Item = TypeVar("Item")
+Steps: TypeAlias = Generator[int, None, Item]
+"""A computation that pauses after each frame, where it yields the number of frames of the clip."""
+FrameUser: TypeAlias = Callable[[Path, int | None, Iterator[Rgb]], None]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,31 +80,72 @@ class ClipScores:
     mismatch: str = ""
 
 
-def score_clip(job: ClipJob, *, is_strict: bool = False) -> ClipScores:
-    """Compute all metrics of a clip.
+class Scoring(NamedTuple):
+    """A job, and how to run it.
+
+    Attributes:
+        job: The clip.
+        is_strict: Whether an output that is only displaced also fails the metrics that need no reference.
+        on_decoded: After scoring, it gets the path, the stated colour matrix and the frames of each whole clip.
+    """
+
+    job: ClipJob
+    is_strict: bool = False
+    on_decoded: FrameUser | None = None
+
+
+def score_clip(job: ClipJob) -> ClipScores:
+    """Compute all metrics of a clip, as `score_together` does."""
+    return score_together([Scoring(job)])[0]
+
+
+def score_together(outputs: Sequence[Scoring]) -> list[ClipScores]:
+    """Compute all metrics for several outputs of one clip. Each gets the values that it would get alone.
 
     Errors become the `reason` of results without a value. Only a lack of memory is raised, because the job may succeed
-    when it runs alone. An output that is only displaced gets its no-reference scores, unless the job `is_strict`.
+    when it runs alone.
     """
+    job = outputs[0].job
+    running = dict(enumerate(map(_score, outputs)))
+    scores: dict[int, ClipScores] = {}
+    progress = tqdm(desc=job.clip, unit="frame", leave=False, delay=2, disable=None)
+    with torch_threads(job.threads), _keeping_references(), sharing.between_outputs(len(outputs)), progress:
+        while running:
+            for number, steps in list(running.items()):
+                try:
+                    progress.total = next(steps)
+                except StopIteration as end:
+                    scores[number] = end.value
+                    del running[number]
+            progress.update()
+    return [scores[number] for number in range(len(outputs))]
+
+
+def _score(scoring: Scoring) -> Steps[ClipScores]:
+    job = scoring.job
     try:
-        with torch_threads(job.threads), _aligned_clips(job) as clips:
-            return clips.scores()
+        clips = _align_output(job)
+        scores = yield from clips.scores()
     except Exception as error:  # whatever is wrong with one clip must not stop the others
         failed = _results_of_error(job.measures, error)
         if not isinstance(error, check.Mismatch):
             return ClipScores(values=failed)
-        if is_strict or not error.displaced:
+        if scoring.is_strict or not error.displaced:
             return ClipScores(values=failed, mismatch=error.finding)
         if not error.displaced.registered:
             failed = _results_of_error(job.measures, UserError(f"{NOT_ALIGNED}; {error}"))
-    return _score_without_reference(job, failed)
+    else:
+        if scoring.on_decoded:
+            clips.pass_frames_to(scoring.on_decoded)
+        return scores
+    return (yield from _score_without_reference(job, failed))
 
 
-def _score_without_reference(job: ClipJob, failed: Mapping[str, Result]) -> ClipScores:
+def _score_without_reference(job: ClipJob, failed: Mapping[str, Result]) -> Steps[ClipScores]:
     """Return the `failed` results, with scores for the metrics that need only the output."""
     names = tuple(name for name in job.measures if registry.find(name).needs == "nothing")
     alone = Policy(unregistered=True, matrix=policy.parse_policy(job.policy).matrix)
-    scores = score_clip(replace(job, measures=names, policy=str(alone)), is_strict=True)
+    scores = yield from _score(Scoring(replace(job, measures=names, policy=str(alone)), is_strict=True))
     noted = {
         name: replace(result, reason="; ".join(filter(None, (result.reason, NOT_ALIGNED))))
         for name, result in scores.values.items()
@@ -117,7 +160,8 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
     Raises:
         UserError: If the alignment check fails, or there is nothing to compare with.
     """
-    with torch_threads(job.threads), _aligned_clips(job) as clips:
+    with torch_threads(job.threads), _keeping_references():
+        clips = _align_output(job)
         clips.settle_by_all_frames()
         if clips.fit.reference_region is None:
             raise UserError("there is no ground truth for this clip")
@@ -125,35 +169,31 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
 
 
 @contextlib.contextmanager
-def _aligned_clips(job: ClipJob) -> Iterator["_AlignedClips"]:
-    if job.output is None:
-        raise UserError("there is no output for this clip")
+def _keeping_references() -> Iterator[None]:
     try:
-        yield _align_output(job, job.output)
+        yield
     finally:
-        _decoded_clip.cache_clear()
+        _decoded_reference.cache_clear()
 
 
 def find_region(job: ClipJob) -> Region | None:
     """Return the region of the reference that a job's output covers, or None if they cannot be compared."""
-    try:
+    with _keeping_references():
         return _find_region(job)
-    finally:
-        _decoded_clip.cache_clear()
 
 
 def _find_region(job: ClipJob) -> Region | None:
-    assert job.output is not None
     try:
-        aligned = _align_output(replace(job, others=()), job.output)
+        aligned = _align_output(replace(job, others=()))
         aligned.settle_by_all_frames()
     except Exception:  # reported when that output is scored
         return None
     return Region(aligned.paired, aligned.fit)
 
 
-@functools.lru_cache(maxsize=3)  # output, ground truth and input
-def _decoded_clip(path: Path, number: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
+def _decoded_clip(
+    path: Path, number: int | None, mask: tuple[bool, ...] | None, by_opencv: bool, grid: Grid | None
+) -> DecodedClip:
     """Open a clip with the frames in `mask`, or all if that is None. `number` names the matrix of an untagged one."""
     untagged = None if number is None else MATRICES[number]
 
@@ -162,11 +202,21 @@ def _decoded_clip(path: Path, number: int | None, mask: tuple[bool, ...] | None,
             return itertools.compress(opencv.read_frames(path), mask or itertools.repeat(True))
         return frame_arrays(path, untagged=untagged, keep_depth=True, mask=mask)
 
-    return DecodedClip(read, path, None if mask is None else sum(mask))
+    return DecodedClip(read, grid, path, None if mask is None else sum(mask))
 
 
-def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
+_decoded_reference = functools.lru_cache(maxsize=4)(_decoded_clip)  # ground truth and input, whole and sampled
+
+
+def _render(name: str) -> tuple[builtin.BuiltinClip, DecodedClip]:
+    rendered = builtin.render_clip(name, degraded=False)
+    return rendered, DecodedClip(lambda: iter(rendered.hr), Grid())
+
+
+def _align_output(job: ClipJob) -> "_AlignedClips":
     """Align an output with its reference, using the first pairing of frames that passes the check."""
+    if (output := job.output) is None:
+        raise UserError("there is no output for this clip")
     allowed = policy.parse_policy(job.policy)
     if job.sample:
         if job.sample.checks_alignment or has_untagged_video(job):
@@ -200,7 +250,7 @@ def _check_sample(job: ClipJob, output: Path, sampled: PairedFrames) -> "_Aligne
         raise UserError("the ground truth and the input have different frames; leave out --sample and --budget")
     if len(sampled.output) < len(sampled.other):
         return _AlignedClips(job, output, policy.parse_policy(job.policy), sampled)
-    if (aligned := _align_output(job, output)).paired:
+    if (aligned := _align_output(job)).paired:
         raise UserError("the output lacks some frames, so it cannot be sampled; leave out --sample and --budget")
     return aligned
 
@@ -218,14 +268,15 @@ class _AlignedClips:
         self.path = path
         self.stated = stated
         self.paired = paired
-        self.rendered = builtin.render_clip(job.clip, degraded=False) if job.rendered else None
+        rendered = sharing.once("rendered", job.clip, lambda: _render(job.clip)) if job.rendered else (None, None)
+        self.rendered, self._rendered_frames = rendered
         self.clips = self._open_clips()
         self.other = next(name for name in ("reference", "lq", "output") if name in self.clips)
         self.own_numbers = pairing.frame_numbers(path)
         self.other_numbers = pairing.frame_numbers(job.reference if job.has_reference else job.lq)
         self.settled = self.clips["output"].whole and self.clips[self.other].whole
         try:
-            self._settle_by_beginnings()
+            self._settle()
         except ValueError:
             if self.settled:
                 raise
@@ -233,38 +284,33 @@ class _AlignedClips:
 
     def _open_clips(self) -> dict[str, DecodedClip]:
         """Open those of the clips "output", "reference" and "lq" that the job has."""
-        job, matrices, rendered = self.job, self.stated.matrix, self.rendered
+        job, matrices = self.job, self.stated.matrix
         output_mask, other_mask = self.paired or (None, None)
-        clips = {"output": _decoded_clip(self.path, matrices.output, output_mask, job.opencv)}
-        if rendered is not None:
-            clips["reference"] = DecodedClip(lambda: iter(rendered.hr))
+        clips = {"output": _decoded_clip(self.path, matrices.output, output_mask, job.opencv, Grid())}
+        if self._rendered_frames:
+            clips["reference"] = self._rendered_frames
         elif job.has_reference:
             if job.reference is None:
                 raise UserError("there is no ground truth for this clip")
-            clips["reference"] = _decoded_clip(job.reference, matrices.reference, other_mask, job.opencv)
+            clips["reference"] = _decoded_reference(job.reference, matrices.reference, other_mask, job.opencv, Grid())
         if job.lq:
-            number = None if "reference" in clips else matrices.reference
+            number, grid = (None, None) if "reference" in clips else (matrices.reference, Grid(job.scale, job.native))
             # The input may have the frames of the output, and not those of the ground truth.
             is_like_output = self.paired and not job.sample and clip_info(job.lq).frames != len(self.paired.other)
-            clips["lq"] = _decoded_clip(job.lq, number, output_mask if is_like_output else other_mask, job.opencv)
+            mask = output_mask if is_like_output else other_mask
+            clips["lq"] = _decoded_reference(job.lq, number, mask, job.opencv, grid)
         return clips
-
-    def _settle_by_beginnings(self) -> None:
-        self._settle(self._sketching({name: clip.beginning for name, clip in self.clips.items()}))
 
     def settle_by_all_frames(self) -> None:
         """Run the alignment check on the complete clips, unless that was done."""
         if not self.settled:
             self.settled = True
-            self._settle_by_decoding()
+            self._settle()
 
-    def _settle_by_decoding(self) -> None:
-        frames: dict[str, Iterable[Rgb]] = {name: self.clips[name]() for name in {"output", self.other}}
-        self._settle(self._sketching(frames), self.clips[self.other])
-
-    def scores(self) -> ClipScores:
+    def scores(self) -> Steps[ClipScores]:
         """Return the results of all metrics."""
-        values, hashed = self._measure_all()
+        values = yield from self._measure_all()
+        hashed = {name: clip.hashed() for name, clip in self.clips.items()}
         deep = [name for name, frames in hashed.items() if frames.high_bit_depth]
         values = {name: self._note_rounding(registry.find(name), result, deep) for name, result in values.items()}
         for metric in (metric for metric in self.job.own if metric.name in values):
@@ -286,6 +332,13 @@ class _AlignedClips:
         )
         return ClipScores(facts=facts, values=values)
 
+    def pass_frames_to(self, user: FrameUser) -> None:
+        """Give the frames of the output and of the ground truth to a function, if they are those of `frame_arrays`."""
+        if not (self.paired or self.job.opencv):
+            user(self.path, self.stated.matrix.output, self.clips["output"]())
+            if self.job.reference and self.other == "reference":
+                user(self.job.reference, self.stated.matrix.reference, self.clips["reference"]())
+
     def _note_rounding(self, metric: Metric, result: Result, deep: Sequence[str]) -> Result:
         """Say in a result if the metric saw fewer bits than its clips have."""
         seen = {"output", "reference" if metric.needs_gt else "lq" if metric.needs == "input" else ""}
@@ -297,16 +350,10 @@ class _AlignedClips:
             note = bit_depth.BY_METRIC if metric.rounds and seen.intersection(deep) else ""
         return replace(result, reason="; ".join(filter(None, (result.reason, note))))
 
-    def _sketching(self, frames: Mapping[str, Iterable[Rgb]]) -> dict[str, SketchingFrames]:
-        """Wrap the frames of the output and its reference so that iterating them builds their sketches."""
-        job = self.job
-        grid: dict[str, Any] = {} if self.other == "reference" else {"scale": job.scale, "native": job.native}
-        return {self.other: SketchingFrames(frames[self.other], **grid), "output": SketchingFrames(frames["output"])}
-
-    def _settle(self, frames: Mapping[str, SketchingFrames], reference: FrameReader | None = None) -> None:
-        """Decide which parts are compared. `reference` decodes the reference again; the default is its beginning."""
+    def _settle(self) -> None:
+        """Decide which parts are compared: by all frames once the clips count as `settled`, else by the beginnings."""
         clip, other_clip = self.clips["output"], self.clips[self.other]
-        output, other = frames["output"].sketch(), frames[self.other].sketch()
+        output, other = (one.sketch(of_all_frames=self.settled) for one in (clip, other_clip))
         sizes = output.size, other.size
         if not self.settled:  # these are the beginnings
             sizes = replace(output.size, frames=clip.frames), replace(other.size, frames=other_clip.frames)
@@ -316,12 +363,12 @@ class _AlignedClips:
         if skipped := self._why_unchecked():
             self.alignment = f"not checked{skipped}"
         else:
-            read_reference = reference or (lambda: iter(other_clip.beginning))
+            read_reference = other_clip if self.settled else (lambda: iter(other_clip.beginning))
             inspection = measure_alignment(output, other, read_reference, degraded=self.other == "lq")
             inspection = replace(inspection, output=sizes[0], reference=sizes[1])
             self.alignment = str(inspection)
             if self._adopt_fitting_matrices(inspection):
-                return self._settle_by_decoding() if reference else self._settle_by_beginnings()
+                return self._settle()
         self._check(inspection, is_measured=not skipped)
 
     def _why_unchecked(self) -> str:
@@ -406,7 +453,8 @@ class _AlignedClips:
         if self.rendered:
             starts: Sequence[int] = self.rendered.cut
         elif "boundary@cut" in self.job.measures and "reference" in self.clips:
-            starts = cuts.find_scene_cuts(map(pixels.round_to_8_bits, self.clips["reference"]()))
+            gt = self.clips["reference"]
+            starts = sharing.once("cuts", gt, lambda: cuts.find_scene_cuts(map(pixels.round_to_8_bits, gt())))
         else:
             return ()
         frames = self.fit.reference_frames
@@ -414,14 +462,19 @@ class _AlignedClips:
 
     def pairs(self) -> Iterator[tuple[Frame, Frame]]:
         """Yield the aligned frame pairs of the output and its reference."""
-        return zip(*self._compared_parts(self.clips["output"](), self.clips[self.other]()), strict=False)
+        return zip(self._outputs(), self._references(self.clips[self.other]), strict=False)
 
-    def _compared_parts(self, output: Iterable[Rgb], other: Iterable[Rgb]) -> tuple[Iterator[Frame], Iterator[Frame]]:
+    def _outputs(self) -> Iterator[Frame]:
+        return (Frame(self.fit.output(frame)) for frame in _part(self.clips["output"](), self.fit.output_frames))
+
+    def _references(self, clip: DecodedClip) -> Iterator[Frame]:
+        """Yield the compared parts. Outputs that are scored together get the same objects."""
         fit = self.fit
-        return (
-            (Frame(fit.output(frame)) for frame in _part(output, fit.output_frames)),
-            (Frame(fit.reference(frame)) for frame in _part(other, fit.reference_frames)),
-        )
+        for number, rgb in zip(fit.reference_frames, _part(clip(), fit.reference_frames), strict=False):
+            yield sharing.once("reference", (clip, number, fit.reference_region), functools.partial(self._cut, rgb))
+
+    def _cut(self, reference: Rgb) -> Frame:
+        return Frame(self.fit.reference(reference))
 
     def setting(self) -> Setting:
         """Return the properties of the clip that metrics need."""
@@ -498,67 +551,52 @@ class _AlignedClips:
         groups, errors = make_meters(builtin_names, setting)
         return groups + custom_groups, values | {name: _result_of_error(error) for name, error in errors.items()}
 
-    def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
-        """Return the results by metric, and the fully hashed clips."""
+    def _measure_all(self) -> Steps[dict[str, Result]]:
+        """Return the results by metric."""
         fit, stated = self.fit, self.stated
         setting = self.setting()
         groups, values = self._make_meters(setting)
-        frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
-        sketching: dict[str, SketchingFrames] = {} if self.settled else self._sketching(frames)
-        hashed = {name: HashingFrames(source) for name, source in (frames | sketching).items()}
-        self._feed_meters(groups, hashed, values, setting)
-        for source in hashed.values():
-            collections.deque(source, maxlen=0)
-        if not self.settled:
-            self.settled = True
-            self._settle(sketching, self.clips[self.other])
-            if (self.fit, self.stated) != (fit, stated):
-                return self._measure_all()
-        has_deep_gt = "reference" in hashed and hashed["reference"].high_bit_depth
+        for _ in self._feed_meters(groups, values):
+            yield setting.frames
+        deep = [name for name, clip in self.clips.items() if clip.hashed().high_bit_depth]
+        self.settle_by_all_frames()
+        if (self.fit, self.stated) != (fit, stated):
+            return (yield from self._measure_all())
         # DOVER does its work now, so it comes after the other meters have been freed.
         groups = sorted(_without_failed(groups, values), key=lambda group: group.names[0].startswith("dover@"))
         while groups:
             names, meter = groups.pop(0)
             with _errors_as_results(names, values):
-                values |= _limit_frame_values(meter.result(), has_deep_gt)
-        return values, hashed
+                values |= _limit_frame_values(meter.result(), has_deep_gt="reference" in deep)
+        return values
 
-    def _feed_meters(
-        self,
-        groups: Sequence[MeterGroup],
-        clips: Mapping[str, Iterable[Rgb]],
-        failed: dict[str, Result],
-        setting: Setting,
-    ) -> None:
+    def _feed_meters(self, groups: Sequence[MeterGroup], failed: dict[str, Result]) -> Iterator[None]:
         """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
         lq_groups = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
         rounding_groups = {names for names, _ in groups if registry.find(names[0]).rounds}
-        progress = tqdm(total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None)
-        with progress:
-            for output, gt, lq in self._frames_to_measure(clips, with_input=bool(lq_groups)):
-                for names, meter in _without_failed(groups, failed):
-                    with _errors_as_results(names, failed):
-                        meter.add(*_as_defined(output, lq if names in lq_groups else gt, names in rounding_groups))
-                progress.update()
+        for output, gt, lq in self._frames_to_measure(with_input=bool(lq_groups)):
+            for names, meter in _without_failed(groups, failed):
+                with _errors_as_results(names, failed):
+                    meter.add(*_as_defined(output, lq if names in lq_groups else gt, names in rounding_groups))
+            yield
 
-    def _frames_to_measure(
-        self, clips: Mapping[str, Iterable[Rgb]], *, with_input: bool
-    ) -> Iterator[tuple[Frame, Frame | None, Frame | None]]:
+    def _frames_to_measure(self, *, with_input: bool) -> Iterator[tuple[Frame, Frame | None, Frame | None]]:
         """Yield the compared parts of the output, the ground truth, and the input at the size of the output."""
-        fit = self.fit
-        outputs, references = self._compared_parts(clips["output"], clips.get("reference", ()))
+        fit, clips = self.fit, self.clips
         has_gt = fit.reference_region and "reference" in clips
-        gts: Iterator[Frame | None] = references if has_gt else itertools.repeat(None)
+        gts: Iterator[Frame | None] = self._references(clips["reference"]) if has_gt else itertools.repeat(None)
         inputs: Iterator[Callable[[], Frame] | None] = itertools.repeat(None)
         if fit.reference_region and "lq" in clips and (with_input or not has_gt):
-            inputs = (functools.partial(self._resized, frame) for frame in _part(clips["lq"], fit.reference_frames))
-        for output, gt, resized in zip(outputs, gts, inputs, strict=False):  # the frame counts are checked later
+            numbered = _part(enumerate(clips["lq"]()), fit.reference_frames)
+            inputs = (functools.partial(self._resized, number, frame) for number, frame in numbered)
+        for output, gt, resized in zip(self._outputs(), gts, inputs, strict=False):  # the counts are checked later
             output.source = gt.itself if gt else resized
             yield output, gt, resized() if resized and with_input else None
 
-    def _resized(self, lq: Rgb) -> Frame:
-        grid = self.sizes[1]
-        return Frame(pixels.resize_like_opencv(lq, grid.height, grid.width)[self.fit.reference_region])
+    def _resized(self, number: int, lq: Rgb) -> Frame:
+        size, region = (self.sizes[1].height, self.sizes[1].width), self.fit.reference_region
+        inputs = self.clips["lq"], number, size, region
+        return sharing.once("input", inputs, lambda: Frame(pixels.resize_like_opencv(lq, *size)[region]))
 
 
 def _as_defined(output: Frame, other: Frame | None, rounds: bool) -> tuple[Frame, Frame | None]:

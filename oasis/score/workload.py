@@ -9,7 +9,7 @@ from oasis.core.runs.executor import LostJob
 from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
 from oasis.data.video.source import clip_info
 from oasis.score import clip, decoded, registry
-from oasis.score.clip import ClipScores
+from oasis.score.clip import ClipScores, Scoring
 from oasis.score.metrics import costs
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
@@ -17,6 +17,8 @@ from oasis.score.request import ClipJob
 _CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
 """Traced on tensors without values, up to 4K. On a GPU these networks take whole frames, not strips as on a CPU."""
+_OUTPUT_BYTES_PER_PIXEL = 80
+"""What an output keeps while others have their turn: its sketches for the alignment check, and two frames."""
 _loaded_weights: set[str] = set()
 
 
@@ -33,14 +35,18 @@ def split_by_device(metrics: Sequence[str], device: str) -> list[tuple[str, ...]
     return [group for group in groups if group]
 
 
-def needs_of(metrics: Sequence[str], size: tuple[int, int, int], device: str, *, has_gt: bool) -> Needs:
-    """Estimate what a group from `split_by_device` needs for an output of `size` (frames, height, width)."""
+def needs_of(
+    metrics: Sequence[str], size: tuple[int, int, int], device: str, *, has_gt: bool, outputs: int = 1
+) -> Needs:
+    """Estimate what a group from `split_by_device` needs for some `outputs` of `size` (frames, height, width)."""
     frames, height, width = size
-    clips = (2 if has_gt else 1) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
+    clips = (outputs + has_gt) * min(decoded.CACHED_BYTES, 3 * frames * height * width)
+    clips += (outputs - 1) * _OUTPUT_BYTES_PER_PIXEL * height * width
     resident = [costs.memory(name, 1, 1, 1) for name in metrics]
     temporary = [costs.memory(name, *size) - kept for name, kept in zip(metrics, resident, strict=True)]
     temporary += [_gpu_bytes_per_pixel(name) * height * width for name in metrics if uses_gpu(name, device)]
     working = sum(resident) + max(temporary, default=0)  # the metrics take turns on each frame
+    working += sum(costs.memory_for_others(name, *size, outputs - 1) for name in metrics)
     if any(uses_gpu(name, device) for name in metrics):
         return Needs(memory=GPU_WORKER_BYTES + clips, gpu=True, gpu_memory=working)
     return Needs(memory=WORKER_BYTES + clips + working)
@@ -51,11 +57,20 @@ def _gpu_bytes_per_pixel(metric: str) -> int:
     return _GPU_BYTES_PER_PIXEL.get(registry.split_name(metric).base, of_family)
 
 
-def score_group(job: ClipJob, *, is_strict: bool = False) -> ClipScores:
-    """Score a clip with a group from `split_by_device`. The CPU's group never initialises CUDA."""
+def score_group(job: ClipJob) -> ClipScores:
+    """Score a clip with a group from `split_by_device`."""
+    return clip.score_clip(_prepared(job))
+
+
+def score_together(outputs: Sequence[Scoring]) -> list[ClipScores]:
+    """Score several outputs of one clip with a group from `split_by_device`."""
+    return clip.score_together([output._replace(job=_prepared(output.job)) for output in outputs])
+
+
+def _prepared(job: ClipJob) -> ClipJob:
+    """Make room for a job's networks, and return it with its device. The CPU's group never initialises CUDA."""
     _make_room_for({weight for name in job.measures for weight in registry.find(name).weights})
-    job = job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu")
-    return clip.score_clip(job, is_strict=is_strict)
+    return job if uses_gpu(job.measures[0], job.device) else replace(job, device="cpu")
 
 
 def _make_room_for(weights: set[str]) -> None:

@@ -15,10 +15,13 @@ from messages import assert_mentions, raises_about
 
 import oasis
 from oasis.benchmark.execution import cluster as cluster_checks
+from oasis.benchmark.planning import previews
 from oasis.cli import main
 from oasis.core.runs import dist
 from oasis.core.runs.executor import local_resources
 from oasis.data import opencv
+from oasis.data.video.reading import frame_tensors
+from oasis.data.video.source import frame_arrays
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
 from oasis.score import workload
@@ -163,12 +166,74 @@ def test_a_clip_that_runs_out_of_memory_twice_fails_by_name_and_the_others_go_on
 @pytest.mark.usefixtures("only_tables")
 def test_only_a_misaligned_clip_is_scored_again_and_not_after_resuming(monkeypatch):
     scored = []
-    score_group = workload.score_group
-    monkeypatch.setattr(workload, "score_group", lambda job, **how: scored.append(job.clip) or score_group(job, **how))
+    score = workload.score_together
+    monkeypatch.setattr(workload, "score_together", lambda all_: scored.append(all_[0].job.clip) or score(all_))
     for _ in range(2):
         result = run({"mine": recording([], lambda frames: frames / 2)}, version="1")
         assert result.complete and set(result.rows.scores["align"]) == {"as-is"}
         assert scored == ["a", "b", "b", "c"]
+
+
+def supply_outputs(*names):
+    """Return folders of outputs, each of which differs from the ground truth in another bit."""
+    for bit, name in enumerate(names):
+        Path(name).mkdir()
+        for clip in Path("clips").iterdir():
+            write_clip(f"{name}/{clip.name}", (frame ^ 2**bit for frame in frame_tensors(clip)), 25)
+    return {name: name for name in names}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
+def test_methods_share_one_decoding_for_checks_scores_and_previews(monkeypatch):
+    methods = supply_outputs("one", "two", "three")
+    alone = scores(run({"two": "two"}, out="alone"))
+    decoded = []
+
+    def decode(path, **options):
+        decoded.append(path)
+        return frame_arrays(path, **options)
+
+    monkeypatch.setattr("oasis.score.clip.frame_arrays", decode)
+    monkeypatch.setattr(previews, "frame_arrays", decode)
+    assert [score for score in scores(run(methods)) if score[0] == "two"] == alone
+    assert len(decoded) == len(set(decoded)) == 3 * (3 + 1)
+
+    def images(out):
+        return {path.name: path.read_bytes() for path in Path(out, "work/pictures").rglob("*.png")}
+
+    monkeypatch.setattr(previews.ClipPreviews, "write_decoded", lambda *_: None)
+    run(methods, out="plain")
+    assert len(images("plain")) == 2 * 3 * (3 + 1) and images("plain") == images("runs/bench")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
+def test_an_output_that_loses_its_job_fails_only_its_own_row(monkeypatch):
+    methods = supply_outputs("one", "two", "three")
+    expected = [score for score in scores(run(methods, out="sound")) if score[:2] != ("two", "b")]
+
+    def decode(path, **options):
+        if path.parts[-2:] == ("two", "b.mkv"):
+            raise MemoryError
+        return frame_arrays(path, **options)
+
+    monkeypatch.setattr("oasis.score.clip.frame_arrays", decode)
+    result = run(methods)
+    rows = result.rows.scores.query("status == 'ok'")[["method", "clip", "measure", "value"]]
+    assert sorted(rows.itertuples(index=False, name=None)) == expected
+    assert_mentions(" ".join(result.problems), "two b memory")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("only_tables")
+@pytest.mark.parametrize("is_long", [False, True])
+def test_only_a_long_run_starts_with_estimates(is_long, monkeypatch, capsys):
+    monkeypatch.setattr("oasis.benchmark.datasets.inputs.PreparedDataset.is_long", True)
+    if is_long:
+        monkeypatch.setattr("oasis.benchmark.runner.FIRST_LOOK", 100)
+    scores(run(supply_outputs("one", "two")))
+    assert ("The estimates after" in capsys.readouterr().err) == is_long
 
 
 @pytest.mark.slow

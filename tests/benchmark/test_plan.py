@@ -27,9 +27,13 @@ ITEM = Item(
 )
 
 
-def forecast(resources, clips=50, item=ITEM, **options):
-    items = [replace(item, method=method, clip=str(clip)) for method in "abc" for clip in range(clips)]
+SUPPLIED = replace(ITEM, size=InputSize(100, 180, 320), has_gt=True, inference=None, metrics=("lpips@alex",))
+
+
+def forecast(resources, clips=50, item=ITEM, methods="abc", **options):
+    items = [replace(item, method=str(method), clip=str(clip)) for method in methods for clip in range(clips)]
     device = "cuda" if resources.gpus else "cpu"
+    options |= {"gpus": max(1, len(resources.gpus)), "memory": resources.memory}
     settings = Settings(device=device, workers=resources.workers, threads=resources.cpus, **options)
     return PlanForecast(make_plan(items, settings), settings, resources)
 
@@ -72,6 +76,32 @@ def test_memory_and_disk_do_not_grow_with_the_clips_if_outputs_are_deleted(commo
     assert many.memory == few.memory and many.disk == pytest.approx(few.disk)
     assert many.seconds == pytest.approx(10 * few.seconds, rel=0.1)
     assert forecast(LAPTOP, 60, common=common).estimate().disk > 30 * many.disk
+
+
+def outputs_per_job(resources, clips, item=SUPPLIED, methods="abc"):
+    return [1 + len(job.others) for job in forecast(resources, clips, item, methods).jobs if job.kind == "score"]
+
+
+def test_outputs_are_scored_together_as_far_as_all_cores_stay_busy():
+    assert outputs_per_job(LAPTOP, clips=2) == [3, 3]
+    assert outputs_per_job(LAPTOP, clips=1) == [2, 1]
+    assert outputs_per_job(replace(SERVER, gpus=()), clips=4) == [1] * 12
+    assert outputs_per_job(SERVER, clips=8) == [3] * 8
+
+
+def test_slow_methods_and_custom_metrics_are_scored_alone():
+    assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, inference=Inference(seconds=0.02))) == [3, 3]
+    assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, inference=Inference(seconds=5))) == [1] * 6
+    assert outputs_per_job(LAPTOP, 2, replace(SUPPLIED, metrics=("psnr@y", "mine@own"))) == [1] * 6
+
+
+@pytest.mark.parametrize(("memory", "together"), [(64, 7), (3, 3), (2, 1)])
+def test_twenty_methods_share_only_as_much_as_the_memory_allows(memory, together):
+    resources = replace(LAPTOP, memory=memory * GB)
+    counts = outputs_per_job(resources, 2, methods=range(20))
+    planned = forecast(resources, 2, SUPPLIED, range(20))
+    assert sum(counts) == 40 and max(counts) == together
+    assert planned.estimate().memory <= resources.memory and not any(planned.obstacles(GB))
 
 
 def test_cached_work_costs_nothing():

@@ -6,18 +6,15 @@ import gc
 import math
 import multiprocessing
 import os
-import shutil
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from graphlib import TopologicalSorter
-from pathlib import Path
 from typing import Any
 
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.folder_checks import FEATURES
 from oasis.benchmark.leaderboard.datasets import title
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method, MethodOutput
@@ -29,13 +26,13 @@ from oasis.benchmark.planning.rows import BenchRow, Wanted
 from oasis.benchmark.progress import logger
 from oasis.benchmark.store import output_files
 from oasis.benchmark.store.clip_hashes import hash_if_readable
-from oasis.core import runs
 from oasis.core.runs import allocator, limits
 from oasis.core.runs.executor import Executor, LostJob, Task
 from oasis.core.runs.failures import is_out_of_memory
 from oasis.core.runs.formatting import format_duration
 from oasis.errors import UserError, one_line
 from oasis.score import workload
+from oasis.score.clip import Scoring
 from oasis.score.devices import torch_threads
 
 PROGRESS_SECONDS = 60
@@ -74,7 +71,7 @@ class Execution:
         self._open_rows = defaultdict[tuple[str, str], list[BenchRow]](list)
         for item in items:
             self._open_rows[item.dataset, item.clip].append(self._row_of(item))
-        self._wanted: dict[PlannedJob, Wanted] = {}
+        self._unscored: dict[PlannedJob, list[dict[Item, Wanted]]] = {}  # what is left of each job, call by call
         self._last_report = time.monotonic()
 
     def run(self) -> list[BenchRow]:
@@ -100,7 +97,10 @@ class Execution:
             job = self.forecast.jobs[task.priority]
             result, seconds = (outcome, None) if isinstance(outcome, LostJob) else outcome
             is_typical = self._record(job, result)
-            self._done(job, seconds if is_typical else None)
+            if self._unscored.get(job):
+                self._submit(job, self._scoring_call(job))
+            else:
+                self._done(job, seconds if is_typical else None)
             finished = list(self._submit_ready())
             if time.monotonic() > self.deadline:
                 self.executor.placement.drop_waiting()
@@ -131,12 +131,15 @@ class Execution:
     def _submit_ready(self) -> Iterator[BenchRow]:
         for job in ready_jobs(self._order):
             if (call := self._call_of(job)) is not None:
-                timed = partial(_timed, call, frees_models=job.kind == "score" and job.needs.gpu)
-                self.executor.submit(Task(timed, job.needs, self._numbers[job]))
+                self._submit(job, call)
                 continue
             self._done(job)
             if job.kind == "finish":
                 yield from self._finish(job.item)
+
+    def _submit(self, job: PlannedJob, call: Callable[[], Any]) -> None:
+        timed = partial(_timed, call, frees_models=job.kind == "score" and job.needs.gpu)
+        self.executor.submit(Task(timed, job.needs, self._numbers[job]))
 
     def _call_of(self, job: PlannedJob) -> Callable[[], Any] | None:
         """Return what a worker does for a job, or None if there is nothing to do."""
@@ -149,23 +152,25 @@ class Execution:
             return None
         output = row.outputs[item.clip]
         if job.kind == "preview":
-            return row.previews_of(item.clip, item.previewed_frame).write
+            previews = row.previews_of(item.clip, item.previewed_frame)
+            return previews.write if previews.are_missing else None
         if job.kind == "align" and output.path:
             return partial(scores.find_output_region, row.clip_job(item.clip), was_run=row.method.gets_input)
-        if wanted := row.missing(item.clip, item.wanted(job.metrics)):  # a new output may equal one that was scored
-            self._wanted[job] = wanted
-            clip_job = row.clip_job(item.clip, wanted)
-            score = partial(scores.score, clip_job, self._shared_features(item), was_run=row.method.gets_input)
-            device = self.forecast.settings.device if job.needs.gpu else "cpu"
-            return partial(exclusive_gpus.call_on, device, f"{item.clip} cannot be scored", score)
+        missing = {one: self._row_of(one).missing(one.clip, one.wanted(job.metrics)) for one in (item, *job.others)}
+        if wanted := {one: part for one, part in missing.items() if part}:  # a new output may equal a scored one
+            self._unscored[job] = [wanted]
+            return self._scoring_call(job)
         return None
 
-    def _shared_features(self, item: Item) -> Path | None:
-        return self._features(item) if sum(dataset == item.dataset for dataset, _ in self._rows) > 1 else None
-
-    def _features(self, item: Item) -> Path:
-        key = runs.hash_of_values(dataset=item.dataset, clip=item.clip)
-        return self._row_of(item).prepared.work / FEATURES / key[:16]
+    def _scoring_call(self, job: PlannedJob) -> Callable[[], list[scores.CheckedScores]]:
+        outputs = []
+        for item, wanted in self._unscored[job][0].items():
+            row = self._row_of(item)
+            is_previewed = item.lacks_previews and item.previewed_frame is None
+            on_decoded = row.previews_of(item.clip, None).write_decoded if is_previewed else None
+            outputs.append(Scoring(row.clip_job(item.clip, wanted), row.method.gets_input, on_decoded))
+        device = self.forecast.settings.device if job.needs.gpu else "cpu"
+        return partial(exclusive_gpus.call_on, device, f"{job.item.clip} cannot be scored", scores.score, outputs)
 
     def _record(self, job: PlannedJob, result: Any) -> bool:
         """Put a result into its row, and return whether the job did the work that was planned."""
@@ -195,17 +200,25 @@ class Execution:
         row.method.link_output(row.clips[item.clip], result)
         return result.path is not None and (row.method.takes_many_clips or not result.cached)
 
-    def _record_scores(self, job: PlannedJob, result: scores.CheckedScores | LostJob) -> bool:
-        wanted = self._wanted.pop(job)
-        if isinstance(result, LostJob):
-            result = scores.CheckedScores(workload.failed_scores(list(wanted), result))
-        row = self._row_of(job.item)
-        output = row.outputs[job.item.clip]
+    def _record_scores(self, job: PlannedJob, results: list[scores.CheckedScores] | LostJob) -> bool:
+        wanted = self._unscored[job].pop(0)
+        if isinstance(results, LostJob) and len(wanted) > 1:  # one output must not fail the others
+            self._unscored[job] = [{item: part} for item, part in wanted.items()]
+            return False
+        if isinstance(results, LostJob):
+            results = [scores.CheckedScores(workload.failed_scores(list(part), results)) for part in wanted.values()]
+        are_typical = [self._add_scores(*one, result) for one, result in zip(wanted.items(), results, strict=True)]
+        return [tuple(part) for part in wanted.values()] == [job.metrics] * (1 + len(job.others)) and all(are_typical)
+
+    def _add_scores(self, item: Item, wanted: Wanted, result: scores.CheckedScores) -> bool:
+        """Put scores into their row, and return whether any frames were compared."""
+        row = self._row_of(item)
+        output = row.outputs[item.clip]
         if not row.method.gets_input and output.path and hash_if_readable(output.path) != output.record.sha256:
             error = UserError(f"{output.path} changed during the run, so it may mix two versions; run it again")
             result = scores.CheckedScores(workload.failed_scores(list(wanted), error))
-        row.add_scores(job.item.clip, wanted, result)
-        return tuple(wanted) == job.metrics and bool(result.scores.facts.frames)
+        row.add_scores(item.clip, wanted, result)
+        return bool(result.scores.facts.frames)
 
     def _finish(self, item: Item) -> Iterator[BenchRow]:
         """Free the disk space of an item, and yield its row if that is now complete."""
@@ -215,8 +228,6 @@ class Execution:
         is_needed = self.is_round or (item.dataset, item.clip) in self.kept or _shares_files(row, open_rows, item.clip)
         if self.forecast.settings.deletes_outputs and not is_needed:
             delete_if_scored(row, item.clip)
-        if not open_rows:
-            shutil.rmtree(self._features(item), ignore_errors=True)
         self._open_clips[row] -= 1
         if not self._open_clips[row]:
             yield row

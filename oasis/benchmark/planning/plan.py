@@ -1,15 +1,16 @@
 """Turn what a benchmark still lacks into a list of jobs. This is a pure function: it reads and runs nothing."""
 
 import itertools
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning import previews
 from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
-from oasis.score import workload
+from oasis.score import registry, workload
 from oasis.score.metrics import costs
 
 FRAME = 720 * 1280
@@ -21,6 +22,8 @@ JOB_SECONDS = 0.5
 """What a job takes at any size."""
 SHARED_THREADS = 8
 """The most threads of a network on a CPU that other jobs share. More gain little."""
+MAX_TOGETHER = 8
+"""The most outputs that one job scores. More gain little, and an interruption would lose more."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -107,7 +110,10 @@ def frame_area(size: InputSize) -> float:
 
 @dataclass(frozen=True, eq=False)
 class PlannedJob:
-    """One step of an item. "align" finds its region for --align common; "finish" marks the end of its other jobs."""
+    """One step of an item. "align" finds its region for --align common; "finish" marks the end of its other jobs.
+
+    A "score" job may also score `others`: the outputs of other methods for the same clip.
+    """
 
     kind: Literal["upscale", "align", "score", "preview", "finish"]
     item: Item
@@ -115,6 +121,7 @@ class PlannedJob:
     needs: Needs = field(default_factory=Needs)
     seconds: float = 0.0
     metrics: tuple[str, ...] = ()
+    others: tuple[Item, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,6 +137,9 @@ class Settings:
         deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
         skipped: Metrics without weights, which cost nothing.
         is_round: Whether it is a round of a sample. That is one batch, because only its end gives a table.
+        gpus: How many jobs can run on a GPU at a time.
+        memory: The bytes of RAM for all jobs.
+        gpu_memory: The bytes of one GPU.
     """
 
     device: str = "cpu"
@@ -140,6 +150,9 @@ class Settings:
     deletes_outputs: bool = False
     skipped: frozenset[str] = frozenset()
     is_round: bool = False
+    gpus: int = 1
+    memory: float = math.inf
+    gpu_memory: float = math.inf
 
 
 def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
@@ -150,12 +163,13 @@ def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
     jobs: list[PlannedJob] = []
     finishes: list[PlannedJob] = []
     for batch in _batches(items, settings):
+        unscored = sum(bool(item.metrics or item.sample) for group in batch for item in group)
         batch_jobs: list[PlannedJob] = []
         for number, group in enumerate(batch):
             earlier = []
             if settings.deletes_outputs:
                 earlier = finishes[number * len(group) : (number + 1) * len(group)] or finishes
-            batch_jobs += _jobs_of_group(group, tuple(earlier), settings)
+            batch_jobs += _jobs_of_group(group, tuple(earlier), settings, unscored)
         finishes = [job for job in batch_jobs if job.kind == "finish"]
         if settings.is_round:  # with the longest first, all cores finish together
             batch_jobs.sort(key=lambda job: -job.seconds if job.kind == "score" else 0)
@@ -164,32 +178,77 @@ def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
 
 
 def _batches(items: Sequence[Item], settings: Settings) -> Iterator[list[list[Item]]]:
-    """Yield batches of groups. A group is one item or, under --align common, all methods on a clip."""
+    """Yield batches of groups."""
     if settings.is_round and settings.workers > 1:
-        yield [[item] for item in items]
+        yield _groups(items, settings)
         return
     for _, table in itertools.groupby(items, key=lambda item: item.dataset):
-        by_key = defaultdict[object, list[Item]](list)
-        for item in table:
-            by_key[item.clip if settings.common else item].append(item)
-        groups = list(by_key.values())
-        size = 1 if settings.workers == 1 else max(1, 2 * settings.workers // len(groups[0]))
+        groups = _groups(list(table), settings)
+        stored = len(groups[0]) if settings.deletes_outputs else 1
+        size = 1 if settings.workers == 1 else max(1, 2 * settings.workers // stored)
         yield from (groups[start : start + size] for start in range(0, len(groups), size))
 
 
-def _jobs_of_group(group: Sequence[Item], earlier: tuple[PlannedJob, ...], settings: Settings) -> list[PlannedJob]:
+def _groups(items: Sequence[Item], settings: Settings) -> list[list[Item]]:
+    """Group the items of each clip that wait for each other: all under --align common, or else the quick ones."""
+    by_key = defaultdict[object, list[Item]](list)
+    for item in items:
+        by_key[(item.dataset, item.clip) if settings.common or _is_quick(item, settings) else item].append(item)
+    return list(by_key.values())
+
+
+def _is_quick(item: Item, settings: Settings) -> bool:
+    """Return whether an output takes less time to make than to score. Otherwise sharing would only delay the others."""
+    if not (item.metrics or item.sample):
+        return False
+    if item.inference is None or item.inference.is_copy:
+        return True
+    on_cpu = [name for name in (*item.metrics, *item.sample) if not workload.uses_gpu(name, settings.device)]
+    return _upscale_job(item, item.inference, (), settings).seconds < _score_job([item], on_cpu, (), settings).seconds
+
+
+def _jobs_of_group(
+    group: Sequence[Item], earlier: tuple[PlannedJob, ...], settings: Settings, unscored: int
+) -> list[PlannedJob]:
     jobs = [_upscale_job(item, item.inference, earlier, settings) for item in group if item.inference]
-    if len(group) > 1 and any(item.metrics for item in group):
+    if settings.common and len(group) > 1 and any(item.metrics for item in group):
         jobs += [_reading_job("align", item, (*earlier, *jobs), len(item.frames)) for item in group]
     ready = (*earlier, *jobs)
+    scoring = list(_score_jobs(group, ready, settings, unscored))
+    jobs += scoring
+    for item in (item for item in group if item.lacks_previews):
+        own = [job for job in scoring if item in (job.item, *job.others)]  # it finds the matrix of an untagged output
+        preview = _reading_job("preview", item, (*ready, *own[:1]), min(len(item.frames), previews.MAX_FRAMES))
+        jobs.append(replace(preview, seconds=0.0) if item.metrics else preview)  # scoring usually writes them
+    return jobs + [PlannedJob("finish", item, (*earlier, *jobs)) for item in group]
+
+
+def _score_jobs(
+    group: Sequence[Item], after: tuple[PlannedJob, ...], settings: Settings, unscored: int
+) -> Iterator[PlannedJob]:
+    """Yield jobs that score equal work together, as far as the `unscored` items of a batch keep all workers busy."""
+    by_work = defaultdict[tuple[tuple[str, ...], str], list[Item]](list)
     for item in group:
         parts = [workload.split_by_device(names, settings.device) for names in (item.metrics, tuple(item.sample))]
-        scoring = [_score_job(item, part, ready, settings) for part in itertools.chain(*parts)]
-        jobs += scoring
-        if item.lacks_previews:  # scoring finds the colour matrix of an untagged output
-            after = (*ready, *scoring[:1])
-            jobs.append(_reading_job("preview", item, after, min(len(item.frames), previews.MAX_FRAMES)))
-    return jobs + [PlannedJob("finish", item, (*earlier, *jobs)) for item in group]
+        for part in itertools.chain(*parts):
+            by_work[part, repr(item.wanted(part))].append(item)
+    for (metrics, _), items in by_work.items():
+        count = math.ceil(len(items) / _most_together(items, metrics, settings, unscored))
+        yield from (_score_job(items[start::count], metrics, after, settings) for start in range(count))
+
+
+def _most_together(items: Sequence[Item], metrics: Sequence[str], settings: Settings, unscored: int) -> int:
+    if any(map(registry.find_custom, metrics)):  # it may rely on getting the frames of one output in a row
+        return 1
+    at_a_time = settings.gpus if workload.uses_gpu(metrics[0], settings.device) else settings.workers
+    for count in range(min(len(items), MAX_TOGETHER, math.ceil(unscored / at_a_time)), 1, -1):
+        needs = _score_job(items[:count], metrics, (), settings).needs
+        if (
+            needs.memory * min(at_a_time, unscored / count) <= settings.memory
+            and needs.gpu_memory <= settings.gpu_memory
+        ):
+            return count
+    return 1
 
 
 def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:
@@ -210,13 +269,17 @@ def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...]
     return PlannedJob("upscale", item, after, needs, inference.runs * one_run)
 
 
-def _score_job(item: Item, metrics: tuple[str, ...], after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:
+def _score_job(
+    items: Sequence[Item], metrics: Sequence[str], after: tuple[PlannedJob, ...], settings: Settings
+) -> PlannedJob:
+    item, *others = items
     computed = [name for name in metrics if name not in settings.skipped]
-    needs = workload.needs_of(computed, item.scored_size, settings.device, has_gt=item.has_gt)
-    seconds = _reading_seconds(item, len(item.frames)) + sum(
-        costs.seconds(name, len(item.sample.get(name, item.frames)), *item.scored_size[1:]) for name in computed
+    needs = workload.needs_of(computed, item.scored_size, settings.device, has_gt=item.has_gt, outputs=len(items))
+    seconds = _reading_seconds(item, len(item.frames), len(items)) + sum(
+        costs.seconds(name, len(item.sample.get(name, item.frames)), *item.scored_size[1:], len(items))
+        for name in computed
     )
-    return PlannedJob("score", item, after, needs, seconds, metrics)
+    return PlannedJob("score", item, after, needs, seconds, tuple(metrics), tuple(others))
 
 
 def _reading_job(
@@ -226,5 +289,5 @@ def _reading_job(
     return PlannedJob(kind, item, after, needs, _reading_seconds(item, frames))
 
 
-def _reading_seconds(item: Item, frames: int) -> float:
-    return JOB_SECONDS + (2 if item.has_gt else 1) * frames * item.frame_area * FILE_SECONDS
+def _reading_seconds(item: Item, frames: int, outputs: int = 1) -> float:
+    return outputs * JOB_SECONDS + (outputs + item.has_gt) * frames * item.frame_area * FILE_SECONDS

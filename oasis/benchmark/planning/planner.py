@@ -98,6 +98,9 @@ class Planner:
             deletes_outputs=request.delete_outputs,
             is_round=any(item.sample for item in items),
             skipped=frozenset(self.skipped_metrics),
+            gpus=max(1, round(len(resources.gpus) * resources.machines)),
+            memory=resources.memory * resources.machines,
+            gpu_memory=resources.gpu_memory,
         )
         return PlanForecast(plan.make_plan(list(_with_counting_runs(items, rows)), settings), settings, resources)
 

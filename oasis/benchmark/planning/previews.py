@@ -14,6 +14,7 @@ from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.leaderboard.site import GT_NAME, SLICE
 from oasis.benchmark.methods.base import MethodOutput
 from oasis.core import files
+from oasis.data.video.pixels import round_to_8_bits
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.upright import Pixels
 from oasis.score.align.policy import MATRICES
@@ -62,11 +63,20 @@ class ClipPreviews(NamedTuple):
             untagged = MATRICES[self.matrix] if self.matrix and source == self.output.path else None
             with contextlib.suppress(ValueError, FileNotFoundError):  # an unreadable clip is reported in its scores
                 if self.frame is None and not image.exists():
-                    write_previews(source, image.parent, image.stem, untagged)
+                    _write_previews(frame_arrays(source, untagged=untagged), image)
                 elif not image.exists():
                     mask = [number == self.frame for number in frames or range(self.clip.size.frames)]
                     (pixels,) = frame_arrays(source, untagged=untagged, mask=mask)
                     _save(image, _centre(pixels))
+
+    def write_decoded(self, path: Path, matrix: int | None, frames: Iterator[Pixels]) -> None:
+        """Write the missing images of a whole clip that scoring has decoded, with this colour matrix."""
+        previews = self._replace(matrix=matrix) if path == self.output.path else self
+        for image, source, _ in previews._sources():
+            is_as_in_write = matrix is None or source == self.output.path
+            if source == path and is_as_in_write and not image.exists():
+                _write_previews(map(round_to_8_bits, frames), image)
+                return
 
     def copy(self, method: str, folder: Path) -> None:
         """Copy the images into a folder of the report."""
@@ -87,14 +97,14 @@ def _folder(work: Path) -> Path:
     return work / "pictures" / "by-hash"
 
 
-def write_previews(clip: Path, folder: Path, name: str, untagged: int | None = None) -> None:
-    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png. `untagged` is as in `source.frame_arrays`.
+def _write_previews(frames: Iterator[Pixels], image: Path) -> None:
+    """Write NAME.png and NAME-xt.png.
 
     The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
     downwards.
     """
-    frame_path, slice_path = _paths(folder, name)
-    parts = [_centre(frame) for frame in islice(frame_arrays(clip, untagged=untagged), MAX_FRAMES)]
+    frame_path, slice_path = _paths(image.parent, image.stem)
+    parts = [_centre(frame) for frame in islice(frames, MAX_FRAMES)]
     rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
     _save(slice_path, repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT))
     _save(frame_path, parts[2 * len(parts) // 3])

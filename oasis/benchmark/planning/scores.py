@@ -1,9 +1,7 @@
 """Score the outputs of the methods of a benchmark, with the code behind `oasis score`."""
 
-import contextlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis.benchmark.datasets.discovery import BUILTIN, Dataset
@@ -17,8 +15,7 @@ from oasis.score import registry, undefined_frames, workload
 from oasis.score.align import NOT_ALIGNED
 from oasis.score.align.colour import AS_IF
 from oasis.score.align.policy import parse_policy
-from oasis.score.clip import ClipScores, find_region
-from oasis.score.metrics import feature_cache
+from oasis.score.clip import ClipScores, Scoring, find_region
 from oasis.score.metrics.meter import NO_USABLE_PAIR, Result
 from oasis.score.pairing import PairedFrames, frame_numbers
 from oasis.score.request import ClipJob, FrameSample, KnownClip, Plan, Region, plan_known_clips
@@ -113,24 +110,29 @@ def _lag(metric: str) -> int:
     return int(unit_of(metric) == "pair")
 
 
-def score(job: ClipJob, features: Path | None, *, was_run: bool) -> CheckedScores:
-    """Score one output.
+def score(outputs: Sequence[Scoring]) -> list[CheckedScores]:
+    """Score several outputs of one clip, with the metrics of one device.
 
-    Args:
-        job: The clip, with the metrics of one device.
-        features: A folder in which the work on the ground truth is shared with other methods.
-        was_run: Whether the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
-            change is scored uncorrected, unless it is a known mistake of conversion. Outputs that the user supplied
-            fail the alignment check instead, except for the metrics that need no reference.
+    An output `is_strict` if the benchmark ran the method. No files can then have been mixed up, so a shift or a colour
+    change is scored uncorrected, unless it is a known mistake of conversion. Outputs that the user supplied fail the
+    alignment check instead, except for the metrics that need no reference.
     """
-    with feature_cache.caching_in(features) if features else contextlib.nullcontext():
-        scores = workload.score_group(job, is_strict=was_run)
-        is_own_fault = scores.mismatch and was_run and not is_conversion_mistake(scores.mismatch)
-        if is_own_fault and uncorrected(job) != job:
-            again = workload.score_group(uncorrected(job), is_strict=True)
-            if not again.mismatch:
-                return CheckedScores(again, scores.mismatch)
-    return CheckedScores(replace(scores, values={name: _excused(result) for name, result in scores.values.items()}))
+    first = workload.score_together(outputs)
+    checked = [
+        CheckedScores(replace(scores, values={name: _excused(result) for name, result in scores.values.items()}))
+        for scores in first
+    ]
+    repeated = {
+        number: output._replace(job=uncorrected(output.job))
+        for number, (output, scores) in enumerate(zip(outputs, first, strict=True))
+        if output.is_strict and scores.mismatch and not is_conversion_mistake(scores.mismatch)
+        if uncorrected(output.job) != output.job
+    }
+    second = workload.score_together(list(repeated.values())) if repeated else []
+    for number, again in zip(repeated, second, strict=True):
+        if not again.mismatch:
+            checked[number] = CheckedScores(again, first[number].mismatch)
+    return checked
 
 
 def _excused(result: Result) -> Result:

@@ -1,5 +1,6 @@
 """OpenCV-compatible greyscale, resize and blur, without OpenCV, which many servers cannot load."""
 
+import functools
 from typing import Any
 
 import av
@@ -11,7 +12,7 @@ from numpy.typing import NDArray
 
 MAX_BLANK_DEVIATION = 2.0
 """The largest standard deviation of a blank frame, in 8-bit levels."""
-_BLOCK = 32  # output values per matrix product; filtering by products takes half the time of scipy.ndimage
+_BLOCK = 16  # output values per matrix product; filtering by products takes a fraction of the time of scipy.ndimage
 
 
 def to_8_bits(frame: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
@@ -76,15 +77,27 @@ def gaussian_weights(sigma: float, reach: int) -> NDArray[np.float64]:
 
 def filter_rows_and_columns(image: Float32[ndarray, "*c h w"], taps: NDArray[np.float64]) -> Float32[ndarray, "*c v u"]:
     """Apply a separable filter with an odd number of symmetric `taps`, without padding ("valid" mode)."""
+    band = _band_matrix(tuple(taps))
+    *channels, height, width = image.shape
+    extra = len(taps) - 1
+    down = np.empty((*channels, height - extra, width), np.float32)
+    for top in range(0, height - extra, _BLOCK):
+        rows = image[..., top : top + len(band), :]
+        np.matmul(band.T[: rows.shape[-2] - extra, : rows.shape[-2]], rows, out=down[..., top : top + _BLOCK, :])
+    lines = down.reshape(-1, width)
+    across = np.empty((len(lines), width - extra), np.float32)
+    for left in range(0, width - extra, _BLOCK):
+        columns = lines[:, left : left + len(band)]
+        np.matmul(columns, band[: columns.shape[1], : columns.shape[1] - extra], out=across[:, left : left + _BLOCK])
+    return across.reshape(*down.shape[:-1], -1)
+
+
+@functools.cache
+def _band_matrix(taps: tuple[float, ...]) -> Float32[ndarray, "inputs outputs"]:
     band = np.zeros((_BLOCK + len(taps) - 1, _BLOCK), dtype=np.float32)
     for column in range(_BLOCK):
         band[column : column + len(taps), column] = taps
-    for _ in range(2):
-        length = image.shape[-1] - len(taps) + 1
-        padded = np.pad(image, (*((0, 0),) * (image.ndim - 1), (0, -length % _BLOCK)))
-        blocks = np.lib.stride_tricks.sliding_window_view(padded, len(band), axis=-1)[..., ::_BLOCK, :]
-        image = (blocks @ band).reshape(*image.shape[:-1], -1)[..., :length].swapaxes(-1, -2)
-    return image
+    return band
 
 
 def is_blank(frame: ndarray) -> bool:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Float, Float32, Int, UInt8
 from numpy import ndarray
+from PIL import Image
 from scipy.ndimage import gaussian_filter
 
 from oasis.data.video import pixels
@@ -99,6 +100,10 @@ class SketchingFrames:
     def sketch(self) -> Sketch:
         """Consume the remaining frames and return the sketch. Raises UserError if the clip is empty."""
         collections.deque(self, maxlen=0)
+        return self.sketch_so_far()
+
+    def sketch_so_far(self) -> Sketch:
+        """Return the sketch of the frames that were yielded. Raises UserError if there are none."""
         if not self._thumbnails:
             raise UserError("a clip without frames cannot be aligned")
         width, height = self._grid()
@@ -110,7 +115,7 @@ class SketchingFrames:
             thumbnails=np.stack(self._thumbnails),
             pitch=(factor * width / columns, factor * height / rows),
             colour_pitch=(colour_factor * width / columns, colour_factor * height / rows),
-            samples=self._samples,
+            samples=dict(self._samples),
         )
 
     def _grid(self) -> tuple[int, int]:
@@ -134,7 +139,7 @@ def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> S
 
 def _thumbnail(frame: UInt8[ndarray, "h w *c"], factor: int) -> UInt8[ndarray, "v u *c"]:
     rows, columns = frame.shape[0] // factor, frame.shape[1] // factor
-    return np.rint(pixels.shrink_by_area(frame[: rows * factor, : columns * factor], rows, columns)).astype(np.uint8)
+    return np.asarray(Image.fromarray(frame).reduce(factor, (0, 0, columns * factor, rows * factor)))
 
 
 def _shrink_factor(rows: int, columns: int) -> int:

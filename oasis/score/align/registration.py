@@ -8,7 +8,6 @@ from dataclasses import dataclass
 import numpy as np
 from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
-from scipy.ndimage import sobel
 
 from oasis.data.video import pixels
 
@@ -172,7 +171,7 @@ def _shrink(luma: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "v u"]
 
 def _smooth(luma: UInt8[ndarray, "h w"], sigma: float) -> Float32[ndarray, "h w"]:
     reach = round(4 * sigma)
-    padded = np.pad(luma.astype(np.float32), reach, mode="reflect")
+    padded = np.pad(luma, reach, mode="reflect").astype(np.float32)
     return pixels.filter_rows_and_columns(padded, pixels.gaussian_weights(sigma, reach))
 
 
@@ -219,8 +218,7 @@ class _Patch:
     """A region of a smoothed output frame, ready to be found in reference frames."""
 
     def __init__(self, patch: Float32[ndarray, "h w"]) -> None:
-        # Sobel's weights add up to 8.
-        self.slopes = [sobel(patch, axis, mode="mirror") / 8 for axis in (1, 0)]
+        self.slopes = _sobel_slopes(patch)
         self.hessian = np.array([[np.vdot(a, b) for b in self.slopes] for a in self.slopes], dtype=np.float64)
         self.flat = bool(np.linalg.eigvalsh(self.hessian)[0] < _MIN_TEXTURE * patch.size)
         self.pixels = patch - patch.mean()
@@ -250,6 +248,13 @@ class _Patch:
             if np.abs(step).max() < 0.01:
                 break
         return correlation
+
+
+def _sobel_slopes(image: Float32[ndarray, "h w"]) -> list[Float32[ndarray, "h w"]]:
+    """Return the slopes across and down, as `scipy.ndimage.sobel` with mirrored borders, divided by its weights."""
+    padded = np.pad(image / 8, 1, mode="reflect")
+    across, down = padded[:, 2:] - padded[:, :-2], padded[2:] - padded[:-2]
+    return [across[:-2] + across[2:] + 2 * across[1:-1], down[:, :-2] + down[:, 2:] + 2 * down[:, 1:-1]]
 
 
 def _interpolated_crop(

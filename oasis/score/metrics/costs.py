@@ -9,6 +9,9 @@ from typing import NamedTuple
 from oasis.errors import UserError
 from oasis.score import registry
 
+MAX_SHARED_BYTES = 1_100_000_000
+"""Larger features of a reference frame are computed for each output. Those of DISTS reach this size at 1920x1080."""
+
 
 class Cost(NamedTuple):
     """What a metric needs.
@@ -18,52 +21,59 @@ class Cost(NamedTuple):
         bytes_per_pixel: Peak memory per pixel of one frame.
         megabytes: Memory at any frame size: packages, weights and buffers.
         seconds_per_clip: Time at any clip size.
+        shared_bytes_per_pixel: The size of what it derives from a reference frame, which takes half of its time.
+        kept: The part of its memory that each further output needs, if several are scored together.
     """
 
     seconds: float
     bytes_per_pixel: float
     megabytes: float = 50
     seconds_per_clip: float = 0.0
+    shared_bytes_per_pixel: int = 0
+    kept: float = 0.0
 
 
 _COSTS = {
-    "psnr": Cost(0.01, 35, 10),
-    "ssim": Cost(0.07, 25, 10),
-    "ms_ssim": Cost(0.15, 90, 200),
+    "psnr": Cost(0.005, 35, 10),
+    "ssim": Cost(0.06, 25, 10),
+    "ssim@y": Cost(0.025, 25, 10),
+    "ms_ssim": Cost(0.07, 90, 200),
     "gmsd": Cost(0.06, 90, 200),
-    "lpips": Cost(1.05, 220, 350),
-    "lpips@vgg": Cost(17.0, 1500, 400),
-    "tlp": Cost(2.1, 350, 350),
-    "dists": Cost(11.0, 150, 800),
+    "lpips": Cost(0.35, 150, 250, shared_bytes_per_pixel=42),
+    "lpips@vgg": Cost(10.0, 1500, 600, shared_bytes_per_pixel=500),
+    "tlp": Cost(0.35, 250, 250, shared_bytes_per_pixel=42, kept=0.15),
+    "dists": Cost(11.0, 150, 800, shared_bytes_per_pixel=500),
     "clipiqa": Cost(2.7, 60, 750),
     "musiq": Cost(3.1, 70, 450),
     "niqe": Cost(0.075, 25, 100),
-    "dover": Cost(0.02, 30, 950, 105.0),
-    "ewarp": Cost(0.45, 120),
-    "ewarp_excess": Cost(0.48, 130),
-    "tof": Cost(0.58, 100),
-    "flicker": Cost(0.05, 20, 10),
+    "dover": Cost(0.02, 30, 950, 105.0, kept=0.4),
+    "ewarp": Cost(0.45, 120, shared_bytes_per_pixel=9),
+    "ewarp_excess": Cost(0.48, 130, shared_bytes_per_pixel=9),
+    "tof": Cost(0.45, 100, shared_bytes_per_pixel=8),
+    "flicker": Cost(0.02, 20, 10),
     "colour": Cost(0.015, 25, 10),
     "sharpness": Cost(0.02, 20, 10),
 }
 """By protocol or, for all other protocols, by family."""
-_DEFAULT = Cost(0.5, 300, 300)
-_RAFT = Cost(77.0, 1200, 300)
+_DEFAULT = Cost(0.5, 300, 300, kept=1.0)
+_RAFT = Cost(77.0, 1200, 300, shared_bytes_per_pixel=9)
 
 
-def seconds(metric_name: str, frames: int, height: int, width: int) -> float:
-    """Estimate the CPU seconds of a metric for one clip, without decoding and without cached ground-truth features.
+def seconds(metric_name: str, frames: int, height: int, width: int, outputs: int = 1) -> float:
+    """Estimate the CPU seconds of a metric for one clip, without decoding.
 
     Args:
         metric_name: The full name. A suffix such as -every10 reduces the number of scored frames.
         frames: Length of the clip.
         height: Height of the output in pixels.
         width: Width of the output in pixels.
+        outputs: How many outputs of the clip are scored together.
     """
     selected = registry.split_frames(metric_name)[1]
     count = len(range(frames)[selected] if isinstance(selected, slice) else selected)
     cost = _find_cost(metric_name, height * width)
-    return cost.seconds_per_clip + cost.seconds * count * height * width / 1e6
+    times = (outputs + 1) / 2 if shared_bytes(metric_name, height, width) else outputs
+    return times * (cost.seconds_per_clip + cost.seconds * count * height * width / 1e6)
 
 
 def memory(metric_name: str, frames: int, height: int, width: int) -> int:
@@ -72,6 +82,18 @@ def memory(metric_name: str, frames: int, height: int, width: int) -> int:
     custom = registry.find_custom(metric_name)
     held_frames = 2 * frames if custom and not custom.single_frames else 0
     return round(1e6 * cost.megabytes + (cost.bytes_per_pixel + 15 * held_frames) * height * width)
+
+
+def shared_bytes(metric_name: str, height: int, width: int) -> int:
+    """Estimate the size of what a metric derives from a reference frame and shares between outputs, or return 0."""
+    size = _find_cost(metric_name, height * width).shared_bytes_per_pixel * height * width
+    return size if 0 < size <= MAX_SHARED_BYTES and registry.find(metric_name).needs_gt else 0
+
+
+def memory_for_others(metric_name: str, frames: int, height: int, width: int, others: int) -> int:
+    """Estimate the bytes that a metric needs in addition, if `others` outputs are scored together with the first."""
+    kept = _find_cost(metric_name, height * width).kept * memory(metric_name, frames, height, width)
+    return round(shared_bytes(metric_name, height, width) + others * kept) if others else 0
 
 
 def _find_cost(name: str, pixels: int) -> Cost:

@@ -1,6 +1,6 @@
-"""Evaluate the networks of pyiqa and lpips on a CPU in less time and memory, in float32 and without compiling.
+"""Evaluate the networks of pyiqa on a CPU in less time and memory, in float32 and without compiling.
 
-The packages' modules hold the weights. Their own forward passes are the reference, and are what runs on a GPU.
+The package's modules hold the weights. Their own forward passes are the reference, and are what runs on a GPU.
 """
 
 import collections
@@ -15,40 +15,16 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from torch.nn import functional
 
-from oasis.score.metrics import feature_cache
 from oasis.score.metrics.strips import Convolution, Filter, Layer, Strip, as_batch, as_strip, average_pool, run_layers
 
 Image = Float[Tensor, "1 3 h w"]
 Scalar = Float[Tensor, ""]
+Features = Iterable[Tensor]
 _DISTS_EPSILON = 1e-6
 
 
-def lpips(network: Any, weights_sha256: str, output: Image, gt: Image) -> Scalar:
-    """Return LPIPS of two frames in [0, 1], with cached ground-truth features."""
-
-    def features(image: Image) -> Iterator[Strip]:
-        for layer in map(as_strip, network.net(network.scaling_layer(2 * image - 1))):
-            yield layer.div_(torch.linalg.vector_norm(layer, dim=-1, keepdim=True) + 1e-10)
-
-    bytes_per_pixel = 42 if network.pnet_type == "alex" else feature_cache.BYTES_PER_PIXEL
-    of_gt = _cached(f"lpips {weights_sha256}", features, gt, bytes_per_pixel)
-    distances = [
-        (ours.sub_(theirs).square_() @ linear.model[-1].weight.flatten()).mean()
-        for ours, theirs, linear in zip(features(output), of_gt, network.lins, strict=True)
-    ]
-    return torch.stack(distances).sum()
-
-
-def _cached(
-    name: str, features: Callable[[Image], Iterable[Tensor]], gt: Image, bytes_per_pixel: int
-) -> Iterator[Tensor]:
-    size = bytes_per_pixel * gt[0, 0].numel()
-    arrays = feature_cache.cached_arrays(name, [as_strip(gt).numpy()], lambda: map(Tensor.numpy, features(gt)), size)
-    return map(torch.from_numpy, arrays)
-
-
-def dists(network: Any, weights_sha256: str, output: Image, gt: Image) -> Scalar:
-    """Return DISTS (Ding et al. 2020) of two frames in [0, 1], with cached ground-truth features."""
+def dists(network: Any, output: Image, gt: Image, shared: Callable[[Callable[[], Features]], Features]) -> Scalar:
+    """Return DISTS (Ding et al. 2020) of two frames in [0, 1]. `shared` calls a function, or has its result."""
     stages = [[_vgg_layer(layer) for layer in stage if not isinstance(layer, nn.ReLU)] for stage in network.children()]
     moments = {end - 1: _Moments() for end in itertools.accumulate(map(len, stages))}
 
@@ -57,10 +33,7 @@ def dists(network: Any, weights_sha256: str, output: Image, gt: Image) -> Scalar
         outputs = run_layers(layers, as_strip((image - network.mean) / network.std))
         return ((index, strip) for index, strip in outputs if index in moments)
 
-    def strips_of(image: Image) -> Iterator[Strip]:
-        return (strip for _, strip in features(image))
-
-    of_gt = _cached(f"dists {weights_sha256}", strips_of, gt, feature_cache.BYTES_PER_PIXEL)
+    of_gt = shared(lambda: (strip for _, strip in features(gt)))
     for theirs, (index, ours) in zip(of_gt, features(output), strict=True):
         moments[index].add(ours, theirs)
     statistics = torch.cat([_image_moments(output, gt), *(stage.result() for stage in moments.values())], dim=1)
@@ -165,8 +138,3 @@ def _attend(layer: Any, tokens: Float[Tensor, "1 n e"], mask: Tensor) -> Float[T
     query, key, value = (rearrange(x, "b n (heads d) -> b heads n d", heads=layer.num_heads) for x in projected)
     attended = functional.scaled_dot_product_attention(query, key, value, mask.bool().view(1, 1, 1, -1))
     return layer.out(rearrange(attended, "b heads n d -> b n (heads d)"))
-
-
-def with_cached_gt(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
-    """Return pyiqa's DISTS as a function that, on a CPU, runs in strips and caches the ground-truth features."""
-    return lambda output, gt: dists(network, weights_sha256, output, gt) if gt.is_cpu else network(output, gt)

@@ -1,7 +1,7 @@
 """Perceptual, no-reference and structural quality metrics from lpips and pyiqa.
 
 The lpips package is BSD-licensed. pyiqa is PolyForm-Noncommercial, and is imported only when one of its metrics is
-requested. NIQE and the networks on a CPU have faster implementations, in `niqe` and `cpu_networks`.
+requested. NIQE, LPIPS and the networks on a CPU have faster implementations: `niqe`, `lpips_features`, `cpu_networks`.
 """
 
 import functools
@@ -9,7 +9,7 @@ import itertools
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 from unittest import mock
 
 import numpy as np
@@ -26,8 +26,8 @@ from oasis.data import weights
 from oasis.data.video.source import frame_arrays
 from oasis.errors import UserError
 from oasis.score import registry
-from oasis.score.metrics import costs, cpu_networks, loading, niqe
-from oasis.score.metrics.cpu_networks import with_cached_gt
+from oasis.score.metrics import costs, cpu_networks, loading, lpips_features, niqe, sharing
+from oasis.score.metrics.cpu_networks import Features
 from oasis.score.metrics.meter import Frame, Framewise, Setting, exact_inference, known, measure_clip, scored_region
 
 COMPARED_FRAMES = 4
@@ -46,12 +46,12 @@ def make(names: Sequence[str], setting: Setting) -> Framewise:
     return Framewise({name: _make_score(registry.split_frames(name)[0], setting) for name in names}, setting)
 
 
-def lpips_network(net: Literal["alex", "vgg"], device: str = "cpu") -> Distance:
+def lpips_network(net: lpips_features.Backbone, device: str = "cpu") -> Distance:
     """Return LPIPS v0.1 (Zhang et al. 2018, the package lpips) as a function of two frames, RGB in [0, 1].
 
     Raises `weights.MissingWeights` without the weights of its backbone, ValueError for wrong ones.
     """
-    network = _load_lpips(net, weights.find_weights({"alex": "alexnet", "vgg": "vgg16"}[net]), device)
+    network = _load_lpips(net, weights.find_weights(lpips_features.WEIGHTS[net]), device)
     return lambda first, second: network(first.to(device), second.to(device), normalize=True).squeeze()
 
 
@@ -88,38 +88,67 @@ def _make_score(name: str, setting: Setting) -> Score:
     paths = [weights.find_weights(weight) for weight in metric.weights]
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)
+    region = scored_region(name, setting)
     if metric.name.startswith("lpips@"):
-        network = _lpips_to_gt("vgg" if name == "lpips@vgg" else "alex", metric.weights[0], device)
+        score = partial(_lpips, name, lpips_features.load("vgg" if name == "lpips@vgg" else "alex", device), region)
     elif name == "dists@pyiqa":
-        network = with_cached_gt(_load_dists(*paths, device), weights.hash_weights("vgg16"))
+        score = partial(_dists, name, _load_dists(*paths, device), device)
     elif name in _NETWORKS:
-        network = _NETWORKS[name](*paths, device)
+        score = partial(_call_network, _NETWORKS[name](*paths, device), metric.needs, region, device)
     else:
-        network = _pyiqa_metric(name.removesuffix("@pyiqa"), device)
-    rows, columns = scored_region(name, setting)
+        score = partial(_call_network, _pyiqa_metric(name.removesuffix("@pyiqa"), device), metric.needs, region, device)
+
+    def with_trimmed_heap(output: Frame, reference: Frame | None) -> float:
+        allocator.release_freed_memory()
+        return score(output, reference)
+
     is_large = device == "cpu" and costs.seconds(name, 1, setting.height, setting.width) > _RELEASE_SECONDS
-
-    def score(output: Frame, reference: Frame | None) -> float:
-        inputs = [output] if metric.needs == "nothing" else [output, known(reference)]
-        if is_large:
-            allocator.release_freed_memory()
-        # A frame would keep its tensor, and the temporal metrics keep the frame.
-        return float(network(*(Frame(frame.rgb).tensor[..., rows, columns].to(device) for frame in inputs)))
-
-    return score
+    return with_trimmed_heap if is_large else score
 
 
-def _lpips_to_gt(net: Literal["alex", "vgg"], backbone: str, device: str) -> Distance:
-    if device != "cpu":
-        return lpips_network(net, device)
-    network = _load_lpips(net, weights.find_weights(backbone), device)
-    return partial(cpu_networks.lpips, network, weights.hash_weights(backbone))
+def _tensor(frame: Frame, device: str) -> Float[Tensor, "1 3 h w"]:
+    """Return a new tensor. A frame would keep its own, and the temporal metrics keep the frame."""
+    return Frame(frame.rgb).tensor.to(device)
+
+
+def _call_network(
+    network: nn.Module, needs: str, region: tuple[slice, slice], device: str, output: Frame, reference: Frame | None
+) -> float:
+    inputs = [output] if needs == "nothing" else [output, known(reference)]
+    return float(network(*(_tensor(frame, device)[..., region[0], region[1]] for frame in inputs)))
+
+
+def _shared_features(name: str, gt: Frame, compute: Callable[[], Features]) -> Features:
+    """Return the features of a ground-truth frame: those that all outputs share, or else one part at a time."""
+    if sharing.is_on() and costs.shared_bytes(name, *gt.rgb.shape[:2]):
+        return sharing.once(name, gt, lambda: list(compute()))
+    return compute()
+
+
+def _lpips(
+    name: str, network: lpips_features.Lpips, region: tuple[slice, slice], output: Frame, reference: Frame | None
+) -> float:
+    gt = known(reference)
+    of_gt = _shared_features(name, gt, lambda: network.features(gt.rgb[region]))
+    return network.distance(network.features(output.rgb[region]), of_gt)
+
+
+def _dists(name: str, network: Any, device: str, output: Frame, reference: Frame | None) -> float:
+    gt = known(reference)
+    images = _tensor(output, device), _tensor(gt, device)
+    shared = partial(_shared_features, name, gt)
+    if device == "cpu":
+        return float(cpu_networks.dists(network, *images, shared))
+    features = network.forward_once(images[0]), shared(lambda: network.forward_once(images[1]))
+    with mock.patch.object(network, "forward_once", lambda given: given):
+        return float(network(*features))
 
 
 def release_networks() -> None:
     """Free the networks that this process keeps loaded between clips."""
     for loader in (_pyiqa_metric, _load_lpips, _load_dists, _load_clipiqa, _load_koniq_network):
         loader.cache_clear()
+    lpips_features.loaded.cache_clear()
 
 
 @functools.cache

@@ -4,12 +4,15 @@ A layer receives an image strip by strip and keeps the rows that it still needs.
 whole feature map is ever in memory.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 
+import numpy as np
 import torch
 from einops import rearrange
 from jaxtyping import Float
+from numpy.polynomial.polynomial import polyfromroots, polyvander
 from torch import Tensor, nn
 from torch.nn import functional
 
@@ -20,19 +23,10 @@ STRIP_PIXELS = 2560
 """Approximate number of output pixels per strip."""
 WINOGRAD_CHANNELS = 128
 WINOGRAD_PIXELS = 1000
-"""With fewer channels or pixels, Winograd's transforms cost more than they save."""
-
-# Winograd's F(4x4, 3x3), from Lavin and Gray 2016: 36 multiplications for 4x4 outputs instead of 144.
-_INPUT_TRANSFORM = (
-    (4, 0, -5, 0, 1, 0),
-    (0, -4, -4, 1, 1, 0),
-    (0, 4, -4, -1, 1, 0),
-    (0, -2, -1, 2, 1, 0),
-    (0, 2, -1, -2, 1, 0),
-    (0, 4, 0, -5, 0, 1),
-)
-_KERNEL_TRANSFORM = ((6, 0, 0), (-4, -4, -4), (-4, 4, -4), (1, 2, 4), (1, -2, 4), (0, 0, 24))  # times 24
-_OUTPUT_TRANSFORM = ((1, 1, 1, 1, 1, 0), (0, 1, -1, 2, -2, 0), (0, 1, 1, 4, 4, 0), (0, 1, -1, 8, -8, 1))
+"""With fewer channels (for a 3x3 kernel) or pixels, Winograd's transforms cost more than they save."""
+WINOGRAD_STRIP_PIXELS = 4096
+"""Output pixels per strip of a whole image. With fewer, the time goes into reading the transformed kernel."""
+_POINTS = (0, 1, -1, 2, -2, 0.5, -0.5)
 
 
 def as_batch(strip: Strip) -> Float[Tensor, "1 c h w"]:
@@ -112,7 +106,7 @@ def average_pool(stride: int) -> Layer:
 
 
 class Convolution:
-    """A 1x1 or 3x3 convolution that pads only the columns, with the batch norm that follows it folded in."""
+    """A 1x1, 3x3 or 5x5 convolution that pads only the columns, with the batch norm that follows it folded in."""
 
     def __init__(self, layer: nn.Conv2d, norm: nn.BatchNorm2d | None = None) -> None:
         if norm is not None:
@@ -127,31 +121,59 @@ class Convolution:
         _, channels, size, _ = self.weight.shape
         if size == 1:
             return functional.linear(window, self.weight.flatten(1), self.bias)
-        if self.stride == 1 and channels >= WINOGRAD_CHANNELS and window[..., 0].numel() >= WINOGRAD_PIXELS:
+        is_large = channels * size**2 >= 9 * WINOGRAD_CHANNELS and window[..., 0].numel() >= WINOGRAD_PIXELS
+        if self.stride == 1 and is_large:
             return self._winograd(window)
-        return as_strip(functional.conv2d(as_batch(window), self.weight, self.bias, self.stride, (0, 1)))
+        return as_strip(functional.conv2d(as_batch(window), self.weight, self.bias, self.stride, (0, size // 2)))
+
+    def of_image(self, image: Float[Tensor, "1 c h w"]) -> Float[Tensor, "1 d h w"]:
+        """Return the output for a whole image, padded on all sides. The stride must be 1."""
+        _, _, height, width = image.shape
+        reach = self.weight.shape[-1] // 2
+        padded = functional.pad(as_strip(image), (0, 0, 0, 0, reach, reach))
+        step = 4 * math.ceil(height / 4 / math.ceil(height * width / WINOGRAD_STRIP_PIXELS))
+        strips = [self(padded[top : top + step + 2 * reach]) for top in range(0, height, step)]
+        return as_batch(strips[0] if len(strips) == 1 else torch.cat(strips))
 
     def with_relu(self) -> Layer:
         """Return a new layer of this convolution and a ReLU."""
         return Filter(lambda window: self(window).relu_(), self.weight.shape[-1], self.stride)
 
     @cached_property
-    def _transformed_kernel(self) -> Float[Tensor, "36 inputs outputs"]:
-        transform = self.weight.new_tensor(_KERNEL_TRANSFORM)
+    def _transformed_kernel(self) -> Float[Tensor, "points inputs outputs"]:
+        _, transform, _ = _winograd_transforms(self.weight.shape[-1])
         taps = rearrange(self.weight, "outputs inputs y x -> (y x) (inputs outputs)")
-        return (torch.kron(transform, transform) / 24**2 @ taps).view(36, -1, len(self.weight))
+        return (torch.kron(transform, transform).float() @ taps).view(len(transform) ** 2, -1, len(self.weight))
 
     def _winograd(self, window: Strip) -> Strip:
-        height, width, channels = window[1:-1].shape
-        padded = functional.pad(window, (0, 0, 1, 1 + -width % 4, 0, -height % 4))
-        tiles = rearrange(padded.unfold(0, 6, 4).unfold(1, 6, 4), "h w c y x -> y x (h w c)")
-        products = _transform(_INPUT_TRANSFORM, tiles).view(36, -1, channels) @ self._transformed_kernel
-        products[7] += self.bias  # the output transform adds element (1, 1) to every pixel of a tile
-        tiles = _transform(_OUTPUT_TRANSFORM, products.view(6, 6, -1))
-        output = rearrange(tiles, "y x (h w c) -> (h y) (w x) c", h=len(padded) // 4, c=len(self.bias))
+        size = self.weight.shape[-1]
+        side, reach = size + 3, size // 2
+        of_input, _, of_output = _winograd_transforms(size)
+        height, width, channels = window[reach:-reach].shape
+        padded = functional.pad(window, (0, 0, reach, reach + -width % 4, 0, -height % 4))
+        tiles = rearrange(padded.unfold(0, side, 4).unfold(1, side, 4), "h w c y x -> y x (h w c)")
+        products = _transform(of_input, tiles).view(side**2, -1, channels) @ self._transformed_kernel
+        products[side + 1] += self.bias  # the output transform adds element (1, 1) to every pixel of a tile
+        tiles = _transform(of_output, products.view(side, side, -1))
+        output = rearrange(tiles, "y x (h w c) -> (h y) (w x) c", h=math.ceil(height / 4), c=len(self.bias))
         return output[:height, :width].contiguous()
 
 
-def _transform(rows: tuple[tuple[int, ...], ...], tiles: Float[Tensor, "6 6 n"]) -> Float[Tensor, "y x n"]:
-    matrix = tiles.new_tensor(rows)
-    return matrix @ (matrix @ tiles.flatten(1)).view(len(matrix), 6, -1)
+@cache
+def _winograd_transforms(size: int) -> list[Float[Tensor, "rows columns"]]:
+    """Return the transforms of input, kernel and output for tiles of 4x4 outputs (Lavin and Gray 2016).
+
+    They evaluate polynomials at some `_POINTS` and at infinity, and interpolate their product. A tile then takes 36
+    multiplications instead of 144 with a 3x3 kernel, and 64 instead of 400 with a 5x5 one.
+    """
+    points = np.array(_POINTS[: size + 2])
+    others = [np.delete(points, index) for index in range(len(points))]
+    of_input = np.stack([*(np.append(polyfromroots(roots), 0) for roots in others), polyfromroots(points)])
+    of_kernel, of_output = (np.vstack([polyvander(points, count - 1), np.eye(count)[-1]]) for count in (size, 4))
+    of_kernel[:-1] /= np.prod(points[:, None] - others, axis=1, keepdims=True)
+    return [torch.tensor(matrix) for matrix in (of_input, of_kernel, of_output.T)]
+
+
+def _transform(matrix: Float[Tensor, "y side"], tiles: Float[Tensor, "side side n"]) -> Float[Tensor, "y x n"]:
+    matrix = matrix.to(tiles).contiguous()
+    return matrix @ (matrix @ tiles.flatten(1)).view(len(matrix), len(tiles), -1)

@@ -13,7 +13,7 @@ from numpy import ndarray
 from torch import Tensor
 from torch.nn import functional
 
-from oasis.score.metrics import feature_cache, flow
+from oasis.score.metrics import flow, sharing
 from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.score.registry import split_frames
 
@@ -154,8 +154,11 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
         of_output = error(number, before, now)
         if isinstance(of_output, str):
             return of_output
-        of_reference = protocol.error(known(before.reference), known(now.reference), follow(number, before, now))
-        return of_output - 1000 * of_reference
+        frames = known(before.reference), known(now.reference)
+        of_reference = functools.partial(protocol.error, *frames, follow(number, before, now))
+        if protocol.of == "output":
+            return of_output - 1000 * of_reference()
+        return of_output - 1000 * sharing.once(f"error {protocol}", frames, of_reference)
 
     return {f"ewarp@{key}": error, f"ewarp_excess@{key}": excess}
 
@@ -186,9 +189,6 @@ def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, Fr
         if protocol.of == "output":
             return estimate(before.output, now.output)
         first, second = known(before.reference), known(now.reference)
-        compute = functools.partial(estimate, first, second)
-        size = 9 * setting.height * setting.width  # two floats and a mask
-        name = f"{protocol} {setting.device}"
-        return VisibleMotion(*feature_cache.cached_arrays(name, [first.rgb, second.rgb], compute, size))
+        return sharing.once(f"motion {protocol}", (first, second), lambda: estimate(first, second))
 
     return follow

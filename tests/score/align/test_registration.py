@@ -90,3 +90,9 @@ def test_flat_images_and_bare_edges_tell_nothing():
     assert register([edge], [edge]) is None
     result = register(lumas("chelsea-zoom"), [flat] * 3)
     assert result is None or result.matched == 0
+
+
+def test_slopes_are_sobels():
+    image = np.random.default_rng(0).random((9, 14), dtype=np.float32)
+    expected = [ndimage.sobel(image, axis, mode="mirror") / 8 for axis in (1, 0)]
+    np.testing.assert_allclose(registration._sobel_slopes(image), expected, atol=1e-6)

@@ -8,10 +8,11 @@ import numpy as np
 import pytest
 import torch
 from PIL import Image
+from safetensors.torch import save_file
 from skimage import data
 from torch import nn
 
-from oasis.score.metrics import cpu_networks, loading, niqe, perceptual, strips
+from oasis.score.metrics import cpu_networks, loading, lpips_features, niqe, perceptual, strips
 from oasis.score.metrics.meter import Frame
 
 pytest.importorskip("cv2", exc_type=ImportError)
@@ -24,6 +25,7 @@ def small_strips(monkeypatch):
     """Let small frames take the paths of large ones."""
     monkeypatch.setattr(strips, "STRIP_PIXELS", 32)
     monkeypatch.setattr(strips, "WINOGRAD_PIXELS", 40)
+    monkeypatch.setattr(strips, "WINOGRAD_STRIP_PIXELS", 60)
     monkeypatch.setattr(strips, "WINOGRAD_CHANNELS", 8)
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
         torch.manual_seed(0)
@@ -62,6 +64,15 @@ def test_convolutions_in_strips_equal_torchs(size, stride):
         torch.testing.assert_close(strips.as_batch(torch.cat(parts)), plain(image), atol=5e-5, rtol=0)
 
 
+@pytest.mark.parametrize("size", [3, 5])
+def test_convolutions_of_whole_images_equal_torchs(size):
+    plain = nn.Conv2d(8, 5, size, padding=size // 2)
+    convolution = strips.Convolution(plain)
+    for height, width in np.ndindex(18, 13):
+        image = torch.randn(1, 8, height + 1, width + 1)
+        torch.testing.assert_close(convolution.of_image(image), plain(image), atol=5e-5, rtol=0)
+
+
 @cache
 def random_dists():
     architecture = loading.pyiqa_class("DISTS")
@@ -74,18 +85,25 @@ def random_dists():
 def test_dists_equals_pyiqas(kind, size):
     pair = [make_frame(kind, *size, reduced).tensor for reduced in (32, 1)]
     network = random_dists()
-    assert float(cpu_networks.dists(network, "", *pair)) == pytest.approx(float(network(*pair)), abs=1e-5)
+    assert float(cpu_networks.dists(network, *pair, lambda compute: compute())) == pytest.approx(
+        float(network(*pair)), abs=1e-5
+    )
 
 
-@pytest.mark.parametrize("kind", ["photograph", "black bars", "flat"])
-def test_lpips_equals_the_packages(kind):
+@pytest.mark.slow
+@pytest.mark.parametrize(("net", "size"), [("alex", (163, 141)), ("vgg", (37, 45))])
+def test_lpips_equals_the_packages(net, size, tmp_path):
     import lpips
 
     with loading.without_trunk_downloads():
-        network = randomise(lpips.LPIPS(pretrained=False, pnet_rand=True, verbose=False))
-    pair = [make_frame(kind, 67, 45, reduced).tensor for reduced in (32, 1)]
-    expected = float(network(*pair, normalize=True))
-    assert float(cpu_networks.lpips(network, "", *pair)) == pytest.approx(expected, abs=1e-7)
+        backbone = randomise(lpips.LPIPS(net=net, pretrained=False, pnet_rand=True, verbose=False).net)
+    path = tmp_path / "backbone.safetensors"
+    save_file({f"features.{name.partition('.')[2]}": value for name, value in backbone.state_dict().items()}, path)
+    theirs, ours = perceptual._load_lpips(net, path, "cpu"), lpips_features.Lpips(net, path, "cpu")
+    for kind in ("photograph", "black bars", "flat"):
+        pair = [make_frame(kind, *size, reduced) for reduced in (32, 1)]
+        expected = float(theirs(*(frame.tensor for frame in pair), normalize=True))
+        assert ours.distance(*(ours.features(frame.rgb) for frame in pair)) == pytest.approx(expected, abs=1e-6)
 
 
 @pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")

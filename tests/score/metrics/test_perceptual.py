@@ -23,7 +23,7 @@ from torch import Tensor, nn
 
 from oasis.data import weights
 from oasis.data.video.reading import frame_tensors
-from oasis.score.metrics import cpu_networks, feature_cache, loading, perceptual
+from oasis.score.metrics import cpu_networks, loading, perceptual, sharing
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
 from oasis.score.registry import METRICS
 
@@ -83,8 +83,8 @@ def test_lpips_equals_the_package(
 
 
 @pytest.mark.slow
-def test_dists_equals_the_reference_also_with_cached_features(
-    folder: Path, recipe: SimpleNamespace, golden: Any, monkeypatch: pytest.MonkeyPatch
+def test_dists_equals_the_reference_also_with_shared_features(
+    folder: Path, recipe: SimpleNamespace, golden: Any
 ) -> None:
     inputs, expected = golden
     expected = expected["perceptual_with_recipe_trunk"]
@@ -98,14 +98,15 @@ def test_dists_equals_the_reference_also_with_cached_features(
     result = measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"]
     np.testing.assert_allclose(result.series, expected["dists_per_frame"], atol=1e-4)
 
-    monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
-    with (
-        mock.patch.object(cpu_networks, "run_layers", wraps=cpu_networks.run_layers) as passes,
-        feature_cache.caching_in(folder / "features"),
-    ):
+    output, gt = Frame(inputs["pred_u8"][0]), Frame(inputs["gt_u8"][0])
+    setting = Setting(clip="clip", frames=1, height=len(gt.rgb), width=gt.rgb.shape[1])
+    passes = mock.Mock(wraps=cpu_networks.run_layers)
+    with mock.patch.object(cpu_networks, "run_layers", passes), sharing.between_outputs(3):
         for _ in range(3):
-            assert measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"] == result
-    assert passes.call_count == (3 + 1) * len(inputs["gt_u8"])  # the ground truth once
+            meter = perceptual.make(["dists@pyiqa"], setting)
+            meter.add(output, gt)
+            assert meter.result()["dists@pyiqa"].value == result.series[0]
+    assert passes.call_count == 3 + 1  # the ground truth once
 
 
 def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared) -> None:

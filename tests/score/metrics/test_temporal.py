@@ -10,11 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
 from safetensors.numpy import load_file
+from safetensors.torch import save_file
 from scipy import ndimage
 
 from oasis.core.files.pth import read_pth
 from oasis.data import builtin
-from oasis.score.metrics import flow, perceptual, temporal
+from oasis.score.metrics import flow, temporal
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, scored_region
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
@@ -57,7 +58,7 @@ def test_tof_of_whole_frames_is_its_formula(pair):
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::UserWarning:torchvision")
-def test_tlp_is_tecogans_and_stablevsrs(pair, shared, monkeypatch, recipe):
+def test_tlp_is_tecogans_and_stablevsrs(pair, folder, recipe):
     import lpips
 
     output, reference, expected = pair
@@ -66,9 +67,8 @@ def test_tlp_is_tecogans_and_stablevsrs(pair, shared, monkeypatch, recipe):
     for name, tensor in network.state_dict().items():
         if name.startswith("net."):
             tensor.copy_(torch.from_numpy(recipe.recipe_perceptual(name, tensor.shape, 6001)))
-    monkeypatch.setattr(
-        perceptual, "lpips_network", lambda net, device: lambda *pair: network(*pair, normalize=True).squeeze()
-    )
+    backbone = {f"features.{name.partition('.')[2]}": value for name, value in network.net.state_dict().items()}
+    save_file(backbone, folder / "alexnet_features.safetensors")
     expected = expected["perceptual_with_recipe_trunk"]
     result = measured(["tlp@tecogan", "tlp@stablevsr"], output, reference)
     assert result["tlp@tecogan"].value == pytest.approx(expected["tLP100_alex_teco_cut2"], abs=1e-3)

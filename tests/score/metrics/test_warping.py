@@ -1,6 +1,5 @@
 import json
 from functools import partial
-from unittest import mock
 
 import numpy as np
 import pytest
@@ -14,7 +13,7 @@ from safetensors.numpy import load_file
 
 from oasis.data import builtin, weights
 from oasis.data.video.warp import sample_along_flow
-from oasis.score.metrics import feature_cache, flow, warping
+from oasis.score.metrics import flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
 from oasis.score.registry import find, metrics_of_family
 
@@ -244,16 +243,6 @@ def test_strips_do_not_change_masks_or_errors(pixels, shift, monkeypatch):
     first, second = moving(2, 1, 1, (23, 17))
     error = warping.Protocol(by="dis").error(Frame(first), Frame(second), warping.VisibleMotion(forward, hidden))
     assert error == pytest.approx(((plain_warp(second / 255, forward) - first / 255) ** 2)[~hidden].mean(), rel=1e-9)
-
-
-def test_flows_of_the_ground_truth_are_shared_between_methods(tmp_path, monkeypatch):
-    gt, names = moving(3, 2, 1), ["ewarp_excess@dis-full-occ-x1000"]
-    outputs = [[frame // divisor for frame in gt] for divisor in (2, 3)]
-    expected = [measured(names, output, gt) for output in outputs]
-    monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
-    with feature_cache.caching_in(tmp_path), mock.patch.object(flow, "dis_flow", wraps=flow.dis_flow) as flows:
-        assert [measured(names, output, gt) for output in outputs] == expected
-    assert flows.call_count == 2 * 2  # two pairs, forward and backward
 
 
 def test_exact_motion_leaves_out_cuts_and_dis_does_not():
