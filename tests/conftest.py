@@ -328,8 +328,8 @@ def unclipped(monkeypatch):
 @pytest.fixture
 def only_tables(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a benchmark write the tables of its run, but no leaderboard and no figures."""
-    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
 
 
 @pytest.fixture(scope="module")

@@ -51,6 +51,7 @@ def bench(
     vary: Mapping[str, Sequence[str | float]] | None = None,
     controls: int | None = None,
     keep_versions: int = 2,
+    timeout: str | float | None = None,
 ) -> BenchResult:
     """Compare video super-resolution methods on test sets, as `oasis bench` does.
 
@@ -100,6 +101,7 @@ def bench(
         vary: The values of each ``{NAME}`` in the methods and their options. Each combination gives a row.
         controls: The number of random routings of equal cost that each routing is compared with.
         keep_versions: Keep the outputs of this many versions of each name. The scores of all versions are kept.
+        timeout: End a call of a command after this time, written as `budget` is. Its clips then fail.
 
     Returns:
         The table, which can be printed and saved.
@@ -123,7 +125,7 @@ def bench(
         **{"sample": sample, "budget": budget, "seed": seed, "timing": timing, "device": device and str(device)},
         **{"vary": vary, "controls": controls, "reported": reported, "figure": figure, "functions": functions},
         **{"out": out, "workers": workers, "engine": engine, "fetch": fetch, "cache": cache},
-        **{"delete_outputs": delete_outputs, "keep_versions": keep_versions},
+        **{"delete_outputs": delete_outputs, "keep_versions": keep_versions, "timeout": timeout},
     }
     with opened_request(config, options | shared, entries) as request:
         return Bench(request).run()

@@ -18,6 +18,8 @@ WORK_ENTRIES = (
 """Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
 FEATURES = ".oasis-features"
 """The subfolder of the work folder in which methods share what metrics compute from the ground truth."""
+_OF_EXPERIMENT = ("experiment.yaml", "routings", "reported.csv")
+"""What a folder has if only the experiment was shared. A run keeps any of them that it replaces."""
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
 
 
@@ -67,7 +69,7 @@ def _at_risk_in_output(out: Path) -> list[Path]:
         return []
     if first_lines(out / "leaderboard.csv").startswith("kind,dataset,measure,"):  # written by `oasis report`
         return sorted(out.glob("table.*"))
-    return [out] if visible_names(out) - {"methods", "results", "work"} else []
+    return [out] if visible_names(out) - {"methods", "results", "work", *_OF_EXPERIMENT} else []
 
 
 def _at_risk_in_work(work: Path) -> list[Path]:

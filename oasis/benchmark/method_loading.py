@@ -65,6 +65,7 @@ def load(
     if kind == "command":
         command = CommandMethod("", title, ScriptSpec.from_options(source, **entry.setup), store)
         command.rules = entry.names
+        command.script.time_limit = request.timeout
         if routing:
             command.route(routing)
         return [command]

@@ -58,8 +58,7 @@ def routing_of(method: Method) -> RoutingTable | None:
 
 def with_all_methods(request: BenchRequest) -> BenchRequest:
     """Return a request that names the default methods if it had none, and the kind of each."""
-    names = network_choices.default_networks(will_download=request.fetch)
-    entries = request.methods or [MethodEntry(source=name) for name in names]
+    entries = request.methods or map(MethodEntry.of, network_choices.default_networks(will_download=request.fetch))
     methods = []
     for entry in entries:
         first = {name: values[0] for name, values in request.vary.items()}

@@ -39,6 +39,9 @@ def _seconds(budget: str | float) -> float:
     raise ValueError
 
 
+DURATION = Kind("a positive time in s, m, h or d, such as 30m, or plain seconds", _seconds)
+
+
 def _metrics(value: Any) -> tuple[str, ...]:
     """Check the names of metrics. Custom ones are left to `BenchRequest.resolved_metrics`, which runs their code."""
     pieces = options.NAMES.convert(value)
@@ -110,6 +113,7 @@ class BenchRequest:
         work: The folder of the caches; by default in `out`.
         workers: The most jobs at a time.
         engine: Whether jobs run on this machine or on a Ray cluster.
+        timeout: The seconds after which a call of a command is ended, or None for no limit.
         fetch: Download missing weights first.
         cache: Reuse the outputs of earlier runs.
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
@@ -127,7 +131,7 @@ class BenchRequest:
     metrics: tuple[str, ...] = option(Kind(options.NAMES.expected, _metrics), ())
     align: str = option(Kind("a string", _policy), "")
     sample: int | None = option(options.integer(1))
-    budget: float | None = option(Kind("a positive time in s, m, h or d, such as 30m, or plain seconds", _seconds))
+    budget: float | None = option(DURATION)
     seed: int = option(options.integer(0), 0)
     timing: bool = option(options.SWITCH, True)
     device: str | None = option(options.matching(r"cpu|cuda(:\d+)?", "cpu or cuda"))
@@ -148,6 +152,7 @@ class BenchRequest:
     work: Path | None = option(options.PATH, is_stored=False)
     workers: int = option(options.integer(1), 1, is_stored=False)
     engine: Engine = option(options.one_of("local", "ray"), "local", is_stored=False)
+    timeout: float | None = option(DURATION, is_stored=False)
     fetch: bool = option(options.SWITCH, False, is_stored=False)
     cache: bool = option(options.SWITCH, True, is_stored=False)
     delete_outputs: bool = option(options.SWITCH, False, is_stored=False)

@@ -13,7 +13,7 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -42,7 +42,7 @@ from oasis.benchmark.planning import forecast, plan_summary, required_weights
 from oasis.benchmark.planning.changes import describe_changes
 from oasis.benchmark.planning.planner import Planner, needs_workers
 from oasis.benchmark.planning.rows import BenchRow, table_rows
-from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE
+from oasis.benchmark.planning.sample_plan import FIRST_SIZE, MAX_SIZE, Draws
 from oasis.benchmark.planning.scores import metrics_for
 from oasis.benchmark.progress import logger, step
 from oasis.benchmark.request import BenchRequest
@@ -68,7 +68,9 @@ from oasis.score.align.policy import Matrix
 FIRST_LOOK = 0.05
 """The most of its forecast time that a run without --sample or --budget spends on estimates."""
 PUBLISHING_SECONDS = 30
-"""The tables are updated before a round that would leave them older than this, unless that takes over 5 %."""
+"""The tables are updated before work that would leave them older than this, unless that takes over 5 % of the time."""
+TABLE_SECONDS = 1.5
+"""What the tables and figures of a dataset take."""
 LEADERBOARD_SECONDS = 300
 """While a budget runs, the leaderboard is updated at most this often. No job runs while its plots are drawn."""
 
@@ -99,6 +101,7 @@ class Bench:
     request: BenchRequest
     started: float = field(default_factory=time.monotonic)
     _publishing_seconds: float = field(default=2.0, init=False)
+    _published: float = field(default_factory=time.monotonic, init=False)
     _leaderboard_time: float = field(default_factory=time.monotonic, init=False)
 
     def __post_init__(self) -> None:
@@ -147,6 +150,12 @@ class Bench:
     def metrics(self) -> list[str]:
         """The metrics of all datasets."""
         return list(dict.fromkeys(name for dataset in self.datasets for name in metrics_for(dataset, self.request)))
+
+    @property
+    def has_only_read_files(self) -> bool:
+        """Whether its results follow from files alone: no method runs, and no metric waits for its weights."""
+        runs_a_method = any(method.gets_input for method in self.methods)
+        return not (runs_a_method or any(map(required_weights.missing_weights, self.metrics)))
 
     @property
     def deadline(self) -> float:
@@ -290,6 +299,10 @@ class Bench:
             logger.info(line)
         free = limits.free_disk(self.work)
         extra = forecast.HEADS_SECONDS if self.request.studies_heads else 0
+        extra += self.profiler.counting_seconds(self.methods) + TABLE_SECONDS * (1 + len(self.datasets))
+        if timing := self.profiler.timing_seconds(self.methods, plan.planner.expected_seconds):
+            logger.info(f"the timing of the models follows the scores, and takes about {format_duration(timing)}")
+        extra += timing
         if plan.sample_size:
             whole = planned
             sampling = Sampling(rows, plan.sample_size, plan.planner, resources)
@@ -322,27 +335,45 @@ class Bench:
             folder = next(iter(row.clips.values())).output_path(row.method.name).parent
             log_cached(folder, sum(output.cached for output in row.outputs.values()), len(row.clips))
         if self.request.budget is not None:  # a sample fills the time that is left
-            self._profile_methods()
+            self._count_methods()
         sampling = self._sampling(plan, planned, resources)
         goes_on = not sampling.rows or self._estimate(plan, sampling, planned, executor)
-        if self.request.budget is None:  # the first estimates do not wait for the timing
-            self._profile_methods()
+        if self.request.budget is None:  # the first estimates do not wait for this
+            self._count_methods()
         finished = self._score_exactly(plan, resources, executor) if goes_on else []
         executor.close()
         sampling.update()
         for row, draws in sampling.draws().items():
             if row not in finished:
                 plan.tabulation.add(row, draws)
+        self._time_methods(plan, {**sampling.draws(), **dict.fromkeys(finished)})
         for method in self.methods:  # a command's identity gains the files that it turned out to read
             self.results.label(method.name, identity=method.identity)
             self.store.note(["method", method.name], method.version.parts)
         return finished
 
-    def _profile_methods(self) -> None:
-        """Count and time the models, while no job is running."""
-        self.profiler.profile(self.methods, self.prepared_datasets)
+    def _count_methods(self) -> None:
+        self.profiler.count(self.methods, self.prepared_datasets)
+        self._export_costs()
+
+    def _time_methods(self, plan: RunPlan, scored: Mapping[BenchRow, Draws | None]) -> None:
+        """Time the models while no job is running. The scores of some rows do not wait for that."""
+        if self._is_publishing_due(self.profiler.timing_seconds(self.methods, plan.planner.expected_seconds)):
+            self._publish(plan)
+            logger.info(f"The scores are in {self.out / 'table.md'}. The runtimes follow.")
+        failed = self.profiler.time(self.methods)
+        self._export_costs()
+        for row in (row for row in scored if row.method in failed):
+            plan.tabulation.add(row, scored[row])
+
+    def _export_costs(self) -> None:
         for rows, fingerprint, row_type in self.profiler.exports:
             self.results.put_rows(rows, fingerprint, row_type, self.request.chosen_device, ())
+
+    def _is_publishing_due(self, next_seconds: float) -> bool:
+        """Return whether the tables would be too old after work of so many seconds."""
+        interval = max(PUBLISHING_SECONDS, 20 * self._publishing_seconds)
+        return time.monotonic() + next_seconds > self._published + interval
 
     def _sampling(self, plan: RunPlan, planned: forecast.PlanForecast, resources: Resources) -> Sampling:
         """Return the sample that was asked for, or else a first one of the long datasets that are unfinished."""
@@ -388,24 +419,29 @@ class Bench:
             plan.tabulation.add(row, draws)
         is_due = not self.request.budget or start > self._leaderboard_time + LEADERBOARD_SECONDS
         self._publish(plan, leaderboard=is_due)
-        self._publishing_seconds = max(self._publishing_seconds, time.monotonic() - start)
         logger.info(f"The estimates after {format_duration(start - self.started)} are in {self.out / 'table.md'}")
 
     def _score_exactly(self, plan: RunPlan, resources: Resources, executor: Executor) -> list[BenchRow]:
-        """Score all frames, and update the tables after each row. Return the rows of the complete tables."""
+        """Score all frames, and update the tables from time to time. Return the rows of the complete tables."""
         rows = plan.rows
         planned = plan.planner.forecast(rows, resources)
         running = jobs.Execution(planned, rows, executor, self._kept_clips(), deadline=self.deadline)
         open_rows = Counter(row.prepared.dataset for row in rows)
-        for row in running.finished_rows():
-            has_changed = plan.tabulation.add(row)
-            open_rows[row.prepared.dataset] -= 1
-            if not open_rows[row.prepared.dataset]:
-                self.results.drop_estimates(
-                    row.prepared.dataset, [method.name for method in self.methods], row.prepared.content
-                )
-            if has_changed and open_rows.total() and self.request.budget is None:
+        is_unpublished = False
+        try:
+            for row in running.finished_rows():
+                is_unpublished |= plan.tabulation.add(row)
+                open_rows[dataset := row.prepared.dataset] -= 1
+                if not open_rows[dataset]:
+                    self.results.drop_estimates(dataset, [one.name for one in self.methods], row.prepared.content)
+                is_pending = is_unpublished and open_rows.total() and self.request.budget is None
+                if is_pending and self._is_publishing_due(planned.remaining_seconds() / open_rows.total()):
+                    self._publish(plan)
+                    is_unpublished = False
+        except (UserError, KeyboardInterrupt):
+            if is_unpublished:
                 self._publish(plan)
+            raise
         return [row for row in rows if not open_rows[row.prepared.dataset]]
 
     def _finish(self, plan: RunPlan, finished: Sequence[BenchRow]) -> BenchResult:
@@ -456,7 +492,7 @@ class Bench:
         self, plan: RunPlan, *, leaderboard: bool = True, finished: Sequence[BenchRow] | None = None
     ) -> BenchResult:
         """Write the record and the tables, with the `leaderboard` of all runs; at the end also the figures."""
-        record = self._record()
+        start, record = time.monotonic(), self._record()
         if finished is not None:
             errors, clips = run_record.errors_to_dense(record, plan.rows), run_record.recorded_clips(finished, self.out)
             record = replace(record, errors=errors, clips=clips)
@@ -471,6 +507,8 @@ class Bench:
                 written, _ = write_tables(paper, self.out)
             else:
                 written = write_paper(paper, self.out, self.out, keeps_crops=not record.clips)
+        self._published = time.monotonic()
+        self._publishing_seconds = max(self._publishing_seconds, self._published - start)
         problems = tuple(itertools.chain(*plan.tabulation.problems.values()))
         return BenchResult(paper, self.out, problems, tuple(path for path in written if path.suffix == ".pdf"))
 

@@ -19,10 +19,12 @@ from oasis.errors import UserError
 
 if TYPE_CHECKING:
     from oasis.benchmark.entries import MethodEntry
+    from oasis.benchmark.request import BenchRequest
 
 _AS_GIVEN = (
     *("data", "sets", "inputs", "clips", "limit", "metrics", "align", "sample", "budget", "seed", "device"),
     *("controls", "reported", "figure", "out", "work", "workers", "engine", "fetch", "delete_outputs", "keep_versions"),
+    "timeout",
 )
 """The options that the request takes as they are parsed."""
 _REPEATABLE = ("routing", "names", "exclude", "include")
@@ -93,6 +95,7 @@ def add(commands: Commands) -> None:
                            model is benchmarked like a --method
         --work WORK        cache folder for clips, outputs and scores, from which an interrupted run resumes (default:
                            OUT/work)
+        --timeout DURATION  end a call of a command after this time, such as 30m; its clips then fail
         --delete-outputs   delete each output that the benchmark made, once it is scored and previewed
         --keep-versions N=2  keep the outputs of the last N versions of each name; all scores are kept
         --workers N={limits.available_cpus()}  the most jobs at a time; fewer run if memory is short, and one per GPU
@@ -148,24 +151,38 @@ def _bench(args: argparse.Namespace) -> int:
     """
     started = time.monotonic()
     allocator.keep_freed_memory()  # before torch makes its first tensor
-    _announce(args)
     from oasis.benchmark.experiment.opening import opened_request
     from oasis.benchmark.options import OptionError
-    from oasis.benchmark.runner import Bench
 
     try:
         options, added = _options_and_methods(args)
-        with opened_request(args.config, options, added) as request, limits.frozen_objects():
-            bench = Bench(request, started)
-            if args.dry_run:
-                bench.dry_run()
-                return 0
-            result = bench.run()
+        with opened_request(args.config, options, added) as request:
+            return _run(request, started, is_dry=args.dry_run)
     except OptionError as error:
         raise UserError(f"--{error.name.replace('_', '-')} {error.problem}") from error
-    print(f"\n{result}\n")
+
+
+def _run(request: "BenchRequest", started: float, *, is_dry: bool) -> int:
+    from oasis.benchmark.experiment.repetition import Repetition
+
+    repetition = Repetition(request)
+    if not is_dry and (answer := repetition.stored_answer()):
+        print(f"nothing has changed since the last run into {request.out}", answer, sep="\n")
+        return 0
+    _announce(request)
+    from oasis.benchmark.runner import Bench
+
+    with limits.frozen_objects():
+        bench = Bench(request, started)
+        if is_dry:
+            bench.dry_run()
+            return 0
+        result = bench.run()
     names = ("index.html",) if request.sample else ("table.tex", "ablation.md", "leaderboard.md", "index.html")
-    print(*(result.out / name for name in names if (result.out / name).exists()), *result.figures, sep="\n")
+    paths = [*(result.out / name for name in names if (result.out / name).exists()), *result.figures]
+    print(answer := "\n".join([f"\n{result}\n", *map(str, paths)]))
+    if result.complete and bench.has_only_read_files:
+        repetition.store(answer)
     if not (request.data or request.sets or request.sample):
         print(
             "This run used the built-in clips. For REDS4, VideoLQ, UDM10 or your own clips, run: oasis bench --data "
@@ -174,12 +191,10 @@ def _bench(args: argparse.Namespace) -> int:
     return 0 if result.complete else 1
 
 
-def _announce(args: argparse.Namespace) -> None:
+def _announce(request: "BenchRequest") -> None:
     """Print the first line before torch is imported, which takes seconds, and much longer from a network drive."""
     if "torch" not in sys.modules:
-        what = f"of {args.config}" if args.config else f"on {args.data or 'the default clips'}"
-        out = args.out or (None if args.config else "runs/bench")
-        logger.info(f"planning the benchmark {what}{f'; the results go to {out}' if out else ''}")
+        logger.info(f"planning the benchmark on {request.data or 'the default clips'}; the results go to {request.out}")
         with step("loading PyTorch"):
             importlib.import_module("oasis.benchmark.runner")
 
@@ -187,7 +202,6 @@ def _announce(args: argparse.Namespace) -> None:
 def _options_and_methods(args: argparse.Namespace) -> "tuple[dict[str, Any], list[MethodEntry]]":
     """Return the options that were given, and the methods to add."""
     from oasis.benchmark.entries import MethodEntry
-    from oasis.networks.loading.sources import kind_of
 
     shared = args.per_method.get(-1, {})
     if misplaced := [name for name in shared if name not in _FOR_ALL]:
@@ -195,7 +209,7 @@ def _options_and_methods(args: argparse.Namespace) -> "tuple[dict[str, Any], lis
             f"--{misplaced[0]} must follow the --method of a command or a recipe, as in --method dove --clone DOVE"
         )
     names = dict.fromkeys(filter(None, map(str.strip, (args.methods or "").split(","))))
-    is_oasis = args.model is None or kind_of(args.model) == "oasis"
+    is_oasis = args.model is None or _is_oasis(args.model)
     options = {
         "methods": [MethodEntry(source=name) for name in names],
         "study_heads": "oasis" in names if names else None,
@@ -206,6 +220,12 @@ def _options_and_methods(args: argparse.Namespace) -> "tuple[dict[str, Any], lis
     }
     added = _named_methods(args, args.method if is_oasis else [*args.method, args.model])
     return options | shared | {name: getattr(args, name) for name in _AS_GIVEN}, list(added)
+
+
+def _is_oasis(model: str) -> bool:
+    from oasis.networks.loading.sources import kind_of  # imports torch
+
+    return kind_of(model) == "oasis"
 
 
 def _named_methods(args: argparse.Namespace, texts: list[str]) -> "Iterator[MethodEntry]":

@@ -154,10 +154,16 @@ def _write_efficiency(estimates: Path, out: Path) -> list[Path]:
     traces = estimates.absolute().parents[1] / "traces"
     if not (estimates.is_dir() and traces.is_dir()):
         return []
-    from oasis.profiling.efficiency.page import write_efficiency
-    from oasis.profiling.efficiency.rows import rows_of_traces
+    from oasis.core.pages.unchanged import drawn_once
 
-    return write_efficiency(estimates, out, rows_of_traces(traces))
+    def write() -> list[Path]:
+        from oasis.profiling.efficiency.page import write_efficiency
+        from oasis.profiling.efficiency.rows import rows_of_traces
+
+        return write_efficiency(estimates, out, rows_of_traces(traces))
+
+    inputs = sorted(path for folder in (estimates, traces) for path in folder.rglob("*") if path.is_file())
+    return drawn_once(out, "efficiency", " ".join(f"{path.name} {files.sha256(path)}" for path in inputs), write)
 
 
 def _check_overwrite(out: Path, frames: Path, estimates: Path) -> None:

@@ -17,6 +17,7 @@ from PIL import Image
 
 from oasis.benchmark import runner
 from oasis.benchmark.costs import method_profiling, routing_fidelity, timing
+from oasis.benchmark.entries import MethodEntry
 from oasis.benchmark.leaderboard import columns
 from oasis.cli import main
 from oasis.core import files
@@ -37,7 +38,7 @@ class BenchRun:
     log: list[str]
 
     def repeat(self) -> None:
-        runner.Bench(self.request, self.out, self.out / "work", 1).run()
+        runner.Bench(self.request).run()
 
     def rows(self, method: str, dataset: str) -> dict[str, tables.Score]:
         path = self.out / "results" / "measured" / f"{method}-{dataset}.csv"
@@ -48,11 +49,6 @@ def write_clip(folder: Path, seed: int, height: int = 96, width: int = 128) -> N
     folder.mkdir(parents=True)
     for number, frame in enumerate(mini_models.moving(FRAMES, height, width, seed=seed)):
         Image.fromarray(np.ascontiguousarray(frame.permute(1, 2, 0).numpy())).save(folder / f"{number:08d}.png")
-
-
-def publish_at_the_end(bench: runner.Bench, plan, publish=runner.Bench._publish, **options: bool) -> object:
-    """Save seconds after every step; test_custom_methods.py has the tables of a benchmark that is half done."""
-    return publish(bench, plan, **options) if (bench.out / "results" / "fidelity").exists() else None
 
 
 @pytest.fixture(scope="module")
@@ -75,12 +71,12 @@ def run(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(method_profiling, "machine_is_idle", lambda: False)  # else it may be timed again
-        patch.setattr(runner.Bench, "_publish", publish_at_the_end)
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
-        request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
+        methods = [MethodEntry(source=name) for name in ("oasis", "bicubic", "imdn")]
+        request = runner.BenchRequest(data="sets", model="little", methods=methods, study_heads=True, out="out")
         with contextlib.redirect_stderr(io.StringIO()) as output:
-            assert runner.Bench(request, Path("out"), Path("out/work"), 1).run().complete
+            assert runner.Bench(request).run().complete
         yield BenchRun(request, Path("out"), re.split("[\r\n]", output.getvalue()))
 
 
@@ -176,7 +172,7 @@ def test_a_locked_work_folder_is_rejected(run: BenchRun) -> None:
     [
         (["--clips", "0"], "--clips 0 1"),
         (["--limit", "1"], "--limit 1 2"),
-        (["--methods", "oasis,bycubic"], "--methods bycubic oasis tiny"),
+        (["--methods", "oasis,bycubic"], "bycubic mean bicubic oasis tiny"),
         (["--data", "nowhere"], "nowhere"),
         (["--sets", "reds4"], "--sets reds4"),
         (["--model", "none"], "--model 'none' tiny-routed"),

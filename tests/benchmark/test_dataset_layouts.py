@@ -59,10 +59,9 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
-    monkeypatch.setattr(
-        "oasis.benchmark.runner.Bench._profile_methods", lambda self: None
-    )  # seconds each, like figures
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    for step in ("_count_methods", "_time_methods"):  # seconds each, like figures
+        monkeypatch.setattr(f"oasis.benchmark.runner.Bench.{step}", lambda *_: None)
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
 
 
 @dataclass(frozen=True)
@@ -150,7 +149,7 @@ def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -
 @pytest.mark.sampled(6)
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
-        monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
+        monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
     for download in downloads:
         download.unpack(Path("data"))
     add = Tabulation.add

@@ -23,7 +23,7 @@ from oasis.benchmark.leaderboard.cells import UNDECIDED
 from oasis.benchmark.methods import command as command_method
 from oasis.benchmark.methods import inference, stopwatch
 from oasis.benchmark.planning import plan_summary
-from oasis.benchmark.request import format_budget, parse_budget
+from oasis.benchmark.request import BenchRequest, format_budget
 from oasis.benchmark.store.records import OutputRecord
 from oasis.cli import main
 from oasis.core.files import tables
@@ -86,7 +86,7 @@ def samples(method, out="runs/bench"):
 
 @pytest.mark.parametrize(("text", "seconds"), [("30m", 1800), ("1h30m", 5400), (" 2 H", 7200), ("90", 90), (0.5, 0.5)])
 def test_a_budget_is_read_in_seconds(text, seconds):
-    assert parse_budget(text) == seconds
+    assert BenchRequest(budget=text).budget == seconds
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_a_budget_is_read_in_seconds(text, seconds):
 )
 def test_an_advised_budget_is_rounded_up_to_readable_units(seconds, text):
     assert format_budget(seconds) == text
-    assert parse_budget(text) >= seconds
+    assert BenchRequest(budget=text).budget >= seconds
 
 
 @pytest.mark.parametrize(

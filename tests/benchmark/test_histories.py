@@ -292,8 +292,8 @@ def test_any_history_gives_the_table_of_a_fresh_folder(kind, length, tmp_path, m
     monkeypatch.setattr(
         "oasis.benchmark.costs.timing.SIZE", (2, 180, 320) if kind in ("file", "function") else (2, 8, 8)
     )
-    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     steps = []
     machine = machine_of(kind, tmp_path, steps)
     while len(steps) < length:

@@ -8,15 +8,15 @@ import mini_models
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import method_of
 from torch import Tensor
 
+import oasis
 from oasis import bench
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
-from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods import isolation, network_choices
 from oasis.benchmark.methods.base import Method
-from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.cli import main
 from oasis.core.runs.formatting import format_duration
 from oasis.data.video.reading import read_clip
@@ -37,10 +37,6 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[BenchClip]:
         shared = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
         result.append(BenchClip(name=name, stem=name, lq=lq, size=InputSize(3, 12, 16), **shared))
     return result
-
-
-def choose_method(source: MethodSource, name: str = "mine", **options: object) -> Method:
-    return choose_methods(BenchRequest(named=((name, source),), **options), Path("heads"))[0]
 
 
 def output(method: Method, clip: BenchClip) -> Tensor:
@@ -65,7 +61,7 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Ben
             f"assert os.getpid() != {os.getpid()}\n"
             f"{change}\nnet = lambda x: model.interpolate(x, scale_factor=4)"
         )
-    for method in [choose_method(f"{name}/infer.py:net", name) for name in ("vandal", "plain")]:
+    for method in [method_of(f"{name}/infer.py:net", name) for name in ("vandal", "plain")]:
         assert torch.equal(output(method, clips[0]), expected(clips[0]))
 
 
@@ -82,7 +78,7 @@ def test_code_named_by_path_has_its_own_process_imports_and_argv(clips: list[Ben
 )
 def test_state_does_not_reach_the_next_clip(clips: list[BenchClip], code: str) -> None:
     Path("net.py").write_text(HEADER + code)
-    method = choose_method("net.py:net")
+    method = method_of("net.py:net")
     for clip in clips:
         assert torch.equal(output(method, clip), expected(clip))
 
@@ -94,8 +90,8 @@ def test_a_stateless_model_is_loaded_once_and_a_crash_is_an_error(clips: list[Be
         "crash = lambda x: os._exit(7) if x.shape[2:] == (12, 16) else up(x)"
     )
     with pytest.raises(UserError, match=r"mine failed on a.*status 7"):
-        output(choose_method("net.py:crash"), clips[0])
-    method = choose_method(ModelSpec("net.py:up", stateful=False))
+        output(method_of("net.py:crash"), clips[0])
+    method = method_of(ModelSpec("net.py:up", stateful=False))
     Path("log").unlink()
     assert all(torch.equal(output(method, clip), expected(clip)) for clip in clips)
     method.release()
@@ -112,7 +108,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[BenchCl
     )
 
     def is_cached(**options: object) -> bool:
-        return choose_method("net.py:net", **options).output(clips[0]).cached
+        return method_of("net.py:net", **options).output(clips[0]).cached
 
     assert [is_cached(), is_cached(), is_cached(cache=False)] == [False, True, False]
     for name in ("helper.py", "gain-1.txt"):
@@ -124,17 +120,17 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[BenchCl
 
 def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[BenchClip]) -> None:
     def is_cached(version: str | None) -> bool:
-        return choose_method(nearest, versions=(("mine", version),) if version else ()).output(clips[0]).cached
+        return method_of(nearest, version=version).output(clips[0]).cached
 
     assert [is_cached(item) for item in (None, None, "1", "1", "2")] == [False, False, False, True, False]
     with pytest.raises(UserError, match="'other'"):
-        choose_method(nearest, versions=(("other", "1"),))
+        oasis.bench({"mine": nearest}, version={"other": "1"})
 
 
 @pytest.mark.slow
 def test_a_function_that_only_takes_the_real_clips_still_runs(clips: list[BenchClip]) -> None:
     assert torch.equal(
-        output(choose_method(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0])
+        output(method_of(lambda frames: nearest(frames.view(3, 3, 12, 16))), clips[0]), expected(clips[0])
     )
 
 
@@ -143,7 +139,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
         SimpleNamespace(name=name, card=SimpleNamespace(title=name), sizes={"a": InputSize(2, 8, 8, scale)})
         for name, scale in (("x4", 4), ("x1", 1))
     ]
-    method = choose_method(nearest)
+    method = method_of(nearest)
     list(method.prepare(sets))
     assert [method.applies_to(item) for item in sets] == [True, False]
     with pytest.raises(UserError, match=r"x4.*x1.*lq/"):
@@ -154,7 +150,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 def test_a_file_name_credits_no_paper(clips: list[BenchClip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
-    card = network_choices.choose_networks([name], "tiny", Path("heads"))[0].card(None)
+    card = network_choices.choose_networks(name, "tiny", Path("heads"))[0].card(None)
     assert (card.venue, card.link, card.kind) == ("", "", "own") and card.name != "rlfn"
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import mini_models
 import pytest
 import torch
+from bench_methods import method_of
 from messages import assert_mentions, raises_about
 
 import oasis
@@ -15,8 +16,6 @@ from oasis.benchmark.costs import timing
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.datasets.inputs import BenchClip
 from oasis.benchmark.legacy_outputs import adopt_legacy_output
-from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.upscale.planning import UpscaleOptions, upscale_file
 from oasis.cli import main
 from oasis.core.runs.store import Store
@@ -98,14 +97,10 @@ def nets(data, tmp_path, monkeypatch, warm_processes):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
     monkeypatch.setattr("oasis.benchmark.leaderboard.figures.write_plots", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     shutil.copytree(data, "data")
     Path("nets.py").write_text(NETS)
     return runpy.run_path("nets.py")
-
-
-def method_of(source, **options):
-    return choose_methods(BenchRequest(named=(("mine", source),), **options), Path("heads"))[0]
 
 
 def export(network, kind):
@@ -167,7 +162,7 @@ def test_oasis_has_its_tiles_as_a_folder_and_as_a_module(nets):
     mini_models.checkpoint(Path("little"))
     (protocol,) = {method_of(source).protocol for source in ("little", oasis.load_model("little").model)}
     assert protocol.cuts and str(protocol.tiling) == "17x48x80"
-    assert method_of("little", tiles=(("mine", "whole"),)).protocol.tiling is None
+    assert method_of("little", tile="whole").protocol.tiling is None
 
 
 def cells(result, key):
@@ -268,7 +263,7 @@ def test_a_sampled_frame_has_exactly_the_pixels_of_the_full_run(nets, kind, tile
     if kind == "little":
         mini_models.checkpoint(Path(kind), layers=1)
     source = oasis.load_model(nets[kind](), key_frames=bool(key_frames), **options) if kind in nets else kind
-    method = method_of(source, tiles=(("", tile),) if tile else ())
+    method = method_of(source, tile=tile or None)
     expected = read_clip(method.output(replace(CLIP, work=Path("full"))).path).frames
     for wanted in ([46], [0, 14, 46]):  # the ends, and a frame that two chunks share
         output = method.sampled_output(CLIP, wanted)

@@ -49,8 +49,8 @@ run = partial(oasis.bench, data="clips", metrics="psnr@rgb", timing=False, versi
 def gt(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 180, 320))
-    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     clips = {name: mini_models.moving(FRAMES, 64, 64, seed=seed) for seed, name in enumerate("ab")}
     Path("clips").mkdir()
     for name, frames in clips.items():

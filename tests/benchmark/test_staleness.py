@@ -59,10 +59,11 @@ INPUTS = ("clip", "code", "weights", "variable", "package")
 SECRET = "made-up-value"
 WITHOUT_FIGURES = """
 import sys
-from oasis.benchmark.tables import output_folder, paper_outputs
+from oasis.benchmark import runner
+from oasis.benchmark.paper import figures
 from oasis.cli import main
-output_folder.write_leaderboard = lambda *_: []
-paper_outputs.Paper.with_figures = lambda self, result, work: result
+runner.write_leaderboard = lambda *_: []
+figures.write_figures = lambda *_: []
 sys.exit(main(sys.argv[1:]))
 """
 

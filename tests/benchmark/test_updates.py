@@ -38,8 +38,8 @@ INFERENCE = "benchmark/methods/inference.py"
 def clips(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(timing, "SIZE", (2, 8, 8))
-    monkeypatch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
-    monkeypatch.setattr("oasis.benchmark.tables.paper_outputs.Paper.with_figures", lambda self, result, work: result)
+    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    monkeypatch.setattr("oasis.benchmark.paper.figures.write_figures", lambda *_: [])
     Path("clips").mkdir()
     for seed, (name, frames) in enumerate({"a": 2, "b": 3}.items()):
         write_clip(f"clips/{name}", mini_models.moving(frames, 32, 32, seed=seed), 25)

@@ -53,7 +53,7 @@ def test_each_setting_scores_as_the_method_written_out_and_keeps_its_options(und
     options = ["--tile", "2x12x12", "--data", "clips", "--metrics", "psnr", "--no-timing", "--workers", "1"]
     assert main(["bench", *varied, *plain, *options]) == 0
     psnr = psnr_by_title()
-    assert psnr["up (MODE nearest)"] < psnr["up (MODE bicubic)"] == psnr["tiled"] != psnr["whole"]
+    assert psnr["up (MODE=nearest)"] < psnr["up (MODE=bicubic)"] == psnr["tiled"] != psnr["whole"]
 
 
 @pytest.mark.slow
@@ -74,7 +74,7 @@ def test_the_settings_of_a_command_get_rows_and_replace_nothing_in_a_new_folder(
     varied = ["--method", f"up={command}", "--vary", "FILTER=NEAREST,BICUBIC"]
     assert main(["bench", *varied, "--data", "clips", "--metrics", "psnr", "--no-timing", "--workers", "1"]) == 0
     psnr = psnr_by_title()
-    assert psnr["up (FILTER NEAREST)"] < psnr["up (FILTER BICUBIC)"]
+    assert psnr["up (FILTER=NEAREST)"] < psnr["up (FILTER=BICUBIC)"]
     assert not list(Path("runs/bench").glob("replaced-*"))
 
 

@@ -12,12 +12,11 @@ from pathlib import Path
 
 import pytest
 import torch
+from bench_methods import method_of
 from mini_models import moving
 
 import oasis
-from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.inference import upscale
-from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
 from oasis.core.files import tables
 from oasis.data.video.target import write_clip
@@ -78,9 +77,7 @@ def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("name", [pytest.param("tiny", marks=pytest.mark.exhaustive), "tiny-routed"])
 def test_oasis_has_the_protocol_of_the_cpu_in_bfloat16(name: str) -> None:
-    on_cpu, on_cuda = (
-        choose_methods(BenchRequest(methods=(name,), device=device), Path("heads"))[0] for device in ("cpu", "cuda")
-    )
+    on_cpu, on_cuda = (method_of(name, "", device=device) for device in ("cpu", "cuda"))
     assert on_cuda.protocol == replace(on_cpu.protocol, dtype="bfloat16") and on_cpu.protocol.tiling.width == 80
     frames = moving(1, 16, 16)
     (expected, _), (output, _) = (next(upscale(one.loaded, one.protocol, frames)) for one in (on_cpu, on_cuda))

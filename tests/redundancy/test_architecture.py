@@ -12,9 +12,8 @@ from typing import Any
 
 import pytest
 import torch
+from bench_methods import method_of
 
-from oasis.benchmark.method_selection import choose_methods
-from oasis.benchmark.request import BenchRequest
 from oasis.core import files
 from oasis.errors import UserError
 from oasis.model.loading import mark_as_trained, packaged_routing
@@ -302,7 +301,7 @@ def test_a_terminal_asks(answer, runs, monkeypatch):
 def test_the_benchmark_asks_before_it_starts_a_process_without_a_terminal(monkeypatch):
     folder, _ = received(monkeypatch)
     monkeypatch.setattr("oasis.networks.reduced.consent._confirms", lambda what: True)
-    choose_methods(BenchRequest(named=(("theirs", folder),)), Path("heads"))
+    method_of(folder, "theirs")
     assert Path("imported").exists()
 
 

@@ -10,7 +10,6 @@ import pytest
 from PIL import Image
 
 from oasis import bench
-from oasis.benchmark.tables.tabulation import Tabulation
 from oasis.core.runs.store import Store
 from oasis.data.degrade import recipes
 from oasis.data.video.target import write_clip
@@ -155,9 +154,8 @@ def test_only_stored_scores_that_took_positions_for_numbers_are_computed_again(t
 @pytest.mark.usefixtures("only_tables")
 def test_the_benchmark_keeps_the_numbers_of_a_datasets_frames(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.runner.Bench._profile_methods", lambda self: None)
-    add = Tabulation.add
-    monkeypatch.setattr(Tabulation, "add", lambda *arguments: add(*arguments) and False)  # publishes only at the end
+    for step in ("_count_methods", "_time_methods"):
+        monkeypatch.setattr(f"oasis.benchmark.runner.Bench.{step}", lambda *_: None)
     three = KEPT["three"]
     layouts = {"generated": (three, None), "both": (three, three), "input": (ALL, three), "truth": (three, ALL)}
     for name, (gt, lq) in (layouts | {"real": (None, three)}).items():

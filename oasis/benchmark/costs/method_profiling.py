@@ -5,6 +5,7 @@ gets a process of its own.
 """
 
 import contextlib
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +37,8 @@ from oasis.networks.loader import LoadedModel
 from oasis.profiling.clips import Size
 from oasis.profiling.gpu.module_costs import format_size
 
+COUNTING_SECONDS = 2.0
+"""What it typically takes to count a model."""
 Measure = Callable[[], list[TimedCall]]
 
 
@@ -48,6 +51,7 @@ class MethodCosts:
         remark: What limits the count.
         failures: Why it could not be counted or timed.
         seconds: The time per 320x180 input frame, if it was timed.
+        awaits_timing: Whether it will be timed after the scores.
         flops_by_dataset: The FLOPs per such frame, for the datasets on which they differ from those of random input.
         peak_bytes: The peak memory, by the size of the input clip.
     """
@@ -56,6 +60,7 @@ class MethodCosts:
     remark: str = ""
     failures: list[str] = field(default_factory=list)
     seconds: float | None = None
+    awaits_timing: bool = False
     flops_by_dataset: dict[str, float] = field(default_factory=dict)
     peak_bytes: dict[Size, int] = field(default_factory=dict)
 
@@ -97,22 +102,48 @@ class CostProfiler:
     exports: list[Export] = field(default_factory=list)
     _has_announced: bool = field(default=False, init=False)
 
-    def profile(self, methods: Sequence[Method], datasets: Sequence[PreparedDataset]) -> None:
-        """Count and time all models. One that cannot be keeps empty cells, and the user is told why."""
+    def count(self, methods: Sequence[Method], datasets: Sequence[PreparedDataset]) -> None:
+        """Count all models. One that cannot be counted keeps empty cells, and the user is told why."""
         models = [method for method in methods if isinstance(method, ModelMethod)]
-        has_command = any(method.gets_input and method not in models for method in methods)
         self._count_all(models, datasets)
-        if has_command:
+        if _has_command(methods):
             for model in models:
                 self._count_peaks_on_datasets(model, datasets)
-        if not self.request.timing:
-            return
+        for model in itertools.chain(*self._timed_together(methods)):
+            self.costs[model.identity].awaits_timing = True
+
+    def time(self, methods: Sequence[Method]) -> list[Method]:
+        """Time the models that were counted. Return those for which it failed."""
+        for models in self._timed_together(methods):
+            if networks := [model for model in models if isinstance(model, NetworkMethod)]:
+                self._time_networks(networks)
+            else:
+                self._time_alone(*models)
+        models = list(itertools.chain(*self._timed_together(methods)))
+        return [model for model in models if self.costs[model.identity].seconds is None]
+
+    def _timed_together(self, methods: Sequence[Method]) -> list[list[ModelMethod]]:
+        """Return the models to time, in groups whose first is the baseline."""
+        models = [method for method in methods if isinstance(method, ModelMethod) and self.request.timing]
         timed = [model for model in models if not model.summary.has_key_frames]
-        networks = [model for model in timed if isinstance(model, NetworkMethod)]
-        if networks:
-            self._time_networks(networks)
-        if not has_command:  # a command is timed on the dataset, and the table then shows that time for all
-            self._time_each([model for model in timed if model not in networks])
+        networks = sorted((one for one in timed if isinstance(one, NetworkMethod)), key=lambda one: not one.choice.ours)
+        # A command is timed on the dataset, and the table then shows that time for all.
+        others = [] if _has_command(methods) else [[model] for model in timed if model not in networks]
+        return [group for group in (list[ModelMethod](networks), *others) if group]
+
+    def counting_seconds(self, methods: Sequence[Method]) -> float:
+        """Estimate the time to count the models that have no stored count."""
+        models = (method for method in methods if isinstance(method, ModelMethod))
+        return COUNTING_SECONDS * sum(self._stored_count(model) is None for model in models)
+
+    def timing_seconds(self, methods: Sequence[Method], seconds_per_frame: Callable[[Method], float]) -> float:
+        """Estimate the time of the timings that are not stored, from each model's time for a 1280x720 frame."""
+        groups = (one for one in self._timed_together(methods) if not self._stored_timing(one[0], _labels(one)))
+        device = self.request.chosen_device
+        return sum(
+            (timing.TURNS + 1) * seconds_per_frame(model) * timing.frames_per_round(model, device)
+            for model in itertools.chain(*groups)
+        )
 
     def _count_all(self, models: Sequence[ModelMethod], datasets: Sequence[PreparedDataset]) -> None:
         rows = [row for model in models for row in self._counted(model, datasets)]
@@ -122,16 +153,14 @@ class CostProfiler:
         self.exports.append(Export(rows, counting.count_settings(), tables.Cost))
 
     def _time_networks(self, networks: Sequence[NetworkMethod]) -> None:
-        networks = sorted(networks, key=lambda network: not network.choice.ours)  # the first is the baseline
         device, attention = self.request.chosen_device, self.request.studies_heads
         measure = partial(timing.time_together, networks, device, attention=attention)
         self._time(networks, partial(call_on, device, "the timing failed", measure), attention=attention)
 
-    def _time_each(self, models: Sequence[ModelMethod]) -> None:
-        for model in models:
-            arguments = (model.protocol, model.identity, self.request.chosen_device, timing.SIZE, timing.TURNS)
-            with self._noting_failure(model, "timed in memory"):
-                self._time([model], partial(model.call, model.title, _time_alone, *arguments))
+    def _time_alone(self, model: ModelMethod) -> None:
+        arguments = (model.protocol, model.identity, self.request.chosen_device, timing.SIZE, timing.TURNS)
+        with self._noting_failure(model, "timed in memory"):
+            self._time([model], partial(model.call, model.title, _time_alone, *arguments))
 
     def _announce(self, step: str) -> None:
         """Print a step of counting or timing. A run with --sample gets one line for all steps."""
@@ -177,26 +206,32 @@ class CostProfiler:
                 if peak := peak_memory.cached_peak(model, size, self.store):
                     peaks[size] = peak
 
-    def _cost_record(self, model: ModelMethod) -> CostRecord:
-        is_oasis = isinstance(model, NetworkMethod) and bool(model.choice.ours)
-        with_fvcore = is_oasis and self.request.studies_heads
+    def _count_key(self, model: ModelMethod) -> str:
         settings = {**counting.count_settings(), "code": code_version.current()}  # counting again takes only seconds
-        key = runs.hash_of_values(method=model.identity, with_fvcore=with_fvcore, **settings)
-        if self.request.cache and (records := self.store.find(CostRecord, key)):
-            return records[-1]
+        with_fvcore = _is_oasis(model) and self.request.studies_heads
+        return runs.hash_of_values(method=model.identity, with_fvcore=with_fvcore, **settings)
+
+    def _stored_count(self, model: ModelMethod) -> CostRecord | None:
+        records = self.store.find(CostRecord, self._count_key(model)) if self.request.cache else []
+        return records[-1] if records else None
+
+    def _cost_record(self, model: ModelMethod) -> CostRecord:
+        if stored := self._stored_count(model):
+            return stored
         self._announce(f"counting {model.title} for a clip of {timing.describe_size()}")
-        if is_oasis:
+        if _is_oasis(model):
+            with_fvcore = self.request.studies_heads
             record = model.call(model.title, counting.count_oasis, model.protocol, model.routing, with_fvcore)
         else:
             record = model.call(model.title, counting.count_model, model.protocol, timing.SIZE)
         if edited := model.edited_files():
             raise UserError(f"{list_names(edited)} changed during the run")
-        self.store.add(key, record)
+        self.store.add(self._count_key(model), record)
         return record
 
     def _time(self, models: Sequence[ModelMethod], measure: Measure, *, attention: bool = False) -> None:
         """Add the rows of a timing that has all these models, and with `attention` the attention layers."""
-        labels = [_Label(model.name, model.identity) for model in models]
+        labels = _labels(models)
         labels += [_Label(name, name) for name in timing.ATTENTION if attention]
         record = self._stored_timing(models[0], labels)
         _, was_busy = self._rows_of(record, labels) if record else ([], [])
@@ -244,6 +279,18 @@ class CostProfiler:
         calls = [TimedCall(**call) for call in record.calls]
         named = [replace(call, subject=name) for name, subject in labels for call in calls if call.subject == subject]
         return timing.timing_rows(named, self.request.chosen_device)
+
+
+def _labels(models: Sequence[ModelMethod]) -> list[_Label]:
+    return [_Label(model.name, model.identity) for model in models]
+
+
+def _is_oasis(model: ModelMethod) -> bool:
+    return isinstance(model, NetworkMethod) and model.choice.ours
+
+
+def _has_command(methods: Sequence[Method]) -> bool:
+    return any(method.gets_input and not isinstance(method, ModelMethod) for method in methods)
 
 
 def _time_alone(

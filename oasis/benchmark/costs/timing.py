@@ -8,7 +8,9 @@ A table with a model whose work depends on the content, as with key frames, show
 """
 
 import contextlib
+import math
 import statistics
+import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -21,10 +23,13 @@ import torch
 from oasis.attention.kernels import attend
 from oasis.attention.patterns.grid import Grid
 from oasis.benchmark.methods import inference
+from oasis.benchmark.methods.model import ModelMethod
 from oasis.benchmark.methods.network import NetworkMethod
 from oasis.benchmark.methods.protocol import InferenceProtocol
 from oasis.benchmark.methods.stopwatch import Stopwatch
+from oasis.benchmark.progress import logger
 from oasis.core.files import tables
+from oasis.core.runs.formatting import format_duration
 from oasis.core.runs.precision import exact_float32
 from oasis.core.runs.timing import rounds
 from oasis.core.runs.timing.machine import MachineState, machine_record, machine_state
@@ -45,6 +50,7 @@ FRAME_PIECE, CLIP_PIECE = 2, 4
 _TOLERANCE = 0.1
 """A short piece stands for a longer clip only if their FLOPs per frame differ by less than this fraction."""
 TURNS = MIN_ROUNDS
+PROGRESS_SECONDS = 15
 HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
 """Latent frames on which attention is timed, and the tokens of each; nine stand for 33 frames."""
@@ -107,6 +113,16 @@ def pieces(network: Network, protocol: InferenceProtocol, size: Size) -> Mapping
     return {piece: count} if capabilities.is_resumable or _grows_linearly(network, piece, count, size) else {size: 1}
 
 
+def frames_per_round(model: ModelMethod, device: str) -> float:
+    """Estimate the frames that the `pieces` of a model amount to, without loading it."""
+    if device != "cpu":
+        return SIZE[0]
+    if model.summary.gives_single_frames or not model.protocol.tiling:
+        return FRAME_PIECE if model.summary.gives_single_frames else CLIP_PIECE
+    calls = model.protocol.calls(SIZE)
+    return SIZE[0] * sum(map(math.prod, calls)) / sum(count * math.prod(size) for size, count in calls.items())
+
+
 def _grows_linearly(network: Network, piece: Size, count: float, size: Size) -> bool:
     """Return whether the FLOPs show that a piece stands for the clip. Without a count, they show nothing."""
     with contextlib.suppress(UserError), reporting_errors("counting"):  # the FLOP count reports its failures
@@ -155,8 +171,13 @@ def time_calls(calls: Calls, turns: int, device: str) -> list[TimedCall]:
     """Time all calls in interleaved rounds after one warm-up round, and return each call of each round."""
     wall_clock = rounds.wall_clock(device)
     timed_calls: list[TimedCall] = []
+    started = reported = time.monotonic()
 
     def clock_with_load(call: Callable[[], Any]) -> float:
+        nonlocal reported
+        if timed_calls and (now := time.monotonic()) > reported + PROGRESS_SECONDS:
+            reported, done = now, len(timed_calls) / ((turns + 1) * len(calls))
+            logger.info(f"timing: {done:.0%} done, about {format_duration((now - started) * (1 / done - 1))} left")
         turn = len(timed_calls) // len(calls) - 1  # negative during the warm-up
         stopwatch = Stopwatch()
         seconds = wall_clock(call)

@@ -103,7 +103,8 @@ def is_named(dataset: str, text: str) -> bool:
     """Return whether a text names a dataset: by its name, an alias, or its title as a table prints it."""
     card = card_of(dataset)
     names = (_without_suffix(dataset), dataset_name(dataset), title(dataset), card.title if card else "")
-    return canonical_name(text.strip().removesuffix("*")).casefold() in map(str.casefold, names)
+    plain = text.strip().removesuffix("*")  # the user's own dataset has the `file_name` of its folder
+    return not {canonical_name(plain).casefold(), file_name(plain).casefold()}.isdisjoint(map(str.casefold, names))
 
 
 def title(dataset: str) -> str:

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 import matplotlib
 import pandas as pd
-import seaborn as sns
 from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 
@@ -18,6 +17,7 @@ from oasis.benchmark.leaderboard.rows import KINDS, Rows
 from oasis.benchmark.leaderboard.scored_dataset import ScoredDataset
 from oasis.core.pages import charts, plotting
 from oasis.core.pages.stacked_bars import draw_stacked
+from oasis.core.pages.unchanged import drawn_once
 from oasis.routing.shares import THIRDS
 
 FOLDER = "pictures"
@@ -89,8 +89,11 @@ def find_plots(rows: Rows) -> list[Plot]:
 
 def write_plots(rows: Rows, out: Path) -> list[Path]:
     """Write pictures/NAME.png, .svg and .pdf below `out`, and return their paths."""
-    figures = {plot.name: partial(plot.draw, plot.rows) for plot in find_plots(rows)}
-    return plotting.write_figures(out / FOLDER, figures)
+    written = []
+    for plot in find_plots(rows):
+        write = partial(plotting.write_figures, out / FOLDER, {plot.name: partial(plot.draw, plot.rows)})
+        written += drawn_once(out, f"{FOLDER}-{plot.name}", plot.rows.to_csv(), write)
+    return written
 
 
 def method_styles(rows: Rows) -> dict[str, dict[str, Any]]:
@@ -153,6 +156,8 @@ def draw_quality(table: pd.DataFrame) -> Figure:
 @matplotlib.rc_context(plotting.STYLE)
 def draw_fidelity(table: pd.DataFrame) -> Figure:
     """Plot the fidelity of routings to the dense output against their cost."""
+    import seaborn as sns  # it takes a second to import
+
     by_clip = table.assign(ratio=table["attention_flops_ratio"].round(2), arm=table["arm"].replace(_ARMS))
     by_clip = by_clip.groupby(["arm", "ratio", "clip"], as_index=False)["psnr_to_dense"].mean()
     figure = plotting.new_figure(2.5, plotting.COLUMN_WIDTH)

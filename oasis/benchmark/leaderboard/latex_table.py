@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from markupsafe import Markup
 
-from oasis.benchmark.leaderboard.cells import BoardTable, TableCell
+from oasis.benchmark.leaderboard.cells import BoardTable, TableCell, legend
 from oasis.benchmark.leaderboard.table_formats import Grid, grid_of
 from oasis.core.pages.escaping import escape_latex
 from oasis.core.pages.html import render_template
@@ -93,7 +93,7 @@ def latex_file(
     for table, caption, names in tables:
         for number, (grid, layout) in enumerate(_fitted(grid_of(_with_citations(table, citations or {})))):
             label, *aliases = (_new_label(name, taken) for name in (names[:1] if number else names))
-            text = f"{table.title} (continued)." if number else caption
+            text = ". ".join([f"{table.title} (continued)", *legend([table])]) + "." if number else caption
             floats.append({"caption": text, "label": label, "aliases": aliases, **_typeset(grid, layout)})
     comments = [line for heading, sentences in notes.items() for line in _comment(heading, sentences)]
     return render_template(

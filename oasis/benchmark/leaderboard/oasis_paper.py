@@ -1,5 +1,6 @@
 """Write the table and the teaser figure of the OASIS paper from its reported numbers."""
 
+from functools import partial
 from pathlib import Path
 
 import matplotlib
@@ -12,6 +13,7 @@ from oasis.benchmark.leaderboard.datasets import dataset_name
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow, column_name, with_reported
 from oasis.core import files
 from oasis.core.pages import charts, plotting
+from oasis.core.pages.unchanged import drawn_once
 
 PROTOCOL = "OASIS"
 """The paper's protocol in the table of reported results, which is also the name of its method."""
@@ -25,7 +27,8 @@ def write_figures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path
     """Write table.md, table.tex and the teaser figure; return their paths."""
     scores = reported[reported["protocol"] == PROTOCOL].sort_values("line")  # the order of the paper
     runtimes = efficiency[efficiency["source"].str.startswith(TEASER)]
-    written = plotting.write_figures(folder, {"teaser": draw_teaser(scores, runtimes)})
+    write_teaser = partial(plotting.write_figures, folder, {"teaser": partial(draw_teaser, scores, runtimes)})
+    written = drawn_once(folder.parent, folder.name, scores.to_csv() + runtimes.to_csv(), write_teaser)
     for suffix, write in paper_table.WRITERS.items():
         written.append(folder / f"table{suffix}")
         files.write_text(written[-1], write(reported_tables(scores)))

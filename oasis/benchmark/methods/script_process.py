@@ -49,6 +49,9 @@ class Script:
     Without `needs_output`, the command need not name its input or its output: its costs can be counted all the same.
     """
 
+    time_limit: float | None = None
+    """The seconds that one call may take."""
+
     def __init__(self, spec: ScriptSpec, needs_output: bool = True) -> None:
         words = [str(spec.source)] if os.path.isfile(spec.source) else _split(str(spec.source))
         self.assignments, (first, *rest) = split_assignments(words)
@@ -235,7 +238,9 @@ class Script:
         frames = [os.path.realpath(scratch / name) for name in ("input", "output")]
         environment = job.environment(environment, scratch / "probe", "file_access", ignored=frames)
         writable = [scratch, *job.writable] if job.is_confined else []
-        return run_to_end(arguments, workdir, environment, log, echo=echo, writable=writable)
+        return run_to_end(
+            arguments, workdir, environment, log, echo=echo, writable=writable, time_limit=self.time_limit
+        )
 
     def is_harmless(self, log: Path) -> bool:
         """Return whether a log ends with the error that the recipe knows to be harmless."""

@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from statistics import fmean, stdev
 from typing import NamedTuple
@@ -13,6 +13,7 @@ from oasis.benchmark.leaderboard.cells import (
     COSTS,
     NOT_SIGNIFICANT,
     UNDECIDED,
+    UNTESTED,
     BoardTable,
     Column,
     Line,
@@ -22,7 +23,6 @@ from oasis.benchmark.leaderboard.cells import (
 from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.leaderboard.table_csv import COST_COLUMNS
 from oasis.benchmark.paper.contents import Paper
-from oasis.benchmark.paper.tables import caption_of
 from oasis.core.files import cells
 from oasis.core.runs.formatting import counted
 
@@ -32,7 +32,7 @@ _ROUTING_COLUMNS = (
     Column("Attention FLOPs (%)", "attention_flops", "lower"),
     Column("PSNR to dense", "psnr_to_dense", "higher"),
 )
-_LEADS = {ord(mark): None for mark in (NOT_SIGNIFICANT, UNDECIDED)}
+_LEADS = {ord(mark): None for mark in (NOT_SIGNIFICANT, UNDECIDED, UNTESTED)}
 
 
 class Spread(NamedTuple):
@@ -134,7 +134,8 @@ def _routing_cells(row: RecordedRow, error: float | None, is_compared: bool) -> 
 def _spread(members: Sequence[TableCell]) -> Spread:
     """Return the mean of some cells in their unit and digits. A missing value leaves none."""
     signs = "".join(dict.fromkeys("".join(cell.sign for cell in members))).translate(_LEADS)
-    first = members[0]._replace(best=False, second=False, sign=signs)
+    doubts = tuple(dict.fromkeys(doubt for cell in members for doubt in cell.doubts))
+    first = members[0]._replace(best=False, second=False, sign=signs, doubts=doubts)
     values = [cell.value for cell in members]
     if len(members) == 1 or len(set(values)) == 1:
         return Spread(first.value, 0.0 if len(members) > 1 else math.nan, first)
@@ -149,24 +150,27 @@ def _cell(spread: Spread, column: Column) -> TableCell:
     number = spread.cell.text.removeprefix("≈ ").partition(" ")[0]
     unit, decimals = COSTS[column.key][1] if column.key in COSTS else 1, len(number.partition(".")[2])
     mean, deviation = (fixed_decimals(value / unit, decimals) for value in spread[:2])
-    return spread.cell._replace(text=f"{mean}\N{NO-BREAK SPACE}({deviation})".replace("-", "\N{MINUS SIGN}"))
+    return spread.cell._replace(text=f"{mean} ± {deviation}".replace("-", "\N{MINUS SIGN}"))
 
 
 def _printed(paper: Paper, ablation: Ablation) -> tuple[BoardTable, str]:
     """Return the table of an ablation, and its caption."""
-    lines = []
-    for line in ablation.lines:
-        setting = (
-            TableCell(line.row.setting.get(name, "") or "off" * (name in line.row.setting)) for name in ablation.names
-        )
-        values = (_cell(line.values[column.key], column) for column in ablation.columns)
-        lines.append(Line(line.row.name, line.title, "", line.row.group, (*setting, *values)))
-    columns = (*map(Column, ablation.names), *ablation.columns)
     dataset = captions.dataset_label(ablation.board)
-    table = replace(ablation.board, title=f"Ablation on {dataset}", columns=columns, lines=tuple(lines))
     opening = paper.request.tables.ablation.caption.strip().rstrip(".")
-    caption = caption_of(table, [ablation.board], f"{opening}, on {dataset}" if opening else "")
-    return table, " ".join([caption, *_explanations(ablation)])
+
+    def table_of(cell: Callable[[Spread, Column], TableCell]) -> BoardTable:
+        lines = []
+        for line in ablation.lines:
+            setting = (line.row.setting.get(name) for name in ablation.names)
+            texts = [TableCell("off" if value == "" else value or "") for value in setting]
+            values = [cell(line.values[column.key], column) for column in ablation.columns]
+            lines.append(Line(line.row.name, line.title, "", line.row.group, (*texts, *values)))
+        columns = (*map(Column, ablation.names), *ablation.columns)
+        return replace(ablation.board, title=f"{opening or 'Ablation'}: {dataset}", columns=columns, lines=tuple(lines))
+
+    # The legend would take the ± of the controls for a sampling bound.
+    caption = captions.paper_caption(table_of(lambda spread, _: spread.cell), [])
+    return table_of(_cell), " ".join([caption, *_explanations(ablation)])
 
 
 def _explanations(ablation: Ablation) -> Iterator[str]:
@@ -174,7 +178,7 @@ def _explanations(ablation: Ablation) -> Iterator[str]:
         yield "Attention FLOPs are relative to dense attention, on the profiled token grid."
         yield "PSNR to dense, in dB, compares with the dense output in RGB, over all clips."
     if controls := max(line.controls for line in ablation.lines):
-        spread = "the mean (standard deviation) of " if controls > 1 else ""
+        spread = "the mean ± standard deviation of " if controls > 1 else ""
         yield f"Rows named {RANDOM} have {spread}{counted(controls, 'random routing')} with the cost of the row above."
 
 

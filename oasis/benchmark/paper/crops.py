@@ -14,7 +14,6 @@ import numpy as np
 from PIL import Image
 
 from oasis.benchmark.experiment.record import ClipFile, RecordedClip
-from oasis.benchmark.leaderboard import datasets
 from oasis.benchmark.paper.qualitative import Scene
 from oasis.benchmark.paper.regions import CropBox, Region, best_box
 from oasis.benchmark.store.clip_hashes import hash_if_readable
@@ -44,6 +43,7 @@ class Cutter:
     folder: Path
     out: Path
     clips: Mapping[str, Mapping[str, RecordedClip]]
+    dataset_titles: Mapping[str, str]
     used: set[Path] = field(default_factory=set)
 
     def placed(self, region: Region) -> Region | None:
@@ -107,7 +107,7 @@ class Cutter:
         if overview is None or len(panels) < 2:
             return None
         time = f"frames {span[0]} to {span[-1]}" if over_time else f"frame {region.frame}"
-        title = f"{datasets.title(region.dataset).partition(' (')[0]}: {region.clip}, {time}"
+        title = f"{self.dataset_titles.get(region.dataset, region.dataset)}: {region.clip}, {time}"
         shrink = overview.shape[1] / (clip.size[2] * clip.size[3])
         box = CropBox(*(max(1, round(shrink * value)) for value in region.box))
         return Scene(title if source == GROUND_TRUTH else f"{title} ({source})", overview, box, panels)

@@ -22,8 +22,7 @@ from oasis.benchmark.progress import logger
 from oasis.core import files
 from oasis.core.pages import plotting
 from oasis.core.pages.html import file_name
-from oasis.core.provenance import code_version
-from oasis.core.runs.store import Store
+from oasis.core.pages.unchanged import drawn_once
 from oasis.errors import UserError, errors_as_warnings
 
 FOLDER = "figures"
@@ -45,13 +44,13 @@ def write_figures(paper: Paper, ablations: Sequence[Ablation], cutter: Cutter) -
     drawings = list(_plots(paper, ablations))
     with errors_as_warnings("the qualitative figures"):
         drawings = [*_pictures(paper, cutter), *drawings]
-    store, code = Store(folder / ".drawn"), code_version.current()
-    written = []
+    written: list[Path] = []
+    paths_by_key: dict[str, Path] = {}
     for name, key, draw in drawings:
-        path = folder / f"{name}.pdf"
-        with errors_as_warnings(path.name):
-            store.refresh(name, partial(_save, draw, path), partial(_state, path, key + code), force=not path.exists())
-            written.append(path)
+        with errors_as_warnings(f"{name}.pdf"):
+            twin = paths_by_key.get(key)  # as the comparison of a single region
+            written += drawn_once(cutter.out, name, key, partial(_save, draw, folder / f"{name}.pdf", twin))
+            paths_by_key[key] = written[-1]
     patterns = (*_PLOTS, *_PICTURES) if record.entries else _PLOTS  # earlier versions recorded no clips to draw from
     for path in {path for pattern in patterns for path in folder.glob(pattern)}.difference(written):
         if plotting.is_oasis_figure(path):
@@ -59,12 +58,13 @@ def write_figures(paper: Paper, ablations: Sequence[Ablation], cutter: Cutter) -
     return written
 
 
-def _save(draw: Callable[[], Figure], path: Path) -> None:
-    plotting.save_figure(draw(), path)
-
-
-def _state(path: Path, key: str, _: object) -> dict[str, str]:
-    return {"of": key, "sha256": files.sha256(path)}
+def _save(draw: Callable[[], Figure], path: Path, twin: Path | None) -> list[Path]:
+    if twin:
+        files.write_bytes(path, twin.read_bytes())
+        return [path]
+    figure = draw()
+    plotting.fix_layout(figure)
+    return [plotting.save_figure(figure, path)]
 
 
 def _plots(paper: Paper, ablations: Sequence[Ablation]) -> Iterator[_Drawing]:
@@ -147,7 +147,7 @@ def _pages(
 ) -> Iterator[_Drawing]:
     blocks = list(map(lay_out, scenes))
     for number, page in enumerate(qualitative.pages(blocks), start=1):
-        digest = hashlib.sha256()
+        digest = hashlib.sha256(lay_out.__name__.encode())
         for scene in scenes[page]:
             for title, pixels in ((f"{scene.title} {scene.box}", scene.overview), *scene.panels):
                 digest.update(title.encode() + pixels.tobytes())

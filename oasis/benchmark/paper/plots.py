@@ -10,7 +10,6 @@ import matplotlib
 import pandas as pd
 from matplotlib.figure import Figure
 
-from oasis.benchmark.leaderboard import captions, datasets
 from oasis.benchmark.leaderboard.cells import COSTS, REPORTED, BoardTable, Column, Line, TableCell, with_unit_prefix
 from oasis.benchmark.leaderboard.columns import family
 from oasis.benchmark.leaderboard.reported_rows import ReportedRow
@@ -37,9 +36,7 @@ def metric_column(board: BoardTable, metric: str) -> Column | None:
     matching = of_family or [column for column in columns if column.key in registry.parse_names(metric)]
     if not matching:
         present = ", ".join(column.key for column in columns)
-        raise UserError(
-            f"the teaser's metric is {metric}, but {datasets.title(board.name)} has scores only of {present}"
-        )
+        raise UserError(f"the teaser's metric is {metric}, but {board.dataset_title} has scores only of {present}")
     return matching[0]
 
 
@@ -50,12 +47,15 @@ def bubbles(board: BoardTable, column: Column, cost: str, reported: Sequence[Rep
     frame = pd.DataFrame([point for point in points if math.isfinite(point["value"]) and point["x"] > 0])
     if frame.empty:
         return frame
-    extent = "part of " if board.is_partial else ""
     return frame.assign(
         xlabel=_cost_label(board, cost, frame),
-        ylabel=f"{column.head}\non {extent}{datasets.title(board.name)}",
+        ylabel=f"{column.head}\non {_dataset_of(board)}",
         better=column.better,
     )
+
+
+def _dataset_of(board: BoardTable) -> str:
+    return f"part of {board.dataset_title}" if board.is_partial else board.dataset_title
 
 
 def _bubble(board: BoardTable, line: Line, metric: str, cost: str, timed: ReportedRow | None) -> dict[str, Any]:
@@ -123,7 +123,7 @@ def fidelities(found: Sequence[Ablation]) -> pd.DataFrame:
             own = {name: value for name, value in line.row.setting.items() if name not in model.setting}
             words = {name: value for name, value in own.items() if not re.fullmatch(r"[\d.e+-]+", value)}
             series = vary.describe(words) or ("routed" if own else line.row.title)
-            where = [model.base_title, vary.describe(model.setting), captions.dataset_label(ablation.board)]
+            where = [model.base_title, vary.describe(model.setting), _dataset_of(ablation.board)]
             points.append(
                 {
                     "panel": ", ".join(filter(None, where)),

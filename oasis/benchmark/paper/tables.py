@@ -28,12 +28,12 @@ def _printed(paper: Paper) -> list[_Printed]:
     if (costs := paper_table.cost_table(of_costs)).columns:
         tables.append(("costs", costs, of_costs))
     return [
-        _Printed(name, table, caption_of(table, boards, getattr(styles, name).caption), boards)
+        _Printed(name, table, _caption(table, boards, getattr(styles, name).caption), boards)
         for name, table, boards in tables
     ]
 
 
-def caption_of(table: BoardTable, boards: Sequence[BoardTable], opening: str) -> str:
+def _caption(table: BoardTable, boards: Sequence[BoardTable], opening: str) -> str:
     """Return a caption that begins with the user's words, if there are any. It always explains the marks."""
     return captions.paper_caption(replace(table, title=opening.strip().rstrip(".")) if opening else table, boards)
 
@@ -67,10 +67,10 @@ def value_tables(paper: Paper) -> list[BoardTable]:
     """Return the tables that give the printed values of all rows. Only those of the main table have marks."""
     shown = {row.name for row in paper.chosen((), "")[0]}
     others = [row for row in paper.selection.rows if row.name not in shown]
-    return [*map(without_ranks, paper.boards(others) if others else ()), *paper.main_boards]
+    return [*map(_without_ranks, paper.boards(others) if others else ()), *paper.main_boards]
 
 
-def without_ranks(board: BoardTable) -> BoardTable:
+def _without_ranks(board: BoardTable) -> BoardTable:
     """Return a table in which no value is marked as the best or the second."""
     cells = ([cell._replace(best=False, second=False) for cell in line.cells] for line in board.lines)
     lines = (line._replace(cells=tuple(own)) for line, own in zip(board.lines, cells, strict=True))

@@ -85,7 +85,8 @@ def write_paper(paper: Paper, folder: Path, out: Path, *, keeps_crops: bool = Tr
     from oasis.benchmark.paper import crops, figures  # Matplotlib is slow to import
 
     written, ablations = write_tables(paper, out)
-    cutter = crops.Cutter(folder, out, paper.selection.record.clips)
+    titles = {board.name: board.dataset_title for board in paper.main_boards}
+    cutter = crops.Cutter(folder, out, paper.selection.record.clips, titles)
     written += figures.write_figures(paper, ablations, cutter)
     if not keeps_crops:
         cutter.delete_unused()

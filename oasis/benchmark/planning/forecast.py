@@ -70,6 +70,10 @@ class PlanForecast:
         key = _similarity_key(job)
         return job.seconds * (self._measured[key] / self._planned[key] if self._planned[key] else 1)
 
+    def remaining_seconds(self) -> float:
+        """Return the rest of the run if all workers are busy. It takes much less time to find than an `estimate`."""
+        return sum(self.seconds_of(job) for job in self.jobs if job not in self.finished) / self.resources.workers
+
     def scoring_pace(self) -> float | None:
         """Return how many times as long as planned the scoring jobs took, or None if none has ended."""
         keys = {_similarity_key(job) for job in self.finished if job.kind == "score"}

@@ -108,7 +108,9 @@ class Planner:
             return method.gets_input
         if (costs := self.costs.get(method.identity)) is None:
             return not self.request.timing or method.summary.has_key_frames
-        return costs.seconds is None or row.prepared.original.name in costs.flops_by_dataset
+        return (
+            costs.seconds is None and not costs.awaits_timing
+        ) or row.prepared.original.name in costs.flops_by_dataset
 
     def observe(self, rows: Sequence[BenchRow]) -> None:
         """Learn the speed of the methods from their outputs."""

@@ -7,10 +7,11 @@ import contextlib
 import functools
 import hashlib
 import importlib.metadata
+import json
 import os
 from pathlib import Path
 
-from oasis.core import runs
+from oasis.core import files
 
 ROOT = Path(__file__).parents[2]
 UNKNOWN = "unknown"
@@ -65,7 +66,7 @@ def hash_of_package(included: tuple[str, ...] = ("",), excluded: tuple[str, ...]
 
 def current() -> str:
     """Return the version of all code, and of the libraries that it runs models with."""
-    return runs.hash_of_values(code=hash_of_package(), libraries=library_versions())
+    return _hash_with(hash_of_package(), library_versions())
 
 
 def hash_around_commands() -> str:
@@ -75,7 +76,11 @@ def hash_around_commands() -> str:
     take hours, so that a comparison of clips could not save its outputs after every edit.
     """
     libraries = {name: library_versions()[name] for name in _LIBRARIES_AROUND_COMMANDS}
-    return runs.hash_of_values(code=hash_of_package(_AROUND_COMMANDS), libraries=libraries)
+    return _hash_with(hash_of_package(_AROUND_COMMANDS), libraries)
+
+
+def _hash_with(code: str, libraries: dict[str, str | None]) -> str:
+    return files.sha256_of_text(json.dumps({"code": code, "libraries": libraries}, sort_keys=True))
 
 
 def is_outdated(version: str) -> bool:

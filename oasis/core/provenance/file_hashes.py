@@ -17,13 +17,13 @@ def hash_unless_remembered(key: str, paths: Iterable[str], compute: Callable[[],
     state = str(hash(tuple((one.st_ino, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for one in states)))
     known_state, digest = remembered.get(key, ("", ""))
     if known_state != state:
-        is_settled = _is_settled(max(one.st_ctime_ns for one in states))
+        is_final = is_settled(max(one.st_ctime_ns for one in states))
         digest = compute()
-        remembered[key] = [state if is_settled else "", digest]
+        remembered[key] = [state if is_final else "", digest]
     return digest
 
 
-def _is_settled(changed_ns: int) -> bool:
+def is_settled(changed_ns: int) -> bool:
     """Return whether a further change would get another timestamp. Some file systems count whole seconds."""
     return time.time_ns() - changed_ns > (2e7 if changed_ns % 10**9 else 2e9)
 

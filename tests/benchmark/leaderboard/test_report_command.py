@@ -7,6 +7,7 @@ from messages import assert_mentions
 
 from oasis.cli import main
 from oasis.cli.report import _compare_files
+from oasis.core.pages.unchanged import drawn_once
 
 
 def run(root: Path, *more: str) -> int:
@@ -173,3 +174,17 @@ def test_compare_prints_both_ways_alike(board: Path, capsys: pytest.CaptureFixtu
         rest[1]
     ) < 1e-8
     assert -4.6 < float(low) < -4.35 < float(high) < -4.1
+
+
+def test_a_file_is_drawn_again_only_if_it_or_its_data_changed(tmp_path):
+    calls = []
+
+    def draw():
+        calls.append((tmp_path / "plot.png").write_text("pixels"))
+        return [tmp_path / "plot.png"]
+
+    for data, count in (("a", 1), ("a", 1), ("b", 2), ("b", 2)):
+        assert drawn_once(tmp_path, "plot", data, draw) == [tmp_path / "plot.png"] and len(calls) == count
+    (tmp_path / "plot.png").write_text("edited")
+    drawn_once(tmp_path, "plot", "b", draw)
+    assert len(calls) == 3

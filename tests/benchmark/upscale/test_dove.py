@@ -9,15 +9,14 @@ import mini_dove
 import pytest
 import torch
 import torch.nn.functional as F
+from bench_methods import method_of
 from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
 from oasis import cli
 from oasis.attention.patterns import parse_pattern
-from oasis.benchmark.method_selection import choose_methods
 from oasis.benchmark.methods.protocol import InferenceProtocol, protocol_of
-from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.upscale.memory import requirements
 from oasis.data.video.reading import read_clip
 from oasis.data.video.target import write_clip
@@ -192,7 +191,7 @@ def test_its_benchmark_results_follow_its_routing_vae_and_prompt(tmp_path: Path)
     folder = mini_dove.folder(tmp_path)
 
     def method(**options: object):
-        return choose_methods(BenchRequest(named=(("dove", folder),), **options), tmp_path)[0]
+        return method_of(folder, "dove", **options)
 
     dense = method()
     config, output = dense.loaded.model.network.config, dense.loaded.model(lq(2, 16, 16))
@@ -202,7 +201,7 @@ def test_its_benchmark_results_follow_its_routing_vae_and_prompt(tmp_path: Path)
         patterns={"W": parse_pattern("window-2x2+text5")},
         layers=("W" * config.num_attention_heads,) * config.num_layers,
     )
-    routed = method(routings=(("dove", table),))
+    routed = method(routing=table)
     assert not torch.allclose(routed.loaded.model(lq(2, 16, 16)), output)
     assert profile_loaded(routed.loaded, (1, 32, 32)).flops < profile_loaded(dense.loaded, (1, 32, 32)).flops
     identities = {dense.identity, routed.identity, method().identity}

@@ -13,7 +13,8 @@ import yaml
 import oasis
 from oasis.benchmark.datasets.discovery import find_datasets
 from oasis.benchmark.datasets.inputs import PreparedDataset
-from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.entries import MethodEntry
+from oasis.benchmark.method_selection import choose_methods, with_all_methods
 from oasis.benchmark.methods.script_spec import ScriptRecipe, ScriptSpec
 from oasis.benchmark.request import BenchRequest
 from oasis.cli import main
@@ -193,29 +194,26 @@ OTHER_VALUES = {
         "versions": {"2": {"command": "infer.py {input} {output} --new", "weights": "a.pth"}},
     },
     BenchRequest: {
-        "scripts_on_cpu": True,
-        "routings": ((0, ROUTING),),
-        "names": ((0, "{clip}_x4"),),
-        "frames": 2,
+        "routing": ROUTING,
+        "names": "{clip}_x4",
+        "limit": 2,
         "data": Path("data"),
         "inputs": "bd",
         "align": "matrix:reference=601",
-        "methods": ("bicubic",),
-        "named": (("mine", "infer.py {input} {output}"),),
-        "device": "cuda",
-        "dtypes": (("", "bfloat16"),),
-        "tiles": (("", "2x32x32"),),
-        "versions": (("", "2"),),
+        "methods": "infer.py {input} {output}",
+        "device": "cpu",
+        "dtype": "bfloat16",
+        "tile": "2x32x32",
     },
 }
 WITHOUT_EFFECT = {
     ScriptSpec: "exclude include formulas",
     ScriptRecipe: "title repository commit weight_files scale harmless_error caveat swallowed_error optional_files "
     "downloads",
-    BenchRequest: "sets clips metrics may_download timed cache reported figure engine delete_outputs keep_versions "
-    "sample budget seed model functions",
+    BenchRequest: "sets clips metrics fetch timing cache reported figures tables engine delete_outputs keep_versions "
+    "sample budget seed model functions name workdir study_heads vary controls out work workers timeout",
 }
-"""The options that change no pixel of an output. `model` only says which other method "oasis" stands for."""
+"""The options that change no pixel of an output. `model`, `vary` and `controls` only say which methods run."""
 
 
 def key_of(kind=None, name="", *, of_model=False):
@@ -223,12 +221,13 @@ def key_of(kind=None, name="", *, of_model=False):
     Path("recipe.yaml").write_text(yaml.safe_dump(RECIPE | changes[ScriptRecipe]))
     script = ScriptSpec(**{"source": "recipe.yaml", "clone": ".", "weights": "a.pth"} | changes[ScriptSpec])
     source = torch.nn.Upsample(scale_factor=4) if of_model else script
-    defaults = {"named": (("mine", source),), "versions": (("", "1"),), "data": Path("sets")}
-    request = BenchRequest(**defaults | changes[BenchRequest])
-    method = choose_methods(dataclasses.replace(request, device="cpu"), Path("heads"))[0]
-    method.device = request.device  # nothing can be loaded there
+    options = {"data": Path("sets"), "methods": source} | changes[BenchRequest]
+    routing = options.pop("routing", ())  # a command takes only its own
+    entry = MethodEntry.of(options["methods"], title="mine", version="1", routing=routing)
+    request = with_all_methods(BenchRequest(**options | {"methods": [entry]}))
+    (method,) = choose_methods(request, Path("heads"))
     (dataset,) = find_datasets(request.data, inputs=request.inputs)
-    prepared = PreparedDataset(dataset, request.frames, Path("work"), request.allowed.matrix, generates=False)
+    prepared = PreparedDataset(dataset, request.limit, Path("work"), request.allowed.matrix, generates=False)
     return method.output_key(prepared.clips[0])
 
 
@@ -243,7 +242,7 @@ def test_every_option_that_can_change_an_output_is_in_its_key(kind):
     for path in ("a.pth", "b.pth", "other/infer.py"):
         Path(path).touch()
     for name in OTHER_VALUES[kind]:
-        of_model = kind is BenchRequest and name in ("dtypes", "tiles", "versions", "device")
+        of_model = kind is BenchRequest and name in ("dtype", "tile")
         assert key_of(kind, name, of_model=of_model) != key_of(of_model=of_model) == key_of(of_model=of_model), name
 
 

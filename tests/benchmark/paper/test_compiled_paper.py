@@ -6,6 +6,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
+import mini_models
 import pytest
 import torch.nn.functional as F
 from PIL import Image
@@ -13,7 +14,6 @@ from skimage import data
 
 from oasis import bench
 from oasis.benchmark.leaderboard.paper_table import as_latex
-from oasis.benchmark.runner import Bench
 from oasis.cli import main
 
 pytestmark = [
@@ -27,13 +27,31 @@ NAMES = (
     *("Ours without the attention routing and the temporal loss", "Ours"),
 )
 CLIPS = {"REDS4/GT/000": (0, 96), "UDM10/archpeople/truth": (150, 96), "VideoLQ/000": (300, 32)}
+REFERENCES = r"See Table~\ref{tab:reds4-bi}, \ref{tab:videolq}, \ref{tab:bench-scores} and \ref{tab:bench-costs}."
 PAPER = r"""\documentclass[10pt,twocolumn]{article}
 \usepackage{booktabs,graphicx}
+\setlength{\textwidth}{6.875in}\setlength{\columnsep}{0.3125in}\setlength{\textheight}{8.875in}
+\setlength{\oddsidemargin}{-0.19in}\setlength{\topmargin}{-0.5in}
 \begin{document}
-See Table~\ref{tab:reds4-bi}, \ref{tab:videolq}, \ref{tab:bench-scores} and \ref{tab:bench-costs}.
-\input{%s/table}
 %s
+\begin{thebibliography}{9}\bibitem{keys1981} Keys.\bibitem{chan2021} Chan et al.\end{thebibliography}
 \end{document}
+"""
+EXPERIMENT = """
+version: 1
+data: data
+metrics: [psnr@rgb, sharpness]
+timing: false
+methods:
+  - {title: Bicubic, model: bicubic, cite: keys1981}
+  - {title: Ours, model: little, routing: "heads/heads.csv:budget:ratio={BUDGET}"}
+vary: {BUDGET: [0.6, 0.8]}
+controls: 2
+reported: theirs.csv
+tables:
+  main: {caption: 100% of our results, label: "tab:main", methods: [BasicVSR, Bicubic, Ours (BUDGET=0.6)]}
+figures:
+  teaser: {dataset: REDS4, metric: psnr}
 """
 
 
@@ -53,31 +71,28 @@ def folder(tmp_path_factory):
     return folder
 
 
-def publish_at_the_end(benchmark, plan, publish=Bench._publish, **options):
-    """Do not write the tables again after each of 36 rows. Outputs are listed for the figures only after the last."""
-    return publish(benchmark, plan, **options) if benchmark.paper.outputs else None
-
-
 def run(folder, names):
     methods = {name: partial(blended, share=NAMES.index(name) / len(NAMES)) for name in names}
     options = {"metrics": "psnr@rgb,ssim@y,sharpness", "timing": False, "workers": 1, "device": "cpu", "version": "1"}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("oasis.benchmark.tables.output_folder.write_leaderboard", lambda *_: [])
-        patch.setattr(Bench, "_publish", publish_at_the_end)
+        patch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
         return bench(methods, data=folder / "data", out=folder / "run", **options)
 
 
-def compile_paper(folder, result):
+def compile_paper(folder, result, tables=(r"\input{run/table}", REFERENCES)):
+    """Compile a paper with some tables and all figures at their own size, and check that LaTeX has no complaint."""
     floats = []
     for path in result.figures:
-        kind = "figure*" if "qualitative" in path.name else "figure"
-        graphic = rf"\includegraphics[width=\linewidth]{{{path.relative_to(folder)}}}"
-        floats.append(rf"\begin{{{kind}}}{graphic}\caption{{A figure.}}\end{{{kind}}}")
-    paper = folder / f"{result.out.name}.tex"
-    paper.write_text(PAPER % (result.out.name, "\n".join(floats)))
+        width = float(re.search(r"Page size: +([\d.]+)", output_of("pdfinfo", path))[1])
+        kind = "figure*" if width > 300 else "figure"
+        floats.append(rf"\begin{{{kind}}}\includegraphics{{{path.resolve()}}}\caption{{A figure.}}\end{{{kind}}}")
+    paper = folder / "paper.tex"
+    paper.write_text(PAPER % "\n".join([*tables, *floats]))
     for _ in range(2):
         subprocess.run(["pdflatex", "-halt-on-error", paper.name], cwd=folder, check=True, capture_output=True)
-    return paper
+    log = paper.with_suffix(".log").read_text(errors="replace")
+    assert not re.findall("Overfull.*|.*undefined.*|.*multiply.*|Float too large.*", log)
+    return str(paper.with_suffix(".pdf"))
 
 
 def output_of(*command):
@@ -88,10 +103,8 @@ def output_of(*command):
 @pytest.mark.parametrize("names", [NAMES[-2:], NAMES], ids=["2 methods", "12 methods"])
 def test_the_paper_compiles_with_legible_and_whole_labels(folder, names, unclipped):
     result = run(folder, names)
-    assert len(result.figures) == 6
-    paper = compile_paper(folder, result)
-    log, pdf = paper.with_suffix(".log").read_text(errors="replace"), str(paper.with_suffix(".pdf"))
-    assert not re.findall("Overfull.*|.*undefined.*|.*multiply.*|Float too large.*", log)
+    assert len(result.figures) >= 9
+    pdf = compile_paper(folder, result)
     fonts = output_of("pdffonts", pdf).splitlines()[2:]
     assert fonts and all("Type 3" not in font and font.split()[-5] == "yes" for font in fonts)
     page = output_of("pdftohtml", "-xml", "-i", "-stdout", "-zoom", "3", pdf)
@@ -102,6 +115,24 @@ def test_the_paper_compiles_with_legible_and_whole_labels(folder, names, unclipp
 
 
 @pytest.mark.exhaustive
+def test_one_experiment_gives_the_main_table_the_costs_the_ablation_and_all_figures(folder, unclipped, monkeypatch):
+    monkeypatch.chdir(folder)
+    mini_models.checkpoint(Path("little"))
+    profile = "profile --model little --data data/VideoLQ --frames 3 --crop 32x32 --explorer-detail 0 --out heads"
+    assert main(profile.split()) == 0
+    Path("paper.yaml").write_text(EXPERIMENT)
+    Path("theirs.csv").write_text("method,dataset,psnr,params_m,s/frame,cite\nBasicVSR,REDS4,31.42,6.3,0.06,chan2021\n")
+    monkeypatch.setattr("oasis.benchmark.runner.write_leaderboard", lambda *_: [])
+    result = bench(config="paper.yaml", sets="reds4,videolq", out="all")
+    assert {"teaser", "comparison", "temporal", "ablation"} < {path.stem for path in result.figures}
+    other = run(folder, NAMES[-2:]).out  # the tables of a second run have labels of their own
+    tables = ["all/tables/main", "all/tables/costs", "all/ablation", f"{other.name}/table"]
+    pdf = compile_paper(folder, result, [*(rf"\input{{{name}}}" for name in tables), r"\ref{tab:main}", REFERENCES])
+    text = " ".join(output_of("pdftotext", pdf, "-").split())
+    for words in ("100% of our results", "Bicubic [1]", "BasicVSR§ [2]", "PSNR to dense", "BasicVSR§ (6.30M)"):
+        assert words in text
+
+
 def test_the_tables_of_single_datasets_have_no_overfull_box(folder, undrawn):
     boards = run(folder, NAMES[-2:]).tables
     for board in boards:

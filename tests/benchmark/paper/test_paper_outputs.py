@@ -1,5 +1,6 @@
 """The table and the figures that a benchmark writes for a paper."""
 
+import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -8,18 +9,20 @@ import mini_models
 import numpy as np
 import pytest
 import torch.nn.functional as F
-from oasis.benchmark.tables.qualitative_regions import FigureClip, FigureRegion, complete_region
 from PIL import Image
 from torch import nn
 
 from oasis import bench
 from oasis.benchmark.costs import timing
-from oasis.benchmark.datasets.discovery import InputSize
+from oasis.benchmark.experiment.record import ClipFile, RecordedClip
 from oasis.benchmark.leaderboard import figures, paper_table
 from oasis.benchmark.leaderboard.reported_rows import read_reported
-from oasis.data.video.regions import Box
+from oasis.benchmark.paper.crops import Cutter
+from oasis.benchmark.paper.regions import CropBox, Region, best_box, parse_regions
+from oasis.benchmark.store.clip_hashes import hash_if_readable
 from oasis.errors import UserError
 
+FIGURES = ("qualitative-clips", "comparison", "temporal", "quality-time-clips", "teaser")
 TIMED = (8, 180, 320)
 
 
@@ -94,7 +97,7 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     assert WARM and 0 < cells["net"]["time"].value < 3 / timing.CLIP_PIECE
     plotted = figures.quality_and_time(result.rows).set_index("method")["p50"].to_dict()
     assert plotted == {name: cells[name]["time"].value for name in ("plain", "net")}
-    assert [path.name for path in result.figures] == ["qualitative-clips.pdf", "quality-time-clips.pdf"]
+    assert [path.name for path in result.figures] == [f"{name}.pdf" for name in FIGURES]
 
 
 @pytest.mark.slow
@@ -110,27 +113,50 @@ def test_a_paper_can_refer_to_the_table_and_include_the_figures(result):
     assert "U+" not in paper_table.as_latex(result.tables)
 
 
-@pytest.mark.slow
-def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_path, monkeypatch):
-    gt = clip()
+@pytest.fixture
+def cutter(tmp_path):
+    """Return the cutter of a clip with two outputs, of which one differs from the ground truth in frame 2."""
+    gt = np.ascontiguousarray(mini_models.moving(3, 192, 256).permute(0, 2, 3, 1).numpy())
     other = gt.copy()
-    other[2, 40:72, 80:112] ^= 128
-    outputs = {"same": save(tmp_path / "same", gt), "other": save(tmp_path / "other", other)}
-    lq = save(tmp_path / "lq", gt[:, ::4, ::4])
-    comparison = FigureClip(name="a", size=InputSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
-    region = complete_region([comparison], None)
-    assert region == FigureRegion("a", 2, Box(80, 40, 32, 32)) == FigureRegion.parse(str(region))
-    assert complete_region([comparison], FigureRegion.parse("a:1")).frame == 1
-    assert comparison.as_pdf(region) == comparison.as_pdf(region)
-    panels = {}
-    monkeypatch.setattr(
-        "oasis.benchmark.tables.qualitative_regions.draw_comparison", lambda *args: panels.update(args[2])
-    )
-    monkeypatch.setattr("oasis.benchmark.tables.qualitative_regions.as_pdf", lambda _: b"")
-    comparison.as_pdf(region)
-    assert list(panels) == ["LQ input", "same", "other", "Ground truth"]
-    assert np.array_equal(panels["other"].crop, other[2, 40:72, 80:112])
-    assert np.array_equal(panels["other"].xt_slice, other[:, 56, 80:112])
+    other[2, 80:144, 120:216] ^= 64
+
+    def file(name, frames):
+        return ClipFile(name, hash_if_readable(save(tmp_path / name, frames)))
+
+    outputs = {"same": file("same", gt), "other": file("other", other)}
+    recorded = RecordedClip([3, 48, 64, 4], file("lq", gt[:, ::4, ::4]), outputs["same"], outputs)
+    return Cutter(tmp_path, tmp_path, {"clips": {"a": recorded}}, {}), other
+
+
+def test_the_figures_look_where_the_methods_differ_and_keep_their_pixels_without_the_clips(cutter, tmp_path):
+    cutter, other = cutter
+    for _ in ("from the clips", "from the stored crops"):
+        region = cutter.placed(Region("clips"))
+        assert region == Region("clips", "a", 2, CropBox(120, 80, 96, 64))
+        assert parse_regions([str(region)], {"clips": {"a": [3, 48, 64, 4]}}) == [region]
+        crops, profiles = (dict(cutter.scene(region, {"other": "Other"}, over_time=on).panels) for on in (False, True))
+        assert list(crops) == ["LQ input", "Other", "Ground truth"]
+        assert np.array_equal(crops["Other"], other[2, 80:144, 120:216])
+        assert np.array_equal(profiles["Other"], other[:, 112, 120:216])
+        for name in ("lq", "other"):
+            shutil.rmtree(tmp_path / name, ignore_errors=True)
+
+
+def test_an_output_that_has_changed_since_the_run_is_not_shown(cutter, tmp_path):
+    cutter, other = cutter
+    Image.fromarray(other[0]).save(tmp_path / "other" / "00000001.png")
+    with pytest.warns(UserWarning, match="lack Other"):
+        scene = cutter.scene(Region("clips", "a", 1, CropBox(0, 0, 8, 8)), {"other": "Other"}, over_time=False)
+    assert [title for title, _ in scene.panels] == ["LQ input", "Ground truth"]
+
+
+def test_of_two_places_that_differ_alike_the_box_takes_the_one_with_contours():
+    frame = np.full((200, 640, 3), 128, np.uint8)
+    frame[60:140, 440:520] = 20
+    noise = np.random.default_rng(0).integers(0, 30, frame.shape, np.uint8)
+    noise[:, :320] += 5
+    box = best_box([frame, frame + noise])[1]
+    assert box.x < 520 and box.x + box.width > 440 and box[2:] == (128, 88)
 
 
 @pytest.mark.parametrize("region", ["b", "a:3", "a:0:100,0,32x32", "a:0:0,0,0x5", "a:0:1,2"])
@@ -145,7 +171,7 @@ def test_a_region_outside_the_clips_is_rejected_before_any_work(region, tmp_path
     ("text", "expected"),
     [
         ("name,psnr\nA,1\n", "name,psnr"),
-        ("method,runtime\nA,1\n", "'runtime'"),
+        ("method,runtime\nA,1\n", "'runtime'.* runtime_s_per_frame"),
         ("method,psnr\nA,\\input{x}\n", "line 2"),
         ("method,psnr\nA,1\nB,31,4\n", "line 3"),
         ("method,psnr,\nB,31,4\n", "unknown column"),
