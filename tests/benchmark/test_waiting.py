@@ -56,7 +56,7 @@ def test_a_silent_command_is_reported_and_ended_at_its_time_limit(monkeypatch, c
 def test_a_command_ends_when_oasis_is_killed():
     program = (
         "import os, pathlib; from oasis.profiling.scripts.processes import run_to_end\n"
-        f"run_to_end(['sh', 'hang.sh'], pathlib.Path(), os.environ | {{'{VARIABLE}': os.getcwd()}}, pathlib.Path('log'))"
+        f"run_to_end(['sh', 'hang.sh'], '.', os.environ | {{'{VARIABLE}': os.getcwd()}}, pathlib.Path('log'))"
     )
     with subprocess.Popen([sys.executable, "-c", program]) as oasis_process:
         wait_until(lambda: Path("pids").exists() and len(psutil.Process(oasis_process.pid).children()) == 2)

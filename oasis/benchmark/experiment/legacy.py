@@ -50,6 +50,6 @@ def _record_of_table(listed: list[dict[str, str]], page: str, stored: rows.Rows)
         rows=[RecordedRow(name=name, title=titles[name]) for name in order],
         planned=planned,
         is_sampled=bool(sampled),
-        metrics=metrics,
+        metrics=dict(metrics),
         timed=sorted(set(stored.timings["subject"])),
     )

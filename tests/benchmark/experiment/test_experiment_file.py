@@ -76,6 +76,7 @@ def request_of(words, monkeypatch):
 
     def store(request, *_, **__):
         stored = StoredExperiment.of(with_all_methods(request))
+        request.out.mkdir(parents=True, exist_ok=True)
         stored.store(RunRecord(rows=()), backup=None)
         found.append((with_all_methods(request), stored))
         return 0
@@ -86,7 +87,7 @@ def request_of(words, monkeypatch):
 
 
 TITLES = (
-    st.text("aB1 .:#'\"α&-", min_size=1, max_size=6).map(str.strip).filter(lambda title: title and " -" not in title)
+    st.text("aB1 .:#'\"é&-", min_size=1, max_size=6).map(str.strip).filter(lambda title: title and " -" not in title)
 )
 SOURCES = st.sampled_from(
     [

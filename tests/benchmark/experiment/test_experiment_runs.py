@@ -1,6 +1,7 @@
 """Repeat an experiment, extend it, draw it again after an edit, and join it with another."""
 
 import csv
+import html
 import os
 import random
 import re
@@ -9,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import torch
 import torch.nn.functional as F
 from messages import assert_mentions, raises_about
 from PIL import Image
@@ -31,7 +33,7 @@ def lines(path="runs/bench/table.md"):
     rows = [
         [cell.strip() for cell in row.split("|")[1:3]] for row in Path(path).read_text().splitlines() if row[:2] == "| "
     ]
-    return {title: re.search(r"[\d.]+|$", value)[0] for title, value in rows[1:]}
+    return {html.unescape(title): re.search(r"[\d.]+|$", value)[0] for title, value in rows[1:]}
 
 
 def edit(old, new, path=CONFIG):
@@ -220,10 +222,10 @@ def test_two_runs_join_in_one_table_with_one_row_for_what_reproduced(capsys):
     assert main(["bench", "--config", "both/experiment.yaml"]) == 2
 
 
-@pytest.mark.parametrize("cause", ["data", "code", "weights", "settings"])
+@pytest.mark.parametrize(
+    "cause", ["data", "weights", *(pytest.param(one, marks=pytest.mark.exhaustive) for one in ("code", "settings"))]
+)
 def test_a_score_that_did_not_reproduce_gets_its_cause(cause, capsys, warm_processes):
-    import torch
-
     Path("net.py").write_text(
         "import torch\nclass Net(torch.nn.Module):\n    def __init__(self):\n        super().__init__()\n"
         "        self.gain = torch.nn.Parameter(torch.ones(1))\n    def forward(self, x):\n"
