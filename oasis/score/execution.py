@@ -54,18 +54,28 @@ def run(
     A run that was stopped and started again writes the same bytes as one that was not; neither the number of workers
     nor the engine changes them.
     """
-    state = ScoreRun(plan, out, per_frame)
-    jobs = state.load_cached()
-    state.cache.adopt_legacy_records()
-    total = sum(len(job.measures) for job in plan.jobs)
-    log_cached(out, total - sum(len(job.measures) for job in jobs), total)
-    _warn_of_several_videos(jobs)
-    jobs = _with_regions(jobs, state.hashes, workers, engine)
+    return run_together([(plan, out)], workers=workers, engine=engine, per_frame=per_frame)[0]
+
+
+def run_together(
+    planned: Sequence[tuple[Plan, Path]], *, workers: int, engine: dist.Engine, per_frame: bool
+) -> list[ScoreOutcome]:
+    """Score each plan into its folder, as `run` does. The outputs of a clip share the work on their reference."""
+    states = [ScoreRun(plan, out, per_frame) for plan, out in planned]
+    unscored: list[tuple[ScoreRun, ClipJob]] = []
+    for state in states:
+        jobs = state.load_cached()
+        state.cache.adopt_legacy_records()
+        total = sum(len(job.measures) for job in state.plan.jobs)
+        log_cached(state.out, total - sum(len(job.measures) for job in jobs), total)
+        _warn_of_several_videos(jobs)
+        unscored += [(state, job) for job in _with_regions(jobs, state.hashes, workers, engine)]
     try:
-        _score_jobs(jobs, state, workers, engine)
+        _score_jobs(unscored, workers, engine, planned[0][0].device)
     finally:
-        state.write()
-    return state.done()
+        for state in states:
+            state.write()
+    return [state.done() for state in states]
 
 
 def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
@@ -74,19 +84,21 @@ def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
         warnings.warn(f"{path} has several video streams; using the default one", stacklevel=3)
 
 
-def _score_jobs(jobs: Sequence[ClipJob], state: "ScoreRun", workers: int, engine: dist.Engine) -> None:
+def _score_jobs(unscored: Sequence[tuple["ScoreRun", ClipJob]], workers: int, engine: dist.Engine, device: str) -> None:
     """Store results as they arrive, show progress, and rewrite the tables periodically."""
+    jobs = [job for _, job in unscored]
     total = sum(max(job.lengths, default=1) for job in jobs)
     unit = "frame" if all(job.lengths for job in jobs) else "clip"
-    requested = {job.clip: set(job.measures) for job in jobs}
-    written = 0
-    with tqdm(total=total, desc=f"scoring {state.plan.method}", unit=unit, disable=None, dynamic_ncols=True) as bar:
-        for job, scores in workload.score_clips(jobs, workers, engine, state.plan.device):
+    written = {state: 0 for state, _ in unscored}
+    methods = shorten_list([state.plan.method for state in written])
+    with tqdm(total=total, desc=f"scoring {methods}", unit=unit, disable=None, dynamic_ncols=True) as bar:
+        for number, scores in workload.score_clips(jobs, workers, engine, device):
+            state, job = unscored[number]
             state.add(job, scores)
-            if len(state.results) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
+            if len(state.results) >= 2 * written[state]:  # rewrite at every doubling, to keep the cost linear
                 state.write()
-                written = len(state.results)
-            if state.results[job.clip].values.keys() >= requested[job.clip]:  # its CPU and GPU metrics arrive apart
+                written[state] = len(state.results)
+            if state.results[job.clip].values.keys() >= set(job.measures):  # its CPU and GPU metrics arrive apart
                 bar.update(max(job.lengths, default=1))
 
 

@@ -69,7 +69,7 @@ def score_outputs(
         per_frame: Also write frames.csv.
         fetch_weights: Download missing metric weights first.
         on_planned: Called with the plans before scoring starts.
-        on_scored: Called after each method.
+        on_scored: Called with the result of each method.
 
     Returns:
         The result of each method. A clip that cannot be scored gets a row with the reason.
@@ -87,14 +87,16 @@ def score_outputs(
         for line in fetch.download(planned[0][0].measures):
             logger.info(line)
     on_planned([plan for plan, _ in planned])
-    results = []
-    for plan, folder in planned:
-        with backing_up_scores(folder, table, per_frame=per_frame):
+    with contextlib.ExitStack() as backups:
+        for _, folder in planned:
+            backups.enter_context(backing_up_scores(folder, table, per_frame=per_frame))
             hub_export.remove_results(folder)
-            outcome = score_method(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
-            if table:
-                table.parent.mkdir(parents=True, exist_ok=True)
-                files.write_text(table, outcome.paths[0].read_text(encoding="utf-8"))
+        outcomes = execution.run_together(planned, workers=workers, engine=engine, per_frame=per_frame)
+        if table:
+            table.parent.mkdir(parents=True, exist_ok=True)
+            files.write_text(table, outcomes[0].paths[0].read_text(encoding="utf-8"))
+    results = []
+    for (plan, folder), outcome in zip(planned, outcomes, strict=True):
         shared = hub_export.write_results(plan, outcome, folder)
         results.append(ScoredMethod(plan=plan, folder=folder, outcome=outcome, shared=shared))
         on_scored(results[-1])

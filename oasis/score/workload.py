@@ -1,12 +1,15 @@
 """Divide the scoring of clips between CPU and GPU workers, within their memory."""
 
 import contextlib
+import math
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import TypeVar
 
 from oasis.core.runs import dist
-from oasis.core.runs.executor import LostJob
-from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
+from oasis.core.runs.executor import LostJob, local_resources
+from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs, Resources
 from oasis.data.video.source import clip_info
 from oasis.score import clip, decoded, registry
 from oasis.score.clip import ClipScores, Scoring
@@ -14,6 +17,10 @@ from oasis.score.metrics import costs
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob
 
+T = TypeVar("T")
+NumberedJob = tuple[int, ClipJob]
+MAX_TOGETHER = 8
+"""The most outputs that one job scores. More gain little, and an interruption would lose more."""
 _CPU_FAMILIES = ("niqe", "nrqm", "pi", "brisque")
 _GPU_BYTES_PER_PIXEL = {"dists": 1520, "lpips": 270, "lpips@vgg": 2500, "clipiqa": 240, "musiq": 470}
 """Traced on tensors without values, up to 4K. On a GPU these networks take whole frames, not strips as on a CPU."""
@@ -52,14 +59,32 @@ def needs_of(
     return Needs(memory=WORKER_BYTES + clips + working)
 
 
+def outputs_per_job(
+    metrics: Sequence[str], size: tuple[int, int, int], device: str, resources: Resources, *, unscored: int
+) -> int:
+    """Return how many outputs of a clip to score together, so that they fit and the `unscored` ones use all workers."""
+    if any(map(registry.find_custom, metrics)):  # it may rely on getting the frames of one output in a row
+        return 1
+    is_on_gpu = any(uses_gpu(name, device) for name in metrics)
+    at_a_time = max(1, len(resources.gpus)) if is_on_gpu else resources.workers
+    per_machine = unscored / resources.machines
+    for count in range(min(MAX_TOGETHER, math.ceil(per_machine / at_a_time)), 1, -1):
+        needs = needs_of(metrics, size, device, has_gt=True, outputs=count)
+        jobs = min(at_a_time, math.ceil(per_machine / count))
+        if jobs * needs.memory <= resources.memory and needs.gpu_memory <= resources.gpu_memory:
+            return count
+    return 1
+
+
+def split_evenly(items: Sequence[T], most: int) -> list[Sequence[T]]:
+    """Return the fewest parts of at most `most` items."""
+    count = math.ceil(len(items) / most)
+    return [items[start::count] for start in range(count)]
+
+
 def _gpu_bytes_per_pixel(metric: str) -> int:
     of_family = _GPU_BYTES_PER_PIXEL.get(metric.partition("@")[0], 0)
     return _GPU_BYTES_PER_PIXEL.get(registry.split_name(metric).base, of_family)
-
-
-def score_group(job: ClipJob) -> ClipScores:
-    """Score a clip with a group from `split_by_device`."""
-    return clip.score_clip(_prepared(job))
 
 
 def score_together(outputs: Sequence[Scoring]) -> list[ClipScores]:
@@ -94,22 +119,51 @@ def failed_scores(metrics: Sequence[str], reason: object) -> ClipScores:
 
 
 def score_clips(
-    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine = "local", device: str = "cpu"
-) -> Iterator[tuple[ClipJob, ClipScores]]:
-    """Yield the scores of each job and device in order of completion. All metrics of a lost job fail."""
-    parts = [replace(job, measures=group) for job in jobs for group in split_by_device(job.measures, device)]
-    workers = max(1, min(workers, len(parts)))
-    is_serial = workers == 1 and engine == "local"
-    needs = [Needs() if is_serial else _needs_of_job(part) for part in parts]
-    for number, scores in dist.run_jobs(score_group, parts, workers=workers, engine=engine, device=device, needs=needs):
-        part = parts[number]
-        yield part, failed_scores(part.measures, scores) if isinstance(scores, LostJob) else scores
+    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine = "local", device: str = "cpu", *, together: bool = True
+) -> Iterator[tuple[int, ClipScores]]:
+    """Yield a job's index with its scores, for each device, in order of completion. All metrics of a lost job fail."""
+    calls = list(_plan_calls(jobs, workers, engine, device, together=together))
+    arguments = [[Scoring(job) for _, job in parts] for parts, _ in calls]
+    workers = max(1, min(workers, len(calls)))
+    lost: list[NumberedJob] = []
+    for call, results in dist.run_jobs(
+        score_together, arguments, workers=workers, engine=engine, device=device, needs=[needs for _, needs in calls]
+    ):
+        parts = calls[call][0]
+        if not isinstance(results, LostJob):
+            yield from zip((number for number, _ in parts), results, strict=True)
+        elif len(parts) == 1:
+            yield parts[0][0], failed_scores(parts[0][1].measures, results)
+        else:  # one output must not fail the others
+            lost += parts
+    if lost:
+        alone = score_clips([job for _, job in lost], workers, engine, device, together=False)
+        yield from ((lost[index][0], scores) for index, scores in alone)
 
 
-def _needs_of_job(job: ClipJob) -> Needs:
-    size = (1, 1, 1)
+def _plan_calls(
+    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine, device: str, *, together: bool
+) -> Iterator[tuple[Sequence[NumberedJob], Needs]]:
+    """Yield the parts of the jobs that are scored together, and what they need."""
+    by_work = defaultdict[object, list[NumberedJob]](list)
+    for number, job in enumerate(jobs):
+        for group in split_by_device(job.measures, device):
+            work = (job.clip, job.reference, job.lq, job.threads) if together else number
+            by_work[work, group].append((number, replace(job, measures=group)))
+    resources = local_resources(workers, device)
+    for parts in by_work.values():
+        job = parts[0][1]
+        if len(parts) == workers == 1 and engine == "local":
+            yield parts, Needs()
+            continue
+        size = _size_of_output(job)
+        for some in split_evenly(parts, outputs_per_job(job.measures, size, device, resources, unscored=len(jobs))):
+            yield some, needs_of(job.measures, size, device, has_gt=job.has_reference, outputs=len(some))
+
+
+def _size_of_output(job: ClipJob) -> tuple[int, int, int]:
     with contextlib.suppress(OSError, ValueError):  # scoring reports what is wrong with the file
         if job.output is not None:
             info = clip_info(job.output)
-            size = (info.frames, info.height, info.width)
-    return needs_of(job.measures, size, job.device, has_gt=job.has_reference)
+            return info.frames, info.height, info.width
+    return 1, 1, 1

@@ -33,8 +33,9 @@ SUPPLIED = replace(ITEM, size=InputSize(100, 180, 320), has_gt=True, inference=N
 def forecast(resources, clips=50, item=ITEM, methods="abc", **options):
     items = [replace(item, method=str(method), clip=str(clip)) for method in methods for clip in range(clips)]
     device = "cuda" if resources.gpus else "cpu"
-    options |= {"gpus": max(1, len(resources.gpus)), "memory": resources.memory}
-    settings = Settings(device=device, workers=resources.workers, threads=resources.cpus, **options)
+    settings = Settings(
+        resources=resources, device=device, workers=resources.workers, threads=resources.cpus, **options
+    )
     return PlanForecast(make_plan(items, settings), settings, resources)
 
 

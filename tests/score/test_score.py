@@ -460,7 +460,7 @@ def test_tables_are_written_ever_more_rarely(pairs: Path, tmp_path: Path, monkey
     planned = dataclasses.replace(
         planned, jobs=tuple(dataclasses.replace(planned.jobs[0], clip=f"{n:03d}") for n in range(64))
     )
-    monkeypatch.setattr("oasis.score.clip.score_clip", lambda job, **_: ClipScores())
+    monkeypatch.setattr("oasis.score.clip.score_together", lambda outputs: [ClipScores()])
     sizes: list[int] = []
     monkeypatch.setattr(tables, "write_rows", lambda *args: sizes.append(1))
     run(planned, tmp_path / "out")

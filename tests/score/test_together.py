@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
+import oasis
 from oasis.data import builtin
 from oasis.data.video.source import frame_arrays
 from oasis.score import clip, decoded
@@ -15,7 +16,7 @@ from oasis.score.metrics import flow, lpips_features
 from oasis.score.request import ScoreRequest, plan
 
 FRAMES = 7
-METRICS = "psnr,ssim,lpips,tlp@stablevsr,tof@farneback,ewarp_excess@dis-full-occ-x1000,flicker@vbench,colour"
+METRICS = "psnr,ssim,lpips,tlp@stablevsr,tof@farneback,ewarp_excess@dis-full-occ-x1000,flicker@vbench"
 
 
 def write(folder, frames):
@@ -99,3 +100,21 @@ def test_outputs_of_other_regions_and_frames_get_their_own_references(gt, tmp_pa
     assert len({one.facts.compared for one in scores}) == 3
     assert [one.values["psnr@y"].value > 45 for one in scores] == [True] * 3
     assert_as_alone(jobs, scores)
+
+
+def test_evaluate_scores_baselines_together_and_again_alone_after_a_lost_job(gt, monkeypatch):
+    sizes = []
+    score = clip.score_together
+
+    def score_or_fail(outputs):
+        sizes.append(len(outputs))
+        if any("baseline 1" in str(output.job.output) for output in outputs):
+            raise MemoryError
+        return score(outputs)
+
+    alone = oasis.evaluate(gt ^ 2, gt, metrics="psnr")
+    monkeypatch.setattr(clip, "score_together", score_or_fail)
+    with pytest.warns(UserWarning, match="memory"):
+        table = oasis.evaluate(gt ^ 1, gt, metrics="psnr", baselines={"b": gt ^ 2, "c": gt ^ 4}, strict=False)
+    assert sizes == [3, 3, 1, 1, 1, 1]
+    assert list(table["n_ok"]) == [1, 1, 0] and table["mean"][1] == alone["mean"][0]

@@ -1,7 +1,6 @@
 """Turn what a benchmark still lacks into a list of jobs. This is a pure function: it reads and runs nothing."""
 
 import itertools
-import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -9,8 +8,8 @@ from typing import Literal
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.planning import previews
-from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs
-from oasis.score import registry, workload
+from oasis.core.runs.placement import GPU_WORKER_BYTES, WORKER_BYTES, Needs, Resources
+from oasis.score import workload
 from oasis.score.metrics import costs
 
 FRAME = 720 * 1280
@@ -22,8 +21,6 @@ JOB_SECONDS = 0.5
 """What a job takes at any size."""
 SHARED_THREADS = 8
 """The most threads of a network on a CPU that other jobs share. More gain little."""
-MAX_TOGETHER = 8
-"""The most outputs that one job scores. More gain little, and an interruption would lose more."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -129,6 +126,7 @@ class Settings:
     """What a plan depends on besides its items.
 
     Attributes:
+        resources: The machine.
         device: Where networks run.
         workers: How many jobs can run at a time.
         threads: The threads of a network that has the CPU to itself.
@@ -137,11 +135,9 @@ class Settings:
         deletes_outputs: Whether outputs are deleted after scoring. Inference then stays at most a batch ahead.
         skipped: Metrics without weights, which cost nothing.
         is_round: Whether it is a round of a sample. That is one batch, because only its end gives a table.
-        gpus: How many jobs can run on a GPU at a time.
-        memory: The bytes of RAM for all jobs.
-        gpu_memory: The bytes of one GPU.
     """
 
+    resources: Resources
     device: str = "cpu"
     workers: int = 1
     threads: int = 1
@@ -150,9 +146,6 @@ class Settings:
     deletes_outputs: bool = False
     skipped: frozenset[str] = frozenset()
     is_round: bool = False
-    gpus: int = 1
-    memory: float = math.inf
-    gpu_memory: float = math.inf
 
 
 def make_plan(items: Sequence[Item], settings: Settings) -> list[PlannedJob]:
@@ -203,6 +196,8 @@ def _is_quick(item: Item, settings: Settings) -> bool:
         return False
     if item.inference is None or item.inference.is_copy:
         return True
+    if not item.has_gt:  # an input is small, so there is little to share
+        return False
     on_cpu = [name for name in (*item.metrics, *item.sample) if not workload.uses_gpu(name, settings.device)]
     return _upscale_job(item, item.inference, (), settings).seconds < _score_job([item], on_cpu, (), settings).seconds
 
@@ -233,22 +228,10 @@ def _score_jobs(
         for part in itertools.chain(*parts):
             by_work[part, repr(item.wanted(part))].append(item)
     for (metrics, _), items in by_work.items():
-        count = math.ceil(len(items) / _most_together(items, metrics, settings, unscored))
-        yield from (_score_job(items[start::count], metrics, after, settings) for start in range(count))
-
-
-def _most_together(items: Sequence[Item], metrics: Sequence[str], settings: Settings, unscored: int) -> int:
-    if any(map(registry.find_custom, metrics)):  # it may rely on getting the frames of one output in a row
-        return 1
-    at_a_time = settings.gpus if workload.uses_gpu(metrics[0], settings.device) else settings.workers
-    for count in range(min(len(items), MAX_TOGETHER, math.ceil(unscored / at_a_time)), 1, -1):
-        needs = _score_job(items[:count], metrics, (), settings).needs
-        if (
-            needs.memory * min(at_a_time, unscored / count) <= settings.memory
-            and needs.gpu_memory <= settings.gpu_memory
-        ):
-            return count
-    return 1
+        computed = [name for name in metrics if name not in settings.skipped]
+        size = items[0].scored_size
+        most = workload.outputs_per_job(computed, size, settings.device, settings.resources, unscored=unscored)
+        yield from (_score_job(some, metrics, after, settings) for some in workload.split_evenly(items, most))
 
 
 def _upscale_job(item: Item, inference: Inference, after: tuple[PlannedJob, ...], settings: Settings) -> PlannedJob:

@@ -90,6 +90,7 @@ class Planner:
         if frames < FRAMES_FOR_WORKERS and request.engine == "local" and not self._has_workers:
             resources = replace(resources, workers=1)
         settings = plan.Settings(
+            resources=resources,
             device=request.chosen_device,
             workers=round(resources.workers * resources.machines),
             threads=self._threads,
@@ -98,9 +99,6 @@ class Planner:
             deletes_outputs=request.delete_outputs,
             is_round=any(item.sample for item in items),
             skipped=frozenset(self.skipped_metrics),
-            gpus=max(1, round(len(resources.gpus) * resources.machines)),
-            memory=resources.memory * resources.machines,
-            gpu_memory=resources.gpu_memory,
         )
         return PlanForecast(plan.make_plan(list(_with_counting_runs(items, rows)), settings), settings, resources)
 

@@ -194,8 +194,8 @@ def _protocols_to_try(reported: Sequence[ReportedValue]) -> list[str]:
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
     """Return the results of one metric by clip, in the order of the jobs."""
     scored = workload.score_clips([replace(job, measures=(name,)) for job in jobs], workers)
-    results = {job.clip: scores.values[name] for job, scores in scored}
-    return {job.clip: results[job.clip] for job in jobs}
+    results = {number: scores.values[name] for number, scores in scored}
+    return {job.clip: results[number] for number, job in enumerate(jobs)}
 
 
 def _nearest(candidates: Sequence[SlowMetricMatch]) -> SlowMetricMatch:

@@ -46,7 +46,7 @@ _COSTS = {
     "clipiqa": Cost(2.7, 60, 750),
     "musiq": Cost(3.1, 70, 450),
     "niqe": Cost(0.075, 25, 100),
-    "dover": Cost(0.02, 30, 950, 105.0, kept=0.4),
+    "dover": Cost(0.02, 30, 950, 65.0, kept=0.4),
     "ewarp": Cost(0.45, 120, shared_bytes_per_pixel=9),
     "ewarp_excess": Cost(0.48, 130, shared_bytes_per_pixel=9),
     "tof": Cost(0.45, 100, shared_bytes_per_pixel=8),

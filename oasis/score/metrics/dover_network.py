@@ -8,7 +8,7 @@ batch axis.
 
 import itertools
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,7 +28,14 @@ MEAN, STD = (123.675, 116.28, 103.53), (58.395, 57.12, 57.375)
 EPS = 1e-6
 Size = tuple[int, int, int]
 MASKED = -100.0
-WINDOWS_AT_ONCE = 8  # windows per call: the bias of all 128 windows of the first stage would take 240 MB
+WINDOWS_AT_ONCE = 4  # windows per call: the bias of all 128 windows of the first stage would take 240 MB
+TOKENS_AT_ONCE = 1024  # tokens per call of an MLP on a CPU, so that its hidden layer stays in the cache
+
+
+def _in_parts(mlp: Callable[[Tensor], Tensor], x: Float[Tensor, "t h w c"]) -> Float[Tensor, "t h w c"]:
+    if not x.is_cpu:
+        return mlp(x)
+    return torch.cat([mlp(part) for part in x.flatten(0, -2).split(TOKENS_AT_ONCE)]).view(x.shape)
 
 
 class ChannelNorm(nn.LayerNorm):
@@ -55,9 +62,12 @@ class ConvBlock(nn.Module):
 
     def forward(self, x: Float[Tensor, "c t h w"]) -> Float[Tensor, "c t h w"]:
         """Apply the block."""
-        y = self.norm(rearrange(self.dwconv(x), "c t h w -> t h w c"))
-        y = self.gamma * self.pwconv2(F.gelu(self.pwconv1(y)))
+        y = self.dwconv(x[None].contiguous(memory_format=torch.channels_last_3d))[0]
+        y = _in_parts(self._mlp, rearrange(y, "c t h w -> t h w c"))
         return x + rearrange(y, "t h w c -> c t h w")
+
+    def _mlp(self, x: Float[Tensor, "*n c"]) -> Float[Tensor, "*n c"]:
+        return self.gamma * self.pwconv2(F.gelu(self.pwconv1(self.norm(x))))
 
 
 class ConvNeXt3D(nn.Module):
@@ -110,20 +120,23 @@ class FragmentAttention(ShiftedWindowAttention3d):
         return torch.roll(x, shift, (0, 1, 2))[:length, :height, :width]
 
     def _attend(self, x: Float[Tensor, "w n c"], position: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
-        q, k, v = rearrange(self.qkv(x), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
         # The official code uses the first rows of the full index even if the window was shrunk to a small feature map.
         index = self.relative_position_index[: x.shape[1], : x.shape[1]]
         across = rearrange(self.relative_position_bias_table[index], "n m heads -> heads n m").contiguous()
         same = self.fragment_position_bias_table
         within = across if same is None else rearrange(same[index], "n m heads -> heads n m").contiguous()
         out = []
-        chunks = (tensor.split(WINDOWS_AT_ONCE) for tensor in (q, k, v, position))
-        for some_q, some_k, some_v, some in zip(*chunks, strict=True):
+        for tokens, some in zip(x.split(WINDOWS_AT_ONCE), position.split(WINDOWS_AT_ONCE), strict=True):
+            q, k, v = rearrange(self.qkv(tokens), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
+            row, column, border = (
+                each[:, None, :, None] - each[:, None, None] for each in some.movedim(-1, 0).contiguous()
+            )
             # The distance may exceed 1 fragment, so that this extrapolates, as the authors' code does.
-            bias = torch.lerp(within, across, torch.cdist(some[..., :2], some[..., :2], p=1)[:, None])
-            bias += MASKED * (some[:, :, None, 2] != some[:, None, :, 2])[:, None]
-            out.append(F.scaled_dot_product_attention(some_q, some_k, some_v, attn_mask=bias))
-        return self.proj(rearrange(torch.cat(out), "w heads n d -> w n (heads d)"))
+            bias = torch.lerp(within, across, row.abs_().add_(column.abs_()))
+            bias.add_(border.ne_(0), alpha=MASKED)
+            attended = F.scaled_dot_product_attention(q, k, v, attn_mask=bias)
+            out.append(self.proj(rearrange(attended, "w heads n d -> w n (heads d)")))
+        return torch.cat(out)
 
 
 def fragment_positions(size: Sequence[int], window: Sequence[int], shift: Sequence[int]) -> Int[Tensor, "t h w 3"]:
@@ -142,6 +155,11 @@ class SwinBlock(SwinTransformerBlock):
     def __init__(self, dim: int, heads: int, window: list[int], shift: list[int], *, fragments: bool) -> None:
         super().__init__(dim, heads, window, shift, attn_layer=partial(FragmentAttention, fragments=fragments))
         self.mlp = Mlp(dim, 4 * dim)
+
+    def forward(self, x: Float[Tensor, "t h w c"]) -> Float[Tensor, "t h w c"]:
+        """Apply the block."""
+        x = x + self.attn(self.norm1(x))
+        return x + _in_parts(self.mlp, self.norm2(x))
 
 
 class SwinTransformer3D(nn.Module):

@@ -4,8 +4,10 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from scipy import ndimage
 
 from oasis.data import builtin
+from oasis.score.align import registration
 from oasis.score.align.registration import register
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)

@@ -241,7 +241,7 @@ def test_every_stated_protocol_of_a_slow_metric_is_tried(
     pairs: Path, monkeypatch: pytest.MonkeyPatch, values: dict[str, float]
 ) -> None:
     scores = ClipScores(values={name: Result(value=value) for name, value in values.items()})
-    monkeypatch.setattr("oasis.score.clip.score_clip", lambda job, **_: scores)
+    monkeypatch.setattr("oasis.score.clip.score_together", lambda outputs: [scores])
     planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
     outcome = find_protocol(planned, [parse_value(name, str(value)) for name, value in values.items()], workers=1)
     assert outcome.explained and [match.name for match in outcome.others] == list(values)
