@@ -20,6 +20,9 @@ from oasis.core import files
 from oasis.core.runs import dist
 from oasis.core.runs.executor import LostJob
 
+KEEPING_MEMORY = dict.fromkeys(("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_"), str(4 * 2**30))
+"""Variables with which glibc keeps freed memory. Without them, page faults can triple the time of a peer."""
+
 
 def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str] = (), **values: object) -> int:
     """Run a script and return its exit status.

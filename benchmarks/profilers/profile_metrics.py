@@ -1,11 +1,12 @@
 """Measure CPU time per frame and peak memory of metrics on one thread, beside pyiqa and another checkout of OASIS.
 
-Each measurement has its own process. Frames are 1280x720 with ground truth, and 2560x1440 without.
+Each measurement has its own process. By default, frames are 1280x720 with ground truth, and 2560x1440 without.
 
 Arguments:
     clip PATH          a video or a folder of frames, which are resized
     --metrics NAMES    metrics, separated by commas (default: five expensive ones)
     --baseline FOLDER  another checkout, such as one made by `git worktree add`
+    --height N         the rows of the frames, which are 16:9
     --seconds N=5      stop scoring further frames after this time; the median is reported
     --side ours|baseline|pyiqa  measure one metric in this process, and print the result as JSON
     --csv OUT.csv      also write the rows to this file
@@ -26,7 +27,7 @@ import numpy as np
 import pandas as pd
 import torch
 from PIL import Image
-from scripts import append_rows, run_script, software_and_cores
+from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
 
 from oasis.core.runs import limits
 from oasis.data.video.source import frame_arrays
@@ -36,8 +37,8 @@ from oasis.score import registry
 from oasis.score.metrics import groups, loading, perceptual
 from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
 
-IN_PYIQA = ("niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
-DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", *IN_PYIQA)
+DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", "niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
+IN_PYIQA = (*DEFAULT_METRICS[1:], "psnr@y", "ssim@y", "tlp@stablevsr")
 MAX_FRAMES = 6
 
 
@@ -56,11 +57,19 @@ def reference_score(name: str) -> Callable[[Frame, Frame], float]:
         with mock.patch.object(clipiqa_arch, "load", return_value=clip):
             network = clipiqa_arch.CLIPIQA().eval()
         return lambda output, _: float(network(output.tensor))
+    if name in ("psnr@y", "ssim@y"):
+        import pyiqa
+
+        metric = pyiqa.create_metric(name.removesuffix("@y"), device="cpu", test_y_channel=True, color_space="ycbcr")
+        return lambda output, gt: float(metric(output.tensor, gt.tensor))
     distance = perceptual._load_dists(*paths, "cpu") if name == "dists@pyiqa" else perceptual.lpips_network("alex")
     return lambda output, gt: float(distance(output.tensor, gt.tensor))
 
 
 def make_meter(name: str, side: str, setting: Setting) -> Meter:
+    if side == "pyiqa" and name == "tlp@stablevsr":
+        lpips = reference_score("lpips@alex")
+        return Pairwise({name: lambda _, one, two: 1000 * abs(np.subtract(*map(lpips, one, two)))}, setting)
     if side == "pyiqa":
         return Framewise({name: reference_score(name)}, setting)
     if side == "ours":
@@ -73,8 +82,8 @@ def make_meter(name: str, side: str, setting: Setting) -> Meter:
     return meters[0].meter
 
 
-def measure(clip: Path, name: str, side: str, seconds: int) -> dict[str, object]:
-    width, height = size = (1280, 720) if registry.find(name).needs_gt else (2560, 1440)
+def measure(clip: Path, name: str, side: str, seconds: int, height: int) -> dict[str, object]:
+    width, height = size = height * 16 // 9, height
     images = [Image.fromarray(rgb) for rgb in itertools.islice(frame_arrays(clip), MAX_FRAMES)]
     idle = limits.peak_memory()
     meter = make_meter(name, side, Setting(clip=clip.stem, frames=len(images), height=height, width=width))
@@ -100,11 +109,16 @@ def measure(clip: Path, name: str, side: str, seconds: int) -> dict[str, object]
     }
 
 
-def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline: Path | None) -> dict[str, object]:
+def measure_in_process(
+    clip: Path, name: str, side: str, seconds: int, height: int, baseline: Path | None
+) -> dict[str, object]:
     environment = os.environ | {"OMP_NUM_THREADS": "1", "GLIBC_TUNABLES": ""}
+    if side == "pyiqa":
+        environment |= KEEPING_MEMORY
     if side == "baseline":
         environment["PYTHONPATH"] = str(baseline)
     command = [sys.executable, __file__, str(clip), "--metrics", name, "--side", side, "--seconds", str(seconds)]
+    command += ["--height", str(height)]
     process = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=False)
     if process.returncode:
         raise UserError(f"{name} could not be measured ({side})")
@@ -112,18 +126,25 @@ def measure_in_process(clip: Path, name: str, side: str, seconds: int, baseline:
 
 
 def profile_metrics(
-    clip: Path, metrics: str | None, baseline: Path | None, seconds: int, side: str | None, csv: Path | None
+    clip: Path,
+    metrics: str | None,
+    baseline: Path | None,
+    height: int | None,
+    seconds: int,
+    side: str | None,
+    csv: Path | None,
 ) -> None:
     names = registry.parse_names(metrics) if metrics else DEFAULT_METRICS
+    heights = {name: height or (720 if registry.find(name).needs_gt else 1440) for name in names}
     if side:
-        print(json.dumps(measure(clip, names[0], side, seconds)))
+        print(json.dumps(measure(clip, names[0], side, seconds, heights[names[0]])))
         return
     if baseline and not (baseline / "oasis").is_dir():
         raise UserError(f"--baseline is {baseline}, which has no folder oasis; pass the root of a checkout")
     rows = []
     for name in names:
         sides = itertools.compress(("baseline", "ours", "pyiqa"), (baseline, True, name in IN_PYIQA))
-        rows += [measure_in_process(clip, name, one, seconds, baseline) for one in sides]
+        rows += [measure_in_process(clip, name, one, seconds, heights[name], baseline) for one in sides]
     table = pd.DataFrame(rows)
     print(table.to_string(index=False))
     append_rows(csv, table.assign(**software_and_cores("torch", "pyiqa")))

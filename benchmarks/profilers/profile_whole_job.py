@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import pandas as pd
 from PIL import Image
-from scripts import append_rows, run_script, software_and_cores
+from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
 
 from oasis.core import files
 from oasis.core.runs.timing.machine import processor_name
@@ -35,7 +35,6 @@ from oasis.data.weights import find_weights
 
 METRICS = ("psnr@y", "ssim@y", "lpips@alex")
 FILTERS = (Image.Resampling.BICUBIC, Image.Resampling.BILINEAR, Image.Resampling.LANCZOS)
-KEEPING_MEMORY = dict.fromkeys(("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_"), str(4 * 2**30))
 
 
 class Run(NamedTuple):

@@ -1,7 +1,7 @@
 """Estimate the time and memory that a metric needs on one CPU thread.
 
 The figures are rounded from measurements at one frame size on an AMD EPYC with AVX2, such as those of
-benchmarks/profilers/profile_metrics.py. Those of LPIPS with VGG, tLP and RAFT's correlation volume are derived.
+benchmarks/profilers/profile_metrics.py. Those of LPIPS with VGG and of RAFT's correlation volume are derived.
 """
 
 from typing import NamedTuple
@@ -34,14 +34,14 @@ class Cost(NamedTuple):
 
 
 _COSTS = {
-    "psnr": Cost(0.005, 35, 10),
+    "psnr": Cost(0.007, 35, 10),
     "ssim": Cost(0.06, 25, 10),
-    "ssim@y": Cost(0.025, 25, 10),
+    "ssim@y": Cost(0.03, 25, 10),
     "ms_ssim": Cost(0.07, 90, 200),
     "gmsd": Cost(0.06, 90, 200),
-    "lpips": Cost(0.35, 150, 250, shared_bytes_per_pixel=42),
+    "lpips": Cost(0.42, 150, 250, shared_bytes_per_pixel=42),
     "lpips@vgg": Cost(10.0, 1500, 600, shared_bytes_per_pixel=500),
-    "tlp": Cost(0.35, 250, 250, shared_bytes_per_pixel=42, kept=0.15),
+    "tlp": Cost(0.42, 250, 250, shared_bytes_per_pixel=42, kept=0.15),
     "dists": Cost(11.0, 150, 800, shared_bytes_per_pixel=500),
     "clipiqa": Cost(2.7, 60, 750),
     "musiq": Cost(3.1, 70, 450),

@@ -224,7 +224,9 @@ def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys:
 def test_a_clip_whose_worker_died_is_not_left_out(pairs: Path, monkeypatch: pytest.MonkeyPatch, clip: str) -> None:
     scores, lost = ClipScores(values={"gmsd@pyiqa": Result(value=0.25)}), LostJob("its worker died")
     monkeypatch.setattr(
-        dist, "run_jobs", lambda _, jobs, **options: enumerate(lost if job.clip == "001" else scores for job in jobs)
+        dist,
+        "run_jobs",
+        lambda _, calls, **how: enumerate(lost if one.job.clip == "001" else [scores] for (one,) in calls),
     )
     planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
     outcome = find_protocol(planned, [replace(parse_value("gmsd", "0.25"), clip=clip)], workers=1)
