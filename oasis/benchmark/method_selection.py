@@ -82,6 +82,10 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
     for index, entry in enumerate(request.methods):
         rows |= builder.asked_rows(index, entry)
     rows = dict(builder.with_comparisons(rows))
+    if request.controls and not any(variant.control_of for variant in rows.values()):
+        raise UserError(
+            f"--controls is {request.controls}, but no method has a routing; add --routing, or leave it out"
+        )
     for method in rows:
         method.uses_cache = request.cache
         method.may_lack_frames = not request.can_sample

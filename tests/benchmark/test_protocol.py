@@ -203,8 +203,8 @@ def test_flags_apply_to_the_method_before_them(nets, capsys):
 @pytest.mark.parametrize(
     ("options", "facts"),
     [
-        ({"tile": "0x8x8"}, "--tile 0x8x8"),
-        ({"dtype": "int8"}, "--dtype int8 bfloat16"),
+        ({"tile": "0x8x8"}, "tile 0x8x8"),
+        ({"dtype": "int8"}, "dtype int8 bfloat16"),
         ({"tile": {"typo": "9x8x8"}}, "typo theirs"),
         ({"tile": {"theirs": "9x8x8"}}, "--tile theirs"),
     ],

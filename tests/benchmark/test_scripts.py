@@ -255,8 +255,8 @@ def test_a_command_gets_its_variables_and_runs_again_if_they_change(monkeypatch:
 def test_a_variable_is_told_from_the_name_of_a_method(text: str, name: str, variables: dict[str, str]) -> None:
     write("run.py")
     arguments = _MainParser().parse_args(["bench", "--method", text + PLACEHOLDERS])
-    ((found, source),) = _named_methods(arguments, arguments.method)
-    assert (found, Script(ScriptSpec(source, python=sys.executable)).variables) == (name, variables)
+    (entry,) = _named_methods(arguments, arguments.method)
+    assert (entry.title, Script(ScriptSpec(entry.source, python=sys.executable)).variables) == (name, variables)
 
 
 def test_a_program_of_the_clone_and_a_misspelled_one_are_no_values_of_variables() -> None:

@@ -145,7 +145,7 @@ def test_a_large_file_is_known_by_its_content_and_read_once(tmp_path, monkeypatc
     with path.open("r+b") as file:
         file.write(b"1")
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-    monkeypatch.setattr(file_hashes, "_is_settled", lambda changed: True)
+    monkeypatch.setattr(file_hashes, "is_settled", lambda changed: True)
     assert dependencies.changed({str(path): state}) == [str(path)]
     monkeypatch.setattr("oasis.core.files.sha256", None)
     assert dependencies.state_of(str(path)) not in ("", state)

@@ -32,8 +32,12 @@ def checked_selection(request: BenchRequest, record: RunRecord, folder: Path, re
     figures = request.figures
     if record.sizes:
         parse_regions([*figures.comparison, *figures.temporal], record.sizes)
-    if figures.teaser.dataset and not any(datasets.is_named(name, figures.teaser.dataset) for name in record.planned):
-        raise UserError(f"the teaser's dataset is {figures.teaser.dataset!r}; choose from {', '.join(record.planned)}")
+    dataset = figures.teaser.dataset
+    if dataset and not any(datasets.is_named(name, dataset) for name in record.planned):
+        problem = f"the teaser's dataset is {dataset!r}, but this run has {', '.join(record.planned)}"
+        if datasets.card_of(datasets.canonical_name(dataset)) is None:
+            raise UserError(f"{problem}; name one of these")
+        warnings.warn(f"{problem}, so it is not drawn", stacklevel=2)
     selection = Selection(request, record, rows)
     selection.check({name: card.title for name, card in load_method_cards(folder / "methods").items()})
     return selection

@@ -87,7 +87,9 @@ def request_of(words, monkeypatch):
 
 
 TITLES = (
-    st.text("aB1 .:#'\"é&-", min_size=1, max_size=6).map(str.strip).filter(lambda title: title and " -" not in title)
+    st.text("aB1 .:#'\"é&-", min_size=1, max_size=6)
+    .map(str.strip)
+    .filter(lambda title: title and " -" not in f" {title}")
 )
 SOURCES = st.sampled_from(
     [

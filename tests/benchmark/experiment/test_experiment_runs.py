@@ -141,7 +141,7 @@ def test_the_report_follows_the_edited_file_without_methods_or_data():
         ("../../soft", "../../blurry", "Soft not run --config"),
         ("methods:", "tables: {main: {methods: [Sharq]}}\nmethods:", "tables.main Sharq mean Sharp"),
         ("methods:", "figures: {comparison: ['a:9']}\nmethods:", "a:9 frames"),
-        ("methods:", "figures: {teaser: {dataset: vid4}}\nmethods:", "teaser vid4 clips"),
+        ("methods:", "figures: {teaser: {dataset: vid5}}\nmethods:", "teaser vid5 clips"),
     ],
 )
 def test_the_report_refuses_a_file_that_describes_something_else(old, new, facts, capsys):

@@ -164,7 +164,7 @@ def test_reported_values_compete_only_with_scores_of_the_whole_dataset(tmp_path,
         scores = [board_rows.score(method=method, dataset="reds4-bi", clip=clip, value=psnr) for clip in names]
         board_rows.scores(tmp_path, f"{method}.csv", scores)
     reported = [
-        ReportedRow(method=name, dataset="REDS4", source="", values={"psnr": text})
+        ReportedRow(method=name, dataset="REDS4", source="", values={"psnr@y": text})
         for name, text in {"Theirs": "31.5", "Old": "25"}.items()
     ]
     (table,) = paper_table.paper_tables(rows.load(tmp_path / "results", tmp_path / "methods"), reported=reported)

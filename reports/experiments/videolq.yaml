@@ -1,0 +1,6 @@
+# The leaderboard's estimates for VideoLQ. Pass the clips as --data.
+version: 1
+sets: [videolq]
+sample: 2
+timing: false
+methods: [bicubic, rlfn, span-48, realesr-general-x4v3, tiny, tiny-routed]
