@@ -20,7 +20,6 @@ from matplotlib.figure import Figure
 
 import oasis
 from oasis import cli
-from oasis.benchmark.leaderboard.readme import key_frame_rows
 from oasis.core import files
 from oasis.core.pages import plotting
 from oasis.redundancy.executing import aggregation
@@ -165,6 +164,13 @@ def context_row(profile: pd.DataFrame) -> dict[str, float]:
         | {"past_only": past_only}
         | {f"radius{radius}": changes.get((temporal.CONTEXT, radius)) for radius in (0, 1, 4)}
     )
+
+
+def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
+    """Return the atlas's rows of Vid4, and those of VideoLQ, whose clips are numbered and have no ground truth."""
+    clips = pd.read_csv(stored / "key_frames.csv", dtype={"clip": str}).query("step == 1")
+    is_videolq = clips["clip"].str.fullmatch(r"\d{3}") & clips["original_psnr"].isna()
+    return clips[clips["clip"].isin(("calendar", "city", "foliage", "walk"))], clips[is_videolq]
 
 
 def page_text(stored: Path) -> str:

@@ -15,13 +15,13 @@ from typing import Any
 
 import torch
 from gpu_scripts import Clones
+from pages.efficiency_rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES
 from scripts import run_script
 from torch import nn
 
 import oasis
 from oasis import networks
 from oasis.model.configs import WAN_1_3B, WAN_1_3B_FAST
-from oasis.profiling.efficiency.rows import FITTING, FITTING_OPTIONS, GPU, MEMORY_SIZE, SIZES
 from oasis.profiling.presets import preset_without_values
 from oasis.profiling.trace.file import SUFFIX, save_trace
 from oasis.profiling.trace.model import Trace
@@ -42,7 +42,7 @@ SCRIPTS: dict[str, dict[str, Any]] = {
     "Upscale-A-Video": {"recipe": "upscale-a-video", "added": "--no_llava --inference_steps 1"},
     "STAR": {"recipe": "star", "added": "--steps 2 --solver_mode normal"},
 }
-"""A sampler runs few steps, which `oasis.profiling.efficiency.rows.REPEATS` multiplies."""
+"""A sampler runs few steps, which `pages.efficiency_rows.REPEATS` multiplies."""
 
 
 def path_of_trace(folder: Path, method: str, size: str) -> Path:
@@ -83,7 +83,7 @@ def efficiency(clones: Path | None, out: Path) -> None:
         for method, module in our_modules():
             trace = trace_module(module, size).with_metadata(title=method, is_routed="routed" in method)
             save_trace(trace, path_of_trace(TRACES, method, name), is_compact=True)
-    print(f"wrote {TRACES}; `oasis report` updates the page and its figures")
+    print(f"wrote {TRACES}; benchmarks/studies/write_pages.py updates the page and its figures")
 
 
 if __name__ == "__main__":

@@ -23,6 +23,8 @@ import numpy as np
 import pandas as pd
 from gpu_models import MEASUREMENTS, Row, stages_of
 from gpu_scripts import Clones
+from pages import efficiency_rows
+from pages.forecast_errors import median_errors
 from scipy.optimize import least_squares
 from scripts import run_script
 from tqdm import tqdm
@@ -30,8 +32,6 @@ from tqdm import tqdm
 from oasis.core import files, runs
 from oasis.errors import UserError
 from oasis.profiling.data_sheet import Gpu
-from oasis.profiling.efficiency import accuracy
-from oasis.profiling.efficiency import rows as efficiency
 from oasis.profiling.gpu import autocast, device, estimate, kernels
 from oasis.profiling.gpu.accuracy import ACCURACY_FILE, COVERAGE, Accuracy
 from oasis.profiling.gpu.api import forecast
@@ -144,7 +144,7 @@ def figures_of_script(row: Row, out: Path) -> tuple[float, float, float]:
     recorded = Clones(row["clones"], out).trace(size=size, gpu=row["gpu"], **options)
     table = table_of_trace(recorded, [row["device"]])
     if not name:
-        figures = efficiency.figures_of(table, repeats)
+        figures = efficiency_rows.figures_of(table, repeats)
         return figures["estimated_seconds"], table.total.estimated_peak_bytes or 0, figures["flops"]
     part = next(part for part in table.parts() if part.module == name)
     before = bytes_before(recorded, row["device"], name) if is_increase else 0
@@ -183,7 +183,7 @@ def gpu_forecast(fit: bool, clones: Path | None, only: list[str], out: Path) -> 
     files.write_text(ACCURACY_FILE, json.dumps(accuracies, indent=2) + "\n")
     rows = rows.drop(columns=["device", "builder", "options", "source", "parameters"])
     files.write_text(FORECASTS, rows.to_csv(index=False, float_format="%.5g"))
-    print(accuracy.median_errors(rows).to_string(float_format="%.1f"))
+    print(median_errors(rows).to_string(float_format="%.1f"))
 
 
 if __name__ == "__main__":

@@ -7,12 +7,14 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from unittest import mock
 
-from oasis.benchmark.datasets.discovery import InputSize
+import torch
+
 from oasis.benchmark.methods.script_process import Script
 from oasis.benchmark.methods.script_program import ScriptOnClip
 from oasis.benchmark.methods.script_spec import ScriptSpec
 from oasis.core import runs
-from oasis.data.clips import SCALE
+from oasis.data.video.target import write_clip
+from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
 from oasis.profiling.scripts.cost_table import trace_script
@@ -78,10 +80,10 @@ class Clones:
             script.arguments = [word for word in script.arguments if word != removed]
             variables = {"HF_HOME": str(weights), "PYTHONPATH": str(HOLLOW) if SOURCES[recipe].needs_apex else ""}
             frames, height, width = size
-            with (
-                ScriptOnClip.on_black_frames(script, InputSize(frames, height, width, SCALE)) as program,
-                mock.patch.dict(os.environ, variables),
-            ):
+            with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder, mock.patch.dict(os.environ, variables):
+                clip = Path(folder, "black")
+                write_clip(clip, torch.zeros(frames, 3, height, width, dtype=torch.uint8), FPS)
+                program = ScriptOnClip(script, clip.name, clip)
                 save_trace(trace_script(program, Job(gpu=card))[0], path)
         return load_trace(path)
 

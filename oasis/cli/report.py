@@ -4,7 +4,6 @@ import argparse
 import contextlib
 import filecmp
 import tempfile
-from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,8 +27,8 @@ def add(commands: Commands) -> None:
         --check [PLACE...]  validate a new CARD.yaml and its SCORES.csv, or the whole folder if no path is given; writes
                             nothing
         --compare A B       compare two methods clip by clip; writes nothing
-        --stale             list generated files in --out, and a README's generated tables, that are out of date, and
-                            exit with 1 if there are any; writes nothing
+        --stale             list generated files in --out that are out of date, and exit with 1 if there are any;
+                            writes nothing
         [other locations]
         --results PLACE     use this folder instead of results/
         --methods PLACE     use this folder instead of methods/
@@ -44,7 +43,6 @@ def _report(args: argparse.Namespace) -> int:
     submission and compare two methods.
     """
     from oasis.benchmark.leaderboard import rows, terminal
-    from oasis.benchmark.leaderboard.readme import outdated_readme
     from oasis.benchmark.leaderboard.reported_rows import read_reported
     from oasis.benchmark.leaderboard.stored_run import rewrite_last_run
     from oasis.benchmark.leaderboard.writing import write_leaderboard
@@ -58,21 +56,17 @@ def _report(args: argparse.Namespace) -> int:
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
-    readme = outdated_readme(report_rows, folder) if out == folder else {}
-    estimates = folders[0] / "gpu"
     if args.stale:
-        return _print_stale_files(report_rows, out, frames, estimates, readme)
+        return _print_stale_files(report_rows, out, frames)
     reported = read_reported(args.reported) if args.reported else []
-    _check_overwrite(out, frames, estimates)
+    _check_overwrite(out, frames)
     for problem in report_rows.problems:
         print("note:", problem)
     with _keeping_edits(out, is_default=not (args.folder or args.out)):
-        written = write_leaderboard(report_rows, out, frames) + _write_efficiency(estimates, out)
+        written = write_leaderboard(report_rows, out, frames)
         if out == folder:
             written += rewrite_last_run(report_rows, folder, reported)
-    for path, text in readme.items():
-        files.write_text(path, text)
-    print(*(path for path in written if path.parent == out), *readme, sep="\n")
+    print(*(path for path in written if path.parent == out), sep="\n")
     print(f"{len(written)} files in total")
     return 0
 
@@ -95,30 +89,17 @@ def _keeping_edits(out: Path, *, is_default: bool) -> contextlib.AbstractContext
     return contextlib.nullcontext() if is_default else keeping_edits(out, ALL)  # the default is under version control
 
 
-def _write_efficiency(estimates: Path, out: Path) -> list[Path]:
-    """Write the page on efficiency, if there are traces beside the folder of results."""
-    traces = estimates.absolute().parents[1] / "traces"
-    if not (estimates.is_dir() and traces.is_dir()):
-        return []
-    from oasis.profiling.efficiency.page import write_efficiency
-    from oasis.profiling.efficiency.rows import rows_of_traces
-
-    return write_efficiency(estimates, out, rows_of_traces(traces))
-
-
-def _check_overwrite(out: Path, frames: Path, estimates: Path) -> None:
+def _check_overwrite(out: Path, frames: Path) -> None:
     leaderboard = out / "leaderboard.csv"
     is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
     names = ["leaderboard.md", "leaderboard.csv", "leaderboard.tex", "comparisons.csv", "printed.md", "index.html"]
-    names += ["leaderboard-fragments.md", "leaderboard-notes.md", "rows", "data", "site", "oasis-paper", "pictures"]
+    names += ["leaderboard-fragments.md", "leaderboard-notes.md", "rows", "data", "site", "pictures"]
     if frames.resolve() != (out / "frames").resolve():
         names.append("frames")
-    if estimates.is_dir():
-        names.append("efficiency.md")
     files.check_overwrite([out / name for name in names], may_replace=lambda path: is_ours)
 
 
-def _print_stale_files(report_rows: "Rows", out: Path, frames: Path, estimates: Path, outdated: Iterable[Path]) -> int:
+def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
     """Print which files in `out` differ from what the rows give, are missing, or are left over in generated folders.
 
     Without index.html only the tables are compared, because the page was never made there. The SVG and PDF versions of
@@ -130,18 +111,16 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path, estimates: 
         new = Path(name)
         page = (out / "index.html").exists()
         written = write_leaderboard(report_rows, new, frames, out) if page else write_tables(report_rows, new)
-        written += _write_efficiency(estimates, new)
         paths = {path.relative_to(new) for path in written}
         folders = {path.parts[0] for path in paths if len(path.parts) > 1}
         paths |= {path.relative_to(out) for name in folders for path in (out / name).rglob("*") if path.is_file()}
-        problems = {out / path: why for path in sorted(paths) if (why := _compare_files(out / path, new / path))}
-    problems |= dict.fromkeys(outdated, "differs")
+        problems = {out / path: why for path in sorted(paths) if (why := compare_files(out / path, new / path))}
     for path, problem in problems.items():
         print(f"{path}: {problem}; run `oasis report` to update it")
     return int(bool(problems))
 
 
-def _compare_files(present: Path, new: Path) -> str:
+def compare_files(present: Path, new: Path) -> str:
     """Return how an existing file differs from its regenerated version, or "" if they are equal."""
     if not new.exists():
         return "is no longer generated"

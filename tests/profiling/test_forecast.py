@@ -150,7 +150,7 @@ def test_an_estimate_never_enters_a_column_of_measured_times(tmp_path, monkeypat
 
 
 def test_the_held_out_errors_do_not_grow():
-    from oasis.profiling.efficiency.accuracy import median_errors
+    from pages.forecast_errors import median_errors
 
     rows = pd.read_csv(FORECASTS)
     assert rows.groupby("family")["split"].nunique().max() == 1

@@ -51,13 +51,9 @@ def write_leaderboard(rows: Rows, out: Path, frames: Path, home: Path | None = N
 def write_tables(rows: Rows, out: Path) -> list[Path]:
     """Write leaderboard.md, .csv, .tex and comparisons.csv into `out`, each atomically, and return all paths.
 
-    Fragments go into `FRAGMENTS`, results reported in papers into printed.md, and figures into pictures/. If the rows
-    include the numbers of the OASIS paper, its table and teaser figure go into oasis-paper/.
+    Fragments go into `FRAGMENTS`, results reported in papers into printed.md, and figures into pictures/.
     """
-    from oasis.benchmark.leaderboard import (
-        figures,
-        oasis_paper,  # Matplotlib is slow to import
-    )
+    from oasis.benchmark.leaderboard import figures  # Matplotlib is slow to import
 
     texts = {
         "leaderboard.md": markdown(rows),
@@ -75,12 +71,7 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     out.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(out / name, text)
-    written = [*(out / name for name in texts), *figures.write_plots(rows, out)]
-    has_paper_scores = (rows.reported["protocol"] == oasis_paper.PROTOCOL).any()
-    has_paper_costs = (rows.efficiency["method"] == oasis_paper.PROTOCOL).any()
-    if has_paper_scores and has_paper_costs:
-        written += oasis_paper.write_figures(rows.reported, rows.efficiency, out / "oasis-paper")
-    return written
+    return [*(out / name for name in texts), *figures.write_plots(rows, out)]
 
 
 def markdown(

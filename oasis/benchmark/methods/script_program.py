@@ -1,22 +1,17 @@
 """Run a recipe, or a command with placeholders, on one clip outside a benchmark: for `oasis flops` and `profile`."""
 
-import contextlib
 import itertools
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
-import torch
 
 from oasis.benchmark.datasets.discovery import InputSize
 from oasis.benchmark.methods.script_inputs import ReadWatch, write_input
 from oasis.benchmark.methods.script_process import INPUTS, WARM_UP_CLIP, Script
 from oasis.data.clips import SCALE
 from oasis.data.video.source import clip_info, frame_arrays
-from oasis.data.video.target import write_clip
-from oasis.data.video.timestamps import FPS
 from oasis.errors import UserError
 from oasis.profiling.scripts.jobs import Job
 from oasis.profiling.scripts.logs import lines_in_log
@@ -44,15 +39,6 @@ class ScriptOnClip(Program):
         self.size = InputSize(length, info.height, info.width, script.recipe.scale or scale)
         self.padded = script.padded(self.size, script.padding)
         self.frames = frames if self.padded == self.size else None
-
-    @classmethod
-    @contextlib.contextmanager
-    def on_black_frames(cls, script: Script, size: InputSize) -> Iterator["ScriptOnClip"]:
-        """Yield a script with a temporary clip, for a run on shapes."""
-        with tempfile.TemporaryDirectory(prefix="oasis-clips-") as folder:
-            clip = Path(folder, "black")
-            write_clip(clip, torch.zeros(size.frames, 3, size.height, size.width, dtype=torch.uint8), FPS)
-            yield cls(script, clip.name, clip, size.scale)
 
     def start(self, job: Job, scratch: Path, log: Path) -> int:
         """Run the script. Raises UserError if it went on after an error that its recipe knows."""

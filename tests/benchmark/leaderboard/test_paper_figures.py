@@ -7,9 +7,10 @@ import board_rows
 import pandas as pd
 import pytest
 from matplotlib.text import Text
+from pages import oasis_paper
+from write_pages import update_pages
 
-from oasis.benchmark.leaderboard import oasis_paper, paper_table, rows
-from oasis.cli import main
+from oasis.benchmark.leaderboard import paper_table, rows
 
 REPORTS = Path(__file__).parents[3] / "reports"
 NUMBERS = (("DOVER", "true", 0.7, 0.2), ("LPIPS", "false", 0.2, 0.3))
@@ -50,7 +51,7 @@ def test_the_papers_values_get_the_papers_marks_and_a_labelled_teaser() -> None:
 
 
 @pytest.mark.slow
-def test_the_report_draws_them_and_notices_a_changed_number(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_script_draws_them_and_notices_a_changed_number(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder = board_rows.board(tmp_path, {"one": [30.0] * 8})
     lines = [
         f"{name},,MVSR4x,{metric},{value},{up},OASIS,figs/table.png"
@@ -61,12 +62,11 @@ def test_the_report_draws_them_and_notices_a_changed_number(tmp_path: Path, caps
     runtimes = [f"{name},1.5,{seconds},,,,{oasis_paper.TEASER}" for name, seconds in (("OASIS", 4), ("<b>", 25))]
     head = "method,params_b,runtime_s,hardware,frames,resolution,source"
     (folder / "results" / rows.EFFICIENCY).write_text("\n".join([head, *runtimes, ""]), encoding="utf-8")
-    assert main(["report", "--folder", str(folder)]) == 0
+    assert update_pages(folder, stale=False) == 0
     names = {"table.md", "table.tex", "teaser.png", "teaser.svg", "teaser.pdf"}
     assert {path.name for path in (folder / "oasis-paper").iterdir()} == names
-    (folder / "index.html").unlink()  # the page takes time
     board_rows.reported(folder, *lines[:-1], lines[-1].replace("0.3", "0.9"))
     capsys.readouterr()
-    assert main(["report", "--folder", str(folder), "--stale"]) == 1
+    assert update_pages(folder, stale=True) == 1
     stale = [line.partition(":")[0] for line in capsys.readouterr().out.splitlines() if "oasis-paper" in line]
     assert [Path(name).name for name in stale] == ["table.md", "table.tex"]

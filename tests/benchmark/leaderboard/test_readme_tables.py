@@ -1,4 +1,4 @@
-"""The README's tables follow from the stored rows, and `oasis report` keeps them so."""
+"""The README's tables follow from the stored rows, and write_pages.py keeps them so."""
 
 import runpy
 import shutil
@@ -7,10 +7,11 @@ from pathlib import Path
 import board_rows
 import pandas as pd
 import pytest
+from messages import raises_about
+from pages.readme import outdated_readme
+from write_pages import update_pages
 
 from oasis.benchmark.leaderboard import rows
-from oasis.benchmark.leaderboard.readme import outdated_readme
-from oasis.cli import main
 
 ROOT = Path(__file__).parents[3]
 README = "Before.\n\n<!-- generated: own-set:psnr -->\nold\n<!-- end -->\n\nAfter.\n"
@@ -33,25 +34,21 @@ def reports(tmp_path: Path) -> Path:
     folder = board_rows.board(tmp_path / "reports", psnr)
     for method, niqe, seconds in (("one", 6.0, 3.0), ("one-reduced", 6.25, 2.0), ("two", 5.0, 9.0)):
         score_on_videolq(folder, method, niqe, seconds)
-    (folder / "redundancy").mkdir()
-    (folder / "redundancy" / "key_frames.csv").touch()
     (tmp_path / "README.md").write_text(README)
     return folder
 
 
-@pytest.mark.slow
-def test_report_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    command, readme = ["report", "--folder", str(reports)], reports.parent / "README.md"
-    assert main([*command, "--out", str(reports.parent / "elsewhere")]) == 0 and readme.read_text() == README
-    assert main(command) == 0
+def test_the_script_finds_and_updates_a_stale_readme(reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    readme = reports.parent / "README.md"
+    assert update_pages(reports, stale=False) == 0
     text = readme.read_text(encoding="utf-8")
     assert text.startswith("Before.\n") and text.endswith("\nAfter.\n") and "old" not in text
     assert table_rows(text) == ["| One | 30.50 |", "| Other | 25.00 |", "| Two | 21.00 |"]
-    assert main([*command, "--stale"]) == 0
+    assert update_pages(reports, stale=True) == 0
     text = text.replace("30.50", "39.00")
     readme.write_text(text, encoding="utf-8")
     capsys.readouterr()
-    assert main([*command, "--stale"]) == 1
+    assert update_pages(reports, stale=True) == 1
     assert [line.partition(":")[0] for line in capsys.readouterr().out.splitlines()] == [str(readme)]
     assert readme.read_text(encoding="utf-8") == text
 
@@ -62,11 +59,11 @@ def test_the_short_leaderboard_has_the_originals_with_all_columns(reports: Path)
     assert table_rows(text) == ["| Two | 5.00 | 21.00 | 9.00 |", "| One | 6.00 | 30.50 | 3.00 |"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("column", ["udm10:niqe", "videolq:psnr", "videolq"])
-def test_a_column_without_rows_is_refused(column: str, reports: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_column_without_rows_is_refused(column: str, reports: Path) -> None:
     (reports.parent / "README.md").write_text(README.replace("own-set:psnr", column))
-    assert main(["report", "--folder", str(reports)]) == 2 and column in capsys.readouterr().err
+    with raises_about(column):
+        update_pages(reports, stale=False)
 
 
 def test_the_atlas_shows_the_rows_of_videolq_apart_from_vid4(tmp_path: Path) -> None:

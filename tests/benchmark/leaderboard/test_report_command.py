@@ -6,7 +6,7 @@ import pytest
 from messages import assert_mentions
 
 from oasis.cli import main
-from oasis.cli.report import _compare_files
+from oasis.cli.report import compare_files
 
 
 def run(root: Path, *more: str) -> int:
@@ -30,7 +30,7 @@ def test_only_the_svg_version_of_a_png_figure_may_be_missing(tmp_path: Path) -> 
     names = ("flops.png", "flops.svg", "teaser.svg")
     for name in names:
         (tmp_path / name).touch()
-    assert [bool(_compare_files(tmp_path / "out" / name, tmp_path / name)) for name in names] == [True, False, True]
+    assert [bool(compare_files(tmp_path / "out" / name, tmp_path / name)) for name in names] == [True, False, True]
 
 
 @pytest.mark.slow

@@ -4,11 +4,11 @@ import re
 from dataclasses import asdict
 
 import board_rows
+from pages.readme import outdated_readme
 
 from oasis.benchmark.leaderboard import figures, rows
 from oasis.benchmark.leaderboard.estimates import NOT_SAMPLED
 from oasis.benchmark.leaderboard.measured import measured_tables
-from oasis.benchmark.leaderboard.readme import outdated_readme
 from oasis.core.files import tables
 
 
@@ -75,8 +75,6 @@ def test_the_readme_leaves_out_a_method_with_fewer_clips(tmp_path):
     reports = tmp_path / "reports"
     for method, clips in {"fast": 8, "fast-reduced": 8, "slow": 1, "slow-reduced": 8}.items():
         write_estimates(reports, method, 30.0, clips, rise=1.0)
-    (reports / "redundancy").mkdir()
-    (reports / "redundancy" / "key_frames.csv").touch()
     (tmp_path / "README.md").write_text("<!-- generated: own-set+estimates:psnr -->\n<!-- end -->\n")
     (text,) = outdated_readme(rows.load(reports / "results", reports / "methods"), reports).values()
     assert re.findall(r"(\w+), a network.*\| (\S+) ±", text) == [("fast", "33.50")]

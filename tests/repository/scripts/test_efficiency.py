@@ -6,10 +6,10 @@ import efficiency
 import pytest
 import torch
 from gpu_scripts import HOLLOW
+from pages.efficiency_page import KINDS, OTHER, STAGES, split_seconds
+from pages.efficiency_rows import REPEATS, figures_of, row_of
 from safetensors.torch import load_file
 
-from oasis.profiling.efficiency.page import KINDS, OTHER, STAGES, split_seconds
-from oasis.profiling.efficiency.rows import REPEATS, figures_of, row_of
 from oasis.profiling.table import CardRow, CostRow, CostTable
 from oasis.profiling.trace.file import load_trace
 

@@ -19,17 +19,10 @@ BLOCK = re.compile(r"(<!-- generated: ([^\n]+) -->\n).*?(<!-- end -->)", re.DOTA
 """A generated table: columns of the leaderboard such as "videolq:niqe reds4-bi:time"."""
 
 
-def key_frame_rows(stored: Path) -> tuple[pd.DataFrame, pd.DataFrame]:
-    """Return the atlas's rows of Vid4, and those of VideoLQ, whose clips are numbered and have no ground truth."""
-    clips = pd.read_csv(stored / "key_frames.csv", dtype={"clip": str}).query("step == 1")
-    is_videolq = clips["clip"].str.fullmatch(r"\d{3}") & clips["original_psnr"].isna()
-    return clips[clips["clip"].isin(("calendar", "city", "foliage", "walk"))], clips[is_videolq]
-
-
 def outdated_readme(rows: Rows, folder: Path) -> dict[Path, str]:
     """Return the README beside a report with its new text, if a `BLOCK` is out of date."""
-    path, stored = folder.resolve().parent / "README.md", folder / "redundancy"
-    text = path.read_text(encoding="utf-8") if path.is_file() and (stored / "key_frames.csv").is_file() else ""
+    path = folder.resolve().parent / "README.md"
+    text = path.read_text(encoding="utf-8") if path.is_file() else ""
 
     def regenerate(block: re.Match[str]) -> str:
         return f"{block[1]}\n{_short_leaderboard(rows, block[2].split())}\n\n{block[3]}"

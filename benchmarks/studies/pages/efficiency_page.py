@@ -6,15 +6,16 @@ from typing import Any
 
 import matplotlib
 import pandas as pd
+from jinja2 import Environment, StrictUndefined
 from matplotlib.figure import Figure
+from pages import forecast_errors
 
 from oasis.core import files
 from oasis.core.pages import plotting
 from oasis.core.pages.escaping import escape_markdown
-from oasis.core.pages.html import render_template
 from oasis.core.pages.stacked_bars import GREY, Bars, draw_stacked
-from oasis.profiling.efficiency import accuracy
 
+TEMPLATE = Path(__file__).with_name("efficiency.md.j2")
 STAGES = ("encoder", "denoiser", "decoder")
 KINDS = ("convolution", "matrix product", "attention", "normalisation", "elementwise", "copies")
 OTHER = "other"
@@ -30,15 +31,16 @@ def write_efficiency(folder: Path, out: Path, methods: Sequence[Mapping[str, Any
     Args:
         folder: Has the measurements that others have reported, and our estimates for them.
         out: The folder of the page.
-        methods: The rows of `oasis.profiling.efficiency.rows.rows_of_traces`.
+        methods: The rows of `efficiency_rows.rows_of_traces`.
     """
     if not (methods and (folder / "forecasts.csv").is_file()):
         return []
     reported, forecasts = (pd.read_csv(folder / f"{name}.csv") for name in ("reported", "forecasts"))
     rows = pd.DataFrame(methods).sort_values("estimated_seconds", ascending=False)
-    page = render_template(
-        "profiling/efficiency/efficiency.md.j2",
-        str,
+    environment = Environment(
+        undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
+    )
+    page = environment.from_string(TEMPLATE.read_text(encoding="utf-8")).render(
         text=escape_markdown,
         sizes={size: rows[rows["size"] == size].set_index("method") for size in ("720p", "1080p")},
         memory=_with_memory(rows).to_dict("records"),
@@ -46,17 +48,17 @@ def write_efficiency(folder: Path, out: Path, methods: Sequence[Mapping[str, Any
         stages=STAGES,
         kinds=KINDS,
         split=split_seconds,
-        errors=accuracy.median_errors(forecasts).loc["held-out"],
+        errors=forecast_errors.median_errors(forecasts).loc["held-out"],
         blind=forecasts[forecasts["split"] == "blind"].fillna(0).to_dict("records"),
-        worst=accuracy.worst_cases(forecasts, WORST_CASES).fillna(0).to_dict("records"),
+        worst=forecast_errors.worst_cases(forecasts, WORST_CASES).fillna(0).to_dict("records"),
     )
     files.write_text(out / "efficiency.md", page)
     figures = {
         "efficiency": draw_times(rows),
         "memory": draw_memory(rows),
-        "gpu-forecast": accuracy.draw_errors(forecasts),
+        "gpu-forecast": forecast_errors.draw_errors(forecasts),
     }
-    return [out / "efficiency.md", *plotting.write_figures(out / "pictures", figures)]
+    return [out / "efficiency.md", *plotting.write_figures(out / "efficiency", figures)]
 
 
 def split_seconds(row: pd.Series, names: Iterable[str]) -> dict[str, float]:

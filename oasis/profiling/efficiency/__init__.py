@@ -1,1 +1,0 @@
-"""The report on full-size methods: its `rows` from stored traces, its `page`, and the `accuracy` of GPU estimates."""
