@@ -6,13 +6,15 @@ from unittest import mock
 
 import numpy as np
 import pytest
+import torch
 from PIL import Image
 
 import oasis
 from oasis.data import builtin
 from oasis.data.video.source import frame_arrays
+from oasis.data.weights import find_weights
 from oasis.score import clip, decoded
-from oasis.score.metrics import flow, lpips_features
+from oasis.score.metrics import flow, lpips_features, perceptual
 from oasis.score.request import ScoreRequest, plan
 
 FRAMES = 7
@@ -71,6 +73,23 @@ def test_the_work_on_the_ground_truth_is_done_once_and_changes_no_bit(gt, tmp_pa
     assert passes.call_count == 2 * 4 * FRAMES  # for LPIPS and for tLP
     assert (dis.call_count, farneback.call_count) == (2 * (FRAMES - 1), 4 * (FRAMES - 1))
     assert_as_alone(jobs, scores)
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+def test_a_gpu_shares_the_features_and_gives_the_values_of_the_cpu(gt, tmp_path, monkeypatch, published):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet", "vgg16", "dists")))
+    monkeypatch.setattr("oasis.score.metrics.groups._failure_on_gpu", lambda *_: None)  # it would record the device
+    on_cpu = jobs_of(tmp_path, {"a": gt ^ 4, "b": gt ^ 8}, "lpips@alex-first1,dists@pyiqa-first1,tlp@stablevsr")
+    jobs = [replace(job, device="cuda") for job in on_cpu]
+    network = perceptual._load_dists(find_weights("dists"), find_weights("vgg16"), "cuda")
+    with mock.patch.object(network, "forward_once", wraps=network.forward_once) as passes:
+        scores = together(jobs)
+    assert passes.call_count == 2 + 1
+    assert_as_alone(jobs, scores)
+    for ours, expected in zip(scores, together(on_cpu), strict=True):
+        for name, result in ours.values.items():
+            assert result.value == pytest.approx(expected.values[name].value, abs=1e-5, rel=1e-3), result
 
 
 @pytest.mark.slow

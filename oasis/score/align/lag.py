@@ -9,7 +9,6 @@ from typing import NamedTuple
 import numpy as np
 from jaxtyping import Float, Float32, Int, UInt8
 from numpy import ndarray
-from PIL import Image
 from scipy.ndimage import gaussian_filter
 
 from oasis.data.video import pixels
@@ -139,7 +138,10 @@ def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> S
 
 def _thumbnail(frame: UInt8[ndarray, "h w *c"], factor: int) -> UInt8[ndarray, "v u *c"]:
     rows, columns = frame.shape[0] // factor, frame.shape[1] // factor
-    return np.asarray(Image.fromarray(frame).reduce(factor, (0, 0, columns * factor, rows * factor)))
+    lines = frame[: rows * factor, : columns * factor].reshape(rows, factor, -1).sum(axis=1, dtype=np.float32)
+    by_channel = np.tile(np.eye(frame[0, 0].size, dtype=np.float32), (factor, 1))  # a sum over a short axis is slow
+    means = lines.reshape(-1, len(by_channel)) @ by_channel / factor**2
+    return np.rint(means).astype(np.uint8).reshape(rows, columns, *frame.shape[2:])
 
 
 def _shrink_factor(rows: int, columns: int) -> int:

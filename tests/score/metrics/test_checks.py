@@ -49,7 +49,7 @@ CHECKS = {
     "lpips@alex": LPIPS,
     "lpips@vgg": LPIPS,
     "lpips@tecogan": LPIPS,
-    "dists@pyiqa": "test_perceptual.py::test_dists_equals_the_reference_also_with_cached_features",
+    "dists@pyiqa": "test_perceptual.py::test_dists_equals_the_reference_also_with_shared_features",
     "clipiqa@pyiqa": "test_perceptual.py::test_clip_iqa_equals_openais_package",
     "clipiqa@dove": "test_clipiqa_round_trip.py::test_doves_clip_iqa_is_that_of_the_stored_video",
     "musiq@pyiqa": "test_quality_networks.py::test_musiq_equals_its_paper",
