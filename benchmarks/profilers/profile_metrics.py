@@ -35,7 +35,7 @@ from oasis.data.weights import find_weights
 from oasis.errors import UserError
 from oasis.score import registry
 from oasis.score.metrics import groups, loading, perceptual
-from oasis.score.metrics.meter import Frame, Framewise, Meter, Pairwise, Setting
+from oasis.score.metrics.meter import Frame, FramePair, Framewise, Meter, Pairwise, Setting, known
 
 DEFAULT_METRICS = ("ewarp@dis-output-full-occ-x1000", "niqe@basicsr", "clipiqa@pyiqa", "dists@pyiqa", "lpips@alex")
 IN_PYIQA = (*DEFAULT_METRICS[1:], "psnr@y", "ssim@y", "tlp@stablevsr")
@@ -69,7 +69,11 @@ def reference_score(name: str) -> Callable[[Frame, Frame], float]:
 def make_meter(name: str, side: str, setting: Setting) -> Meter:
     if side == "pyiqa" and name == "tlp@stablevsr":
         lpips = reference_score("lpips@alex")
-        return Pairwise({name: lambda _, one, two: 1000 * abs(np.subtract(*map(lpips, one, two)))}, setting)
+
+        def tlp(_: int, before: FramePair, now: FramePair) -> float:
+            return 1000 * abs(lpips(before.output, now.output) - lpips(known(before.reference), known(now.reference)))
+
+        return Pairwise({name: tlp}, setting)
     if side == "pyiqa":
         return Framewise({name: reference_score(name)}, setting)
     if side == "ours":

@@ -24,6 +24,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+import numpy as np
 import pandas as pd
 from PIL import Image
 from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
@@ -52,8 +53,8 @@ def write_job(folder: Path, clips: Sequence[Path], methods: int, frames: int) ->
             gt = Image.fromarray(rgb)
             images = {"gt": gt}
             for method in range(methods):
-                sides = (side // 4 + method // len(FILTERS) for side in gt.size)
-                small = gt.resize(tuple(sides), Image.Resampling.BICUBIC)
+                width, height = (side // 4 + method // len(FILTERS) for side in gt.size)
+                small = gt.resize((width, height), Image.Resampling.BICUBIC)
                 images[f"out/method{method}"] = small.resize(gt.size, FILTERS[method % len(FILTERS)])
             for name, image in images.items():
                 (folder / name / clip.stem).mkdir(parents=True, exist_ok=True)
@@ -79,7 +80,7 @@ def plain_loop(folder: Path) -> dict[str, list[float]]:
     )
 
     def read(path: Path) -> torch.Tensor:
-        rgb = cv2.cvtColor(cv2.imread(str(path)), cv2.COLOR_BGR2RGB)
+        rgb = cv2.cvtColor(np.asarray(cv2.imread(str(path))), cv2.COLOR_BGR2RGB)
         return torch.from_numpy(rgb).permute(2, 0, 1).contiguous()[None].float() / 255
 
     rows = []

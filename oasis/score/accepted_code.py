@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "821b04c17b8a"
+ACCEPTED_CODE = "e6ae4e9529d0"

@@ -268,8 +268,9 @@ class _AlignedClips:
         self.path = path
         self.stated = stated
         self.paired = paired
-        rendered = sharing.once("rendered", job.clip, lambda: _render(job.clip)) if job.rendered else (None, None)
-        self.rendered, self._rendered_frames = rendered
+        self.rendered: builtin.BuiltinClip | None = None
+        if job.rendered:
+            self.rendered, self._rendered_frames = sharing.once("rendered", job.clip, lambda: _render(job.clip))
         self.clips = self._open_clips()
         self.other = next(name for name in ("reference", "lq", "output") if name in self.clips)
         self.own_numbers = pairing.frame_numbers(path)
@@ -287,7 +288,7 @@ class _AlignedClips:
         job, matrices = self.job, self.stated.matrix
         output_mask, other_mask = self.paired or (None, None)
         clips = {"output": _decoded_clip(self.path, matrices.output, output_mask, job.opencv, Grid())}
-        if self._rendered_frames:
+        if job.rendered:
             clips["reference"] = self._rendered_frames
         elif job.has_reference:
             if job.reference is None:

@@ -35,7 +35,7 @@ def _convolutions(net: Backbone) -> dict[int, nn.Conv2d]:
         return {0: nn.Conv2d(3, 64, 11, stride=4, padding=2), **later}
     numbers = (0, 2, 5, 7, 10, 12, 14, 17, 19, 21, 24, 26, 28)
     widths = (3, 64, 64, 128, 128, 256, 256, 256, *[512] * 6)
-    return {number: nn.Conv2d(*widths[i : i + 2], 3, padding=1) for i, number in enumerate(numbers)}
+    return {number: nn.Conv2d(widths[i], widths[i + 1], 3, padding=1) for i, number in enumerate(numbers)}
 
 
 class Lpips:

@@ -1,5 +1,6 @@
 """What a user types wrongly into a profiler gets one sentence and exit status 2, and writes nothing."""
 
+import re
 import runpy
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ import pytest
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
+from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.runs.timing.results import TOTAL
 from oasis.data.video.target import write_clip
@@ -156,3 +158,14 @@ def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:
     write_clip(tmp_path / "clip.mkv", moving(3, 16, 16), fps=25)
     frames, _, peak = profile_scoring.score_pair((tmp_path / "clip.mkv", tmp_path / "clip.mkv"))
     assert frames == 3 and peak > 0
+
+
+@pytest.mark.slow
+def test_the_whole_job_gives_the_values_of_the_loop(tmp_path, monkeypatch, capsys, published) -> None:
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
+    clip, out = tmp_path / "clip.mkv", tmp_path / "rows.csv"
+    write_clip(clip, moving(2, 64, 80), fps=25)
+    assert run(monkeypatch, "profile_whole_job.py", str(clip), "--methods", "2", "--csv", str(out)) == 0
+    differences = re.findall(r"@\w+ ([^,\s]+)", capsys.readouterr().out)
+    assert len(differences) == 3 and max(map(float, differences)) < 2e-3
+    assert list(files.read_csv(out)["side"]) == ["loop", "bench", "second run"]
