@@ -78,7 +78,7 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
         UserError: If something is not a method, or if two methods have the same name.
     """
     builder = _Builder(request, heads, store)
-    rows = {}
+    rows: dict[Method, Variant] = {}
     for index, entry in enumerate(request.methods):
         rows |= builder.asked_rows(index, entry)
     rows = dict(builder.with_comparisons(rows))

@@ -33,7 +33,9 @@ def read_experiment(path: Path) -> BenchRequest:
     if files.existing_path(path).is_dir() or path.suffix.lower() not in (".yaml", ".yml"):
         raise UserError(f"{path} is not an experiment; pass a .yaml file, such as runs/bench/{NAME}")
     records.parse_file(path, lambda content: content.mapping())  # rejects repeated keys and deep nesting
-    return _Reader(path).request(yaml.compose(records.read_text(path), yaml.SafeLoader))
+    root = yaml.compose(records.read_text(path), yaml.SafeLoader)
+    assert root is not None  # an empty file is no mapping
+    return _Reader(path).request(root)
 
 
 class _Reader:

@@ -57,7 +57,7 @@ class StoredExperiment:
         return re.sub(rf"^{re.escape(os.path.expanduser('~'))}(?=/)", "~", path)
 
     def _with_copies(self, entry: MethodEntry) -> MethodEntry:
-        routings = []
+        routings: list[RoutingTable | str] = []
         for routing in entry.routing:
             if isinstance(routing, RoutingTable):
                 text = routing.to_text()

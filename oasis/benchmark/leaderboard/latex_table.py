@@ -55,11 +55,17 @@ _LAYOUTS = (
 
 
 class Float(NamedTuple):
-    """A table with its caption and labels. It gets any but the first label only if no earlier table of a paper has."""
+    """A table with its caption and labels. It gets any but the first label only if no earlier table of a paper has.
+
+    If it is split, each part repeats the first `key_columns`, and the later ones explain the `marks`, which by
+    default are the table's legend.
+    """
 
     table: BoardTable
     caption: str
     labels: Sequence[str]
+    key_columns: int = 0
+    marks: Sequence[str] | None = None
 
 
 class _Cited(str):
@@ -90,10 +96,12 @@ def latex_file(
         paged: Start a page after each table, because LaTeX cannot hold back any number of floats.
     """
     floats, taken = [], set[str]()
-    for table, caption, names in tables:
-        for number, (grid, layout) in enumerate(_fitted(grid_of(_with_citations(table, citations or {})))):
+    for table, caption, names, key_columns, marks in tables:
+        continued = ". ".join([f"{table.title} (continued)", *(legend([table]) if marks is None else marks)]) + "."
+        parts = _fitted(grid_of(_with_citations(table, citations or {})), key_columns)
+        for number, (grid, layout) in enumerate(parts):
             label, *aliases = (_new_label(name, taken) for name in (names[:1] if number else names))
-            text = ". ".join([f"{table.title} (continued)", *legend([table])]) + "." if number else caption
+            text = continued if number else caption
             floats.append({"caption": text, "label": label, "aliases": aliases, **_typeset(grid, layout)})
     comments = [line for heading, sentences in notes.items() for line in _comment(heading, sentences)]
     return render_template(
@@ -133,21 +141,22 @@ def _comment(heading: str, sentences: Sequence[str]) -> Iterator[Markup]:
         yield from (Markup(f"% {line}") for line in lines)
 
 
-def _fitted(grid: Grid) -> list[tuple[Grid, _Layout]]:
+def _fitted(grid: Grid, key_columns: int) -> list[tuple[Grid, _Layout]]:
     """Return a grid with its layout, or its parts if it is too tall or too wide."""
     labels = _label_widths(grid)
     height = sum(max(map(_line_count, row.labels[-1:], labels[-1:])) for row in grid.rows)
     if height > MAX_LINES and len(grid.rows) > 1:
-        return [part for half in _split_rows(grid) for part in _fitted(half)]
+        return [part for half in _split_rows(grid) for part in _fitted(half, key_columns)]
     for layout in _LAYOUTS:
         widths = [*labels, *_column_widths(grid, layout)]
         if (sum(widths) + _GAP * len(widths)) * layout.font_size <= layout.points:
             return [(grid, layout)]
-    if len(grid.heads) < 2:
+    columns = range(key_columns, len(grid.heads))
+    if len(columns) < 2:
         return [(grid, _LAYOUTS[-1])]
-    middle = math.ceil(len(grid.heads) / 2)
-    halves = [_with_columns(grid, columns) for columns in (slice(middle), slice(middle, None))]
-    return [part for half in halves for part in _fitted(half)]
+    middle = math.ceil(len(columns) / 2)
+    halves = [_with_columns(grid, [*range(key_columns), *half]) for half in (columns[:middle], columns[middle:])]
+    return [part for half in halves for part in _fitted(half, key_columns)]
 
 
 def _split_rows(grid: Grid) -> tuple[Grid, Grid]:
@@ -160,8 +169,9 @@ def _split_rows(grid: Grid) -> tuple[Grid, Grid]:
     return grid._replace(rows=grid.rows[:middle]), grid._replace(rows=rest)
 
 
-def _with_columns(grid: Grid, columns: slice) -> Grid:
-    return Grid(grid.corner, grid.heads[columns], [row._replace(cells=row.cells[columns]) for row in grid.rows])
+def _with_columns(grid: Grid, columns: Sequence[int]) -> Grid:
+    rows = [row._replace(cells=[row.cells[index] for index in columns]) for row in grid.rows]
+    return Grid(grid.corner, [grid.heads[index] for index in columns], rows)
 
 
 def _label_widths(grid: Grid) -> list[float]:

@@ -19,6 +19,7 @@ from oasis.benchmark.leaderboard.cells import (
     Line,
     TableCell,
     fixed_decimals,
+    legend,
 )
 from oasis.benchmark.leaderboard.latex_table import Float, label_of, latex_file
 from oasis.benchmark.leaderboard.table_csv import COST_COLUMNS
@@ -153,8 +154,8 @@ def _cell(spread: Spread, column: Column) -> TableCell:
     return spread.cell._replace(text=f"{mean} ± {deviation}".replace("-", "\N{MINUS SIGN}"))
 
 
-def _printed(paper: Paper, ablation: Ablation) -> tuple[BoardTable, str]:
-    """Return the table of an ablation, and its caption."""
+def _printed(paper: Paper, ablation: Ablation, label: str) -> Float:
+    """Return the table of an ablation with its captions."""
     dataset = captions.dataset_label(ablation.board)
     opening = paper.request.tables.ablation.caption.strip().rstrip(".")
 
@@ -169,29 +170,33 @@ def _printed(paper: Paper, ablation: Ablation) -> tuple[BoardTable, str]:
         return replace(ablation.board, title=f"{opening or 'Ablation'}: {dataset}", columns=columns, lines=tuple(lines))
 
     # The legend would take the ± of the controls for a sampling bound.
-    caption = captions.paper_caption(table_of(lambda spread, _: spread.cell), [])
-    return table_of(_cell), " ".join([caption, *_explanations(ablation)])
+    without_spreads = table_of(lambda spread, _: spread.cell)
+    caption = ". ".join([captions.paper_caption(without_spreads, []).removesuffix("."), *_explanations(ablation)])
+    marks = [*legend([without_spreads]), *_about_controls(ablation)]
+    return Float(table_of(_cell), f"{caption}.", [label], len(ablation.names), marks)
 
 
 def _explanations(ablation: Ablation) -> Iterator[str]:
     if _ROUTING_COLUMNS[0] in ablation.columns:
-        yield "Attention FLOPs are relative to dense attention, on the profiled token grid."
-        yield "PSNR to dense, in dB, compares with the dense output in RGB, over all clips."
+        yield "Attention FLOPs are relative to dense attention, on the profiled token grid"
+        yield "PSNR to dense, in dB, compares with the dense output in RGB, over all clips"
+    yield from _about_controls(ablation)
+
+
+def _about_controls(ablation: Ablation) -> Iterator[str]:
     if controls := max(line.controls for line in ablation.lines):
         spread = "the mean ± standard deviation of " if controls > 1 else ""
-        yield f"Rows named {RANDOM} have {spread}{counted(controls, 'random routing')} with the cost of the row above."
+        yield f"Rows named {RANDOM} have {spread}{counted(controls, 'random routing')} with the cost of the row above"
 
 
 def ablation_files(paper: Paper, found: Sequence[Ablation]) -> dict[str, str]:
     """Return the text of ablation.csv, .tex and .md, by their names."""
     if not found:
         return {}
-    printed = [_printed(paper, ablation) for ablation in found]
     label = paper.label("ablation")
-    floats = [
-        Float(table, caption, [f"{label}-{label_of(table.name).removeprefix('tab:')}" if number else label])
-        for number, (table, caption) in enumerate(printed)
-    ]
+    labels = [label, *(f"{label}-{label_of(ablation.board.name).removeprefix('tab:')}" for ablation in found[1:])]
+    floats = [_printed(paper, ablation, label) for ablation, label in zip(found, labels, strict=True)]
+    printed = [(one.table, one.caption) for one in floats]
     notes = captions.notes_by_tables([ablation.board for ablation in found])
     return {
         "ablation.csv": _as_csv(found),

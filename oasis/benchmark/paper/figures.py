@@ -79,8 +79,8 @@ def _plots(paper: Paper, ablations: Sequence[Ablation]) -> Iterator[_Drawing]:
         except UserError as error:  # its weights may be missing
             warnings.warn(f"{name}.pdf is not drawn: {error}", stacklevel=2)
             continue
-        points = plots.bubbles(board, column, cost, reported) if column else ()
-        if len(points) > 1:
+        points = plots.bubbles(board, column, cost, reported) if column else None
+        if points is not None and len(points) > 1:
             yield _Drawing(name, files.sha256_of_text(points.to_csv()), partial(plots.draw_bubbles, points))
         elif name == "teaser" and teaser != type(teaser)():
             warnings.warn(
