@@ -115,7 +115,7 @@ def draw(rows: pd.DataFrame, records: dict[str, dict]) -> Figure:
 
 @matplotlib.rc_context(plotting.STYLE)
 def draw_video(stored: Path) -> Figure:
-    """Draw one row per video network: its temporal profile, and its parts."""
+    """Draw one row per video network: its temporal sensitivity, and its parts."""
     profiles, parts = (pd.read_csv(stored / f"{table}.csv") for table in ("temporal", "parts"))
     names = [name for name in NETWORKS if name in set(profiles["network"])]
     page = Figure(figsize=(plotting.WIDTH, 2.3 * len(names)), layout="constrained")

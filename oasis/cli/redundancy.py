@@ -66,7 +66,7 @@ def add(commands: Commands) -> None:
         --calibration CLIPS  clean clips on which units are ranked and refitted (default: every second clip or
                            scene; with ground truth, the built-in training clips if there are fewer than six)
         --clips N=6        use at most N calibration clips and N held-out clips
-        --frames N         use the first N frames of each clip (default: 5 to 9, chosen from the temporal profile)
+        --frames N         use the first N frames of each clip (default: 5 to 9, chosen from the temporal sensitivity)
         --crop HxW         central crop in LQ pixels (default: 48x48, or 64x64 for single-image models)
         --degradation bicubic|standard  how clean clips are downscaled; standard adds blur, noise and compression
                            (default: bicubic, or standard for OASIS models)

@@ -153,7 +153,7 @@ def run_analysis(
 def _with_defaults(
     loaded: LoadedModel, data: Data, options: Options, cache: Cache
 ) -> tuple[Options, Cropping, temporal.Profile]:
-    """Fill in what the user left open; the temporal profile chooses the length of the clips."""
+    """Fill in what the user left open; the temporal sensitivity chooses the length of the clips."""
     model = loaded.model
     cropping = Cropping(
         frames=options.frames or temporal.PROFILE_FRAMES,

@@ -78,7 +78,7 @@ def analyze(
         size: Height and width of the LQ frames that are timed. Defaults to those of the first held-out clip.
         budget: Seconds that the original may take for the clips that verify the reduced model.
         max_clips: Use at most this many calibration clips, and as many held-out clips.
-        frames: Use the first frames of each clip. By default the temporal profile chooses 5 to 9.
+        frames: Use the first frames of each clip. By default the temporal sensitivity chooses 5 to 9.
         crop: Height and width of the central crop, in LQ pixels. Defaults to 48x48, less for more than 5 frames, and
             64x64 for single-image models.
         degradation: How clean clips are downscaled: "bicubic", or "standard" with blur, noise and compression (the

@@ -1,4 +1,4 @@
-"""The temporal profile recovers planted dependence on other frames, with and without gradients."""
+"""The temporal sensitivity recovers planted dependence on other frames, with and without gradients."""
 
 import json
 

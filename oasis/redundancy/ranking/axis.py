@@ -86,7 +86,7 @@ class Plan:
         note: A remark for the report, or why there are no variants.
         reach: The share of the model's FLOPs that the axis could analyse; None if that is unknown.
         unreached: Why it could not analyse the rest.
-        profile: Rows of the temporal profile (see `oasis.redundancy.ranking.temporal`); only the frames axis has them.
+        profile: Rows of the temporal sensitivity (see `ranking.temporal`); only the frames axis has them.
     """
 
     units: Sequence[Mapping[str, Any]] = ()

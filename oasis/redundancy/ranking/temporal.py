@@ -1,4 +1,4 @@
-"""The temporal profile: how much an output frame depends on each past and future input frame.
+"""The temporal sensitivity: how much an output frame depends on each past and future input frame.
 
 With a random cotangent on the middle output frame, the squared gradient summed over an input frame is that frame's
 share of the sensitivity. Variants that withhold frames are then executed, and scored on the middle frame.
@@ -50,7 +50,7 @@ _FAILURES = (UserError, RuntimeError, ValueError, IndexError, TypeError, Asserti
 
 @exact_float32()
 def profile_model(model: nn.Module, lq: Clips | None, gt: Clips | None, cropping: Cropping, device: str) -> Profile:
-    """Measure the temporal profile on a small central crop of the first few clips.
+    """Measure the temporal sensitivity on a small central crop of the first few clips.
 
     Args:
         model: A model in the loader's calling convention.
@@ -74,7 +74,7 @@ def profile_model(model: nn.Module, lq: Clips | None, gt: Clips | None, cropping
         deployment = untimed_deployment(model, samples[0].input(device)[:, :, :MIN_LENGTH])
     rows: list[dict[str, Any]] = []
     method = GRADIENT
-    for number, sample in enumerate(tqdm(samples, desc="temporal profile", unit="clip", leave=False)):
+    for number, sample in enumerate(tqdm(samples, desc="temporal sensitivity", unit="clip", leave=False)):
         if method == PERTURBATION and number >= _MAX_PERTURBED_CLIPS:
             break
         with contextlib.suppress(*_FAILURES), deployment.installed(model):

@@ -79,7 +79,7 @@ def describe_axis(axis: str, rows: pd.DataFrame, note: str) -> str:
 
 
 def describe_plan(axis: str, plan: Plan, rows: pd.DataFrame, clips: pd.DataFrame, note: str) -> dict[str, str]:
-    """Return the lines of one axis by their labels. Branches and the temporal profile get lines of their own.
+    """Return the lines of one axis by their labels. Branches and the temporal sensitivity get lines of their own.
 
     Args:
         axis: The name of the axis.

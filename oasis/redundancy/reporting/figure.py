@@ -68,7 +68,7 @@ def draw(
         title: One or two lines.
         reduced: The row of the reduced model, or None.
         clips: The scores of the variants on each clip, as in clips.csv.
-        profile: The temporal profile.
+        profile: The temporal sensitivity.
         loss_by_frame: The reduced model's `psnr_change` and `psnr_to_original` by `clip` and `frame`.
     """
     layout = [
