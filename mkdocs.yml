@@ -46,37 +46,41 @@ nav:
   - Get started:
       - Installation: docs/installation.md
       - Tutorial: docs/tutorial.md
+      - Which command: docs/cli.md
+  - Guides:
       - Your own model: docs/your-own-model.md
-      - Supported models: docs/supported-models.md
-  - Analyse:
-      - Memory: docs/memory.md
-      - Redundancy analysis: docs/redundancy.md
+      - Scripts: docs/scripts.md
+      - Benchmarking: docs/benchmarking.md
+      - Experiments and papers: docs/experiments.md
+      - Metrics and scoring: docs/metrics.md
       - Attention heads: docs/attention-heads.md
       - Routing: docs/routing.md
       - FLOPs and speed: docs/flops-and-speed.md
       - GPU estimates: docs/gpu-estimates.md
-      - Scripts: docs/scripts.md
-  - Benchmark:
-      - Benchmarking: docs/benchmarking.md
-      - Datasets: docs/datasets.md
-      - Metrics and scoring: docs/metrics.md
-  - The OASIS model:
-      - Model and training: docs/training.md
+      - Memory: docs/memory.md
+      - Redundancy analysis: docs/redundancy.md
       - Upscaling videos: docs/upscaling.md
+      - Model and training: docs/training.md
+  - Reference:
+      - Commands: docs/reference/commands.md
+      - Metrics: docs/reference/metrics.md
+      - Python API: docs/api.md
+      - Supported models: docs/supported-models.md
+      - Datasets: docs/datasets.md
+      - Benchmark: docs/benchmark-reference.md
+      - Attention heads: docs/heads-reference.md
+  - Help:
+      - Troubleshooting: docs/troubleshooting.md
+      - Glossary: docs/glossary.md
+      - Extras: docs/extras.md
   - Results:
       - Findings and reports: reports/README.md
       - Leaderboard: reports/leaderboard.md
       - Efficiency: reports/efficiency.md
+      - Routing: reports/studies/routing.md
       - Redundancy atlas: reports/redundancy.md
       - The paper, claim by claim: reports/paper.md
-  - Extras: docs/extras.md
-  - Reference:
-      - Command line: docs/cli.md
-      - Python API: docs/api.md
-      - Attention heads: docs/heads-reference.md
-      - Benchmark: docs/benchmark-reference.md
-      - Troubleshooting: docs/troubleshooting.md
-      - Glossary: docs/glossary.md
+      - What has run: reports/studies/tested.md
   - Development:
       - Contributing: CONTRIBUTING.md
       - Architecture: docs/architecture.md

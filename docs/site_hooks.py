@@ -1,18 +1,14 @@
-"""MkDocs hooks: lay the site out like the repository, and generate the CLI reference and the tutorial.
+"""MkDocs hooks: lay the site out like the repository, and make a page of the tutorial.
 
 Because the site mirrors the repository, the same relative links work on the site and in plain Markdown.
 """
 
-import argparse
 import json
 import os
 import posixpath
 import re
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
@@ -20,7 +16,6 @@ from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).parents[1]
 LINK = re.compile(r"\[([^\]\n]*)\]\(([^)#:\s]+)(#[^)\s]*)?\)")
-CLI_MARK = "<!-- generated: the help of every command -->"
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -35,7 +30,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
-    """Fill in the CLI reference, and adapt links to notebooks and folders."""
+    """Adapt links to notebooks and folders."""
 
     def adapt(link: re.Match[str]) -> str:
         text, target, anchor = link.groups("")
@@ -45,8 +40,6 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
             return f"[{text}]({target.removesuffix('ipynb')}md{anchor})"
         return link[0]
 
-    if CLI_MARK in markdown:
-        markdown = markdown.replace(CLI_MARK, _cli_reference())
     return LINK.sub(adapt, markdown)
 
 
@@ -63,23 +56,6 @@ def _linked_files() -> set[Path]:
             targets = (link[2] for link in LINK.finditer(path.read_text(encoding="utf-8")))
             pending += [Path(os.path.normpath(path.parent / target)) for target in targets]
     return pages - {ROOT / "reports" / "index.html"}
-
-
-def _cli_reference() -> str:
-    sys.path.insert(0, str(ROOT))
-    from oasis import cli
-
-    with mock.patch.dict(os.environ, COLUMNS="100", NO_COLOR="1"):
-        return "\n".join(_help_sections(cli._MainParser(), "oasis"))
-
-
-def _help_sections(parser: argparse.ArgumentParser, command: str) -> Iterator[str]:
-    level = "###" if command.count(" ") > 1 else "##"
-    yield f"{level} {command}\n\n```text\n{parser.format_help()}```\n"
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for name, subcommand in sorted(action.choices.items()):
-                yield from _help_sections(subcommand, f"{command} {name}")
 
 
 def _notebook_page(path: Path) -> str:

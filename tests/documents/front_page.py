@@ -1,21 +1,5 @@
-"""Input files for the examples of the README."""
+"""The examples of the README need only files of the repository."""
 
-import functools
-import shutil
+from user_files import from_the_clone
 
-from page_examples import ROOT
-from user_files import write_video
-
-TRACE = "reports/traces/dove-720p.trace"
-
-
-def copy_trace(path):
-    path.parent.mkdir(parents=True)
-    shutil.copy(ROOT / TRACE, path)
-
-
-FILES = {
-    TRACE: copy_trace,
-    "infer.py": functools.partial(shutil.copy, ROOT / "docs" / "infer.py"),
-    "frames": functools.partial(write_video, count=5),
-}
+FILES = {"docs": from_the_clone}

@@ -50,10 +50,9 @@ def misunderstood(parser: cli._MainParser, command: str) -> str:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for kind in (*PLACES, "MODEL", "NETWORK", "NETWORKS"):
+    for kind in (*PLACES, "MODEL", "NETWORK", "NETWORKS", "ROUTING"):
         monkeypatch.setitem(ARGUMENT_PARSERS, kind, str)
     monkeypatch.setitem(models._OPTIONS["weights"], "type", str)
-    monkeypatch.setattr("oasis.cli.bench.parse_routing", str)
     parser = cli._MainParser()
     blocks, in_sentences = (
         {

@@ -5,7 +5,7 @@ summary key and value: their mean, weighted by the attention of the window's mea
 is added to the summary key's score; for equal weights that is the logarithm of their number. The result is exact for
 the mean query, and for clusters of one key. `masked.summarised` is the plain specification.
 
-Letting means stand in for skipped keys follows SVG-EAR (arXiv 2603.08982); docs/routing.md names related work. Here all
+Letting means stand in for skipped keys follows SVG-EAR (arXiv 2603.08982); docs/routing.md links related work. Here all
 shapes are fixed, so the summary keys are appended to each window's keys and torch's fused attention does the rest.
 """
 
