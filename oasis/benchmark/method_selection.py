@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -96,6 +96,16 @@ def choose_methods(request: BenchRequest, heads: Path, store: ResultStore | None
     if duplicate := next((method for method in rows if counts[method.name.casefold()] > 1), None):
         raise UserError(f"the name {duplicate.title!r} is already taken; give each method a unique name with NAME=WHAT")
     return rows
+
+
+def with_added_methods_shown(request: BenchRequest, variants: Iterable[Variant]) -> BenchRequest:
+    """Return a request whose main table, if it has a choice of methods, ends with those that were just added."""
+    main, first_added = request.tables.main, len(request.methods) - request.added_methods
+    if not main.methods:
+        return request
+    added = (variant.base_title for variant in variants if variant.entry >= first_added)
+    titles = tuple(dict.fromkeys([*main.methods, *added]))
+    return replace(request, tables=replace(request.tables, main=replace(main, methods=titles)))
 
 
 def _in_setting(entry: MethodEntry, setting: vary.Setting) -> MethodEntry:

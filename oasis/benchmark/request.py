@@ -119,6 +119,7 @@ class BenchRequest:
         delete_outputs: Delete the outputs that the benchmark made, once they are scored and previewed.
         keep_versions: Of how many versions of each name the outputs are kept. All scores are.
         functions: The in-memory custom metrics that `metrics` names.
+        added_methods: How many of the last `methods` were added to those of an experiment's file.
     """
 
     name: str = option(options.matching("[A-Za-z0-9-]*", "a word of letters, digits and hyphens"), "")
@@ -158,6 +159,7 @@ class BenchRequest:
     delete_outputs: bool = option(options.SWITCH, False, is_stored=False)
     keep_versions: int = option(options.integer(1), 2, is_stored=False)
     functions: tuple[CustomMetric, ...] = option(Kind("a list of metrics", tuple), (), is_stored=False)
+    added_methods: int = option(options.integer(0), 0, is_stored=False)
 
     def __post_init__(self) -> None:
         check_options(self)

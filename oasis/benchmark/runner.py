@@ -31,7 +31,7 @@ from oasis.benchmark.folder_checks import check_folders, using_folders
 from oasis.benchmark.leaderboard.rows import load as load_rows
 from oasis.benchmark.leaderboard.writing import write_leaderboard
 from oasis.benchmark.legacy_outputs import adopt_legacy_results
-from oasis.benchmark.method_selection import choose_methods, with_all_methods
+from oasis.benchmark.method_selection import choose_methods, with_added_methods_shown, with_all_methods
 from oasis.benchmark.methods import exclusive_gpus
 from oasis.benchmark.methods.base import Method
 from oasis.benchmark.methods.network import NetworkMethod, release_models
@@ -128,7 +128,7 @@ class Bench:
                 PreparedDataset(dataset, request.limit, self.work, _matrices(dataset, request), generates=False)
                 for dataset in self.datasets
             ]
-            self.experiment = StoredExperiment.of(asked)
+            self.experiment = StoredExperiment.of(with_added_methods_shown(asked, self.variants.values()))
             outline = run_record.outline(self.experiment.request, self.variants, self.prepared_datasets)
             self.selection = checked_selection(self.experiment.request, outline, self.out, request.reported)
 

@@ -80,7 +80,8 @@ def _overridden(
     methods = given.methods if replaces_methods else _merged(stored.methods, given.methods)
     overrides = {name: getattr(given, name) for name in {*names, "out"}}
     lists = {"vary": {**stored.vary, **given.vary}}
-    return replace(stored, **overrides | lists, methods=tuple(methods), workdir=Path()), workdir
+    added = 0 if replaces_methods else len(methods) - len(stored.methods)
+    return replace(stored, **overrides | lists, methods=tuple(methods), added_methods=added, workdir=Path()), workdir
 
 
 def _seen_from(workdir: Path, given: BenchRequest) -> BenchRequest:

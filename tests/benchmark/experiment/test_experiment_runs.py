@@ -86,6 +86,15 @@ def test_a_method_is_added_in_place_from_any_folder_and_commands_run_where_they_
     assert lines() == now
 
 
+def test_an_added_method_joins_the_chosen_methods_of_the_main_table():
+    run(f"{BENCH} {TWO}")
+    edit("methods:", "tables: {main: {methods: [Soft]}}\nmethods:")
+    for _ in range(2):
+        run(f"bench --config {CONFIG} --workers 1 --method blurry")
+        assert list(lines()) == ["Soft", "blurry"]
+    assert not list(Path("runs/bench").glob("replaced-*"))
+
+
 def test_another_experiment_sets_the_first_aside_and_says_how_to_add_to_it(capsys):
     Path("theirs.csv").write_text("method,psnr\nTheirs,31.40\n")
     run(f"{BENCH} {TWO} --reported theirs.csv")

@@ -10,6 +10,8 @@ import pytest
 from messages import raises_about
 
 import oasis
+from oasis.benchmark.leaderboard.cells import BoardTable, Column, Line, TableCell
+from oasis.benchmark.leaderboard.latex_table import Float, latex_file
 from oasis.benchmark.row_routings import RoutingReader
 from oasis.cli import main
 from oasis.data.video.reading import read_clip
@@ -145,3 +147,12 @@ def test_a_script_gets_an_ablation(warm_processes):
     assert table["attention_flops"][1] == table["attention_flops"][2] <= 0.6
     assert table["psnr_to_dense"][1] == pytest.approx(psnr_between("script", *table["row"][:2]))
     assert table["psnr_to_dense"][2] != table["psnr_to_dense"][1]
+
+
+def test_each_part_of_a_split_table_has_the_settings_and_its_own_marks():
+    columns = (Column("R"), *(Column(f"Score {number}") for number in range(14)))
+    line = Line("ours", "Ours", "", "", (TableCell("0.45"), *[TableCell("0.8953 ± 0.0016")] * 14))
+    table = BoardTable(name="clips", title="Ablation", columns=columns, lines=(line,))
+    text = latex_file([Float(table, "Ablation.", ["tab:a"], key_columns=1, marks=["Deviations"])], {})
+    assert text.count("Ours & 0.45 &") == text.count(r"\begin{tabular}") > 1
+    assert text.count("0.8953") == 14 and "(continued). Deviations." in text and "sampling" not in text
