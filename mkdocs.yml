@@ -64,6 +64,7 @@ nav:
   - Reference:
       - Commands: docs/reference/commands.md
       - Metrics: docs/reference/metrics.md
+      - Experiment file: docs/reference/experiment.md
       - Python API: docs/api.md
       - Supported models: docs/supported-models.md
       - Datasets: docs/datasets.md

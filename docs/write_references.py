@@ -1,4 +1,4 @@
-"""Write the references of commands and metrics into docs/reference/: `python docs/write_references.py`.
+"""Write the references of commands, metrics and experiments into docs/reference/: `python docs/write_references.py`.
 
 They are committed, so that they can be read in the repository. tests/documents/test_references.py finds stale ones.
 """
@@ -6,11 +6,15 @@ They are committed, so that they can be read in the repository. tests/documents/
 import argparse
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from dataclasses import fields
 from pathlib import Path
 from typing import NamedTuple
 
 from oasis import cli
+from oasis.benchmark.entries import SETUP, MethodEntry
+from oasis.benchmark.options import Kind, kinds_of
+from oasis.benchmark.request import BenchRequest
 from oasis.core import files
 from oasis.core.files.markdown import markdown_table
 from oasis.core.pages.escaping import escape_markdown
@@ -39,7 +43,11 @@ class Group(NamedTuple):
 
 def pages() -> dict[Path, str]:
     """Return the text of each reference."""
-    sections = {"commands.md": command_sections(), "metrics.md": metric_sections()}
+    sections = {
+        "commands.md": command_sections(),
+        "metrics.md": metric_sections(),
+        "experiment.md": experiment_sections(),
+    }
     return {FOLDER / name: "\n\n".join([*parts, GENERATED]) + "\n" for name, parts in sections.items()}
 
 
@@ -137,6 +145,31 @@ def _metric_row(metric: registry.Metric) -> list[str]:
     margin = "" if metric.margin is None else f"{metric.margin:g}"
     texts = map(_markdown, (metric.what, metric.source, metric.licence))
     return [name, BETTER.get(metric.better, metric.better), NEEDS[metric.needs], margin, *texts]
+
+
+def experiment_sections() -> Iterator[str]:
+    """Yield the paragraphs of the page on the experiment file."""
+    yield "# Experiment file"
+    yield (
+        "[Experiments](../experiments.md#the-file) explains the file, which begins with `version: 1`. "
+        "A key means the same as [the option of `oasis bench`](commands.md#oasis-bench) that has its name."
+    )
+    yield markdown_table(["Key", "Value", "Default"], _key_rows(kinds_of(BenchRequest), BenchRequest))
+    yield "## Methods"
+    yield "Each item of `methods` has one of the keys `model`, `command` and `outputs`, and any of these:"
+    rows = _key_rows(kinds_of(MethodEntry) | SETUP, MethodEntry)
+    yield markdown_table(["Key", "Value"], (row[:2] for row in rows))
+
+
+def _key_rows(kinds: Mapping[str, Kind], record: type, prefix: str = "") -> Iterator[tuple[str, str, str]]:
+    defaults = {field.name: field.metadata.get("default") for field in fields(record)}
+    for name, kind in kinds.items():
+        if kind.record:
+            yield from _key_rows(kinds_of(kind.record), kind.record, f"{prefix}{name}.")
+        else:
+            default = defaults.get(name)
+            shown = "" if default in (None, "", (), {}) else _code(str(default).lower())
+            yield _code(prefix + name), _markdown(kind.expected), shown
 
 
 def _markdown(text: str) -> str:

@@ -24,7 +24,8 @@ def test_the_references_are_current(references: dict[Path, str]) -> None:
 
 
 def test_the_references_have_every_command_and_metric(references: dict[Path, str]) -> None:
-    commands, metrics = references.values()
+    commands, metrics, experiment = references.values()
+    assert "| `figures.teaser.cost` | one of runtime, flops | `runtime` |" in experiment
     assert set(re.findall(r"^## oasis (\w+)$", commands, re.MULTILINE)) == set(cli._MainParser().commands)
     assert (
         "| `--max-drop NUMBER` | tolerated loss of PSNR-Y against the ground truth, in dB (default: 0.1) |" in commands
