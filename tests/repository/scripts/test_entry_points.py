@@ -14,7 +14,9 @@ from mini_models import checkpoint, moving
 from oasis.core import files
 from oasis.core.files import tables
 from oasis.core.runs.timing.results import TOTAL
+from oasis.data import builtin
 from oasis.data.video.target import write_clip
+from oasis.data.video.tensors import frames_to_tensor
 from oasis.model import cost
 from oasis.model.cost.operations import SumLevel, sums_by_level
 from oasis.routing.shares import THIRDS, read_or_build_table
@@ -164,7 +166,7 @@ def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:
 def test_the_whole_job_gives_the_values_of_the_loop(tmp_path, monkeypatch, capsys, published) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
     clip, out = tmp_path / "clip.mkv", tmp_path / "rows.csv"
-    write_clip(clip, moving(2, 64, 80), fps=25)
+    write_clip(clip, frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=2, height=96, width=128).hr), fps=25)
     assert run(monkeypatch, "profile_whole_job.py", str(clip), "--methods", "2", "--csv", str(out)) == 0
     differences = re.findall(r"@\w+ ([^,\s]+)", capsys.readouterr().out)
     assert len(differences) == 3 and max(map(float, differences)) < 2e-3
