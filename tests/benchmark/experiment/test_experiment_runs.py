@@ -89,10 +89,12 @@ def test_a_method_is_added_in_place_from_any_folder_and_commands_run_where_they_
 def test_an_added_method_joins_the_chosen_methods_of_the_main_table():
     run(f"{BENCH} {TWO}")
     edit("methods:", "tables: {main: {methods: [Soft]}}\nmethods:")
+    run("report --folder runs/bench")
+    earlier = list(Path("runs/bench").glob("replaced-*"))
     for _ in range(2):
         run(f"bench --config {CONFIG} --workers 1 --method blurry")
         assert list(lines()) == ["Soft", "blurry"]
-    assert not list(Path("runs/bench").glob("replaced-*"))
+    assert list(Path("runs/bench").glob("replaced-*")) == earlier
 
 
 def test_another_experiment_sets_the_first_aside_and_says_how_to_add_to_it(capsys):
