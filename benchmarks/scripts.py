@@ -17,6 +17,7 @@ from oasis.cli.failures import exit_status
 from oasis.cli.options import check_result_file
 from oasis.cli.parser import Parser
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.runs import dist
 from oasis.core.runs.executor import LostJob
 
@@ -35,7 +36,7 @@ def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str
     def run_with_arguments() -> int | None:
         arguments = vars(parser.parse_args())
         if columns and arguments["csv"]:
-            check_result_file(arguments["csv"], lambda path: files.read_csv(path, usecols=columns))
+            check_result_file(arguments["csv"], lambda path: read_csv(path, usecols=columns))
         return run(**arguments)
 
     return exit_status(run_with_arguments)
@@ -49,7 +50,7 @@ def check_report_files(rows: Path, columns: Collection[str], *derived: Path) -> 
         columns: Some columns of that table.
         derived: Pages and plots, which are the script's own only if the table exists.
     """
-    check_result_file(rows, lambda path: files.read_csv(path, usecols=columns))
+    check_result_file(rows, lambda path: read_csv(path, usecols=columns))
     files.check_overwrite(derived, may_replace=lambda path: rows.exists())
 
 
@@ -79,7 +80,7 @@ def software_and_cores(*packages: str) -> dict[str, object]:
 def append_rows(path: Path | None, table: pd.DataFrame) -> None:
     """Write rows below those that a CSV file has already, if there is one; without a path do nothing."""
     if path:
-        files.write_csv(path, pd.concat([files.read_csv(path) if path.exists() else None, table]), digits=None)
+        files.write_csv(path, pd.concat([read_csv(path) if path.exists() else None, table]), digits=None)
 
 
 @contextlib.contextmanager

@@ -25,6 +25,7 @@ from oasis.attention.patterns.grid import Grid
 from oasis.cli.failures import exit_status
 from oasis.cli.options import check_result_file
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.heads.models import load
@@ -119,7 +120,7 @@ def main() -> None:
         parser.error("heads needs a folder of videos and time takes none; --rounds must be at least 1")
     if args.csv:
         result_column = "sliding_s" if args.what == "time" else "changed_by_window"
-        check_result_file(args.csv, lambda path: files.read_csv(path, usecols=[result_column]))
+        check_result_file(args.csv, lambda path: read_csv(path, usecols=[result_column]))
     torch.set_num_threads(1)
     if args.what == "time":
         table = pd.DataFrame(time_windows(args.rounds))

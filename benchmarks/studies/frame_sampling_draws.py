@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.score.sampling import clip_order, frame_order, sample_pairs
 from oasis.score.sampling_error import ClipSample, sampling_error
 
@@ -48,7 +48,7 @@ class Coverage(NamedTuple):
 
 def read_scores(path: Path) -> pd.DataFrame:
     """Read the stored scores, as an array per row, with the metrics named by their family."""
-    table = files.read_csv(path)
+    table = read_csv(path)
     table["scores"] = [np.array(text.split(), float) for text in table["scores"]]
     table["metric"] = [name.partition("@")[0] for name in table["metric"]]
     return table

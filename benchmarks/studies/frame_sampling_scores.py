@@ -25,7 +25,7 @@ from PIL import Image
 from scripts import append_rows, run_script
 
 import oasis
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.data.video.source import frame_arrays
 from oasis.data.video.tensors import frames_to_tensor, from_network, to_network
 from oasis.score.metrics.groups import module_of
@@ -74,7 +74,7 @@ class Output(NamedTuple):
 def score_frames(csv: Path, whole: Path | None, data: Path) -> None:
     """Add the outputs that the table lacks."""
     csv.parent.mkdir(parents=True, exist_ok=True)
-    done = {tuple(row[:3]) for row in files.read_csv(csv).to_numpy()} if csv.exists() else set()
+    done = {tuple(row[:3]) for row in read_csv(csv).to_numpy()} if csv.exists() else set()
     for output in itertools.chain(_computed(data), _published(data), _uncropped(whole)):
         if output.key not in done:
             append_rows(csv, pd.DataFrame(_score(output), columns=list(COLUMNS)))

@@ -30,6 +30,7 @@ from scripts import check_report_files, run_script
 from torch import Tensor, nn
 
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts, plotting
 from oasis.core.runs.store import Store
 from oasis.heads.models.dit import OasisAdapter
@@ -215,7 +216,7 @@ def keep_pretraining(
         measured = pd.DataFrame(measure(clean, model, Shards(shards), seeds, work))
         out.mkdir(parents=True, exist_ok=True)
         files.write_csv(path, measured)
-    rows = files.read_csv(path)
+    rows = read_csv(path)
     means = rows.groupby(["variant", "steps"], sort=False)[[*METRICS, "z"]].mean()
     summary = beside_dense(rows)
     print(means.to_string(float_format="%.4f"), summary.to_string(float_format="%.2f", index=False), sep="\n\n")

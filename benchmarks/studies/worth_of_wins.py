@@ -18,6 +18,7 @@ from scripts import check_report_files, run_script
 from wins import page, picture, printed, spreads
 
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import plotting
 from oasis.data import weights
 from oasis.score.significance import SPREADS_FILE
@@ -47,7 +48,7 @@ def renew_spreads(ratings: Path) -> None:
     """Recompute the spreads of all pairs, and from their rounded values those that `oasis verify --plan` uses."""
     path = REPORTS / "studies" / "wins" / "spreads.csv"
     files.write_csv(path, spreads.derive_from_ratings(ratings), digits=4)
-    files.write_text(SPREADS_FILE, spreads.package_file(files.read_csv(path)))
+    files.write_text(SPREADS_FILE, spreads.package_file(read_csv(path)))
     print(path, SPREADS_FILE, sep="\n")
 
 

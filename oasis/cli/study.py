@@ -23,9 +23,9 @@ from oasis.cli.options import (
 )
 from oasis.cli.parser import Commands, add_command
 from oasis.cli.values import parse_sizes
-from oasis.core import files
 from oasis.core.files import existing_path, tables
 from oasis.core.files.backups import keeping_replaced
+from oasis.core.files.dataframes import read_csv
 from oasis.core.files.manifest import ALL, check_owner, check_result_folder, keeping_edits
 from oasis.core.runs.default_folders import default_folder
 from oasis.core.runs.limits import available_cpus
@@ -310,4 +310,4 @@ def _ablate(args: argparse.Namespace) -> None:
     with keeping_replaced(out.parent, filter(Path.is_file, earlier)):
         ablation.run_ablation(request, work, out, workers=args.workers)
         print(out, *ablation_figures.write_figures(out), sep="\n")
-    print(*ablation_figures.verdict_lines(files.read_csv(out.with_name(f"{out.stem}-differences.csv"))), sep="\n")
+    print(*ablation_figures.verdict_lines(read_csv(out.with_name(f"{out.stem}-differences.csv"))), sep="\n")

@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "91007128c221"
+ACCEPTED_CODE = "a9b9d4db4c3e"

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import pandas as pd
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.runs.arguments import check_arguments
 from oasis.errors import UserError
 from oasis.score import arrays, bit_depth, registry, undefined_frames
@@ -154,7 +154,7 @@ def _report_missing_values(scored: Sequence[ScoredMethod], strict: bool) -> None
 def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:
     if per == "frame":
         converters = {"method": str, "dataset": str, "clip": str, "value": float}  # 007 stays, and so do all digits
-        return files.read_csv(scored.folder / "frames.csv", converters=converters)
+        return read_csv(scored.folder / "frames.csv", converters=converters)
     if per == "clip":
         return pd.DataFrame(map(asdict, scored.outcome.scores)).astype({"value": float})
     rows = []

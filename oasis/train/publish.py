@@ -18,6 +18,7 @@ from scipy.fft import dctn, idctn
 from torch import Tensor
 
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts
 from oasis.core.pages.html import render_template
 from oasis.data import builtin, clips
@@ -119,7 +120,7 @@ def publish(
     has_builtin = settings["crops"].get("built-in", True) and holds_crops(BUILTIN_SHAPE, crop_sizes)
     builtin_names = builtin.builtin_clip_names("train") if has_builtin else ()
     text = render_card(
-        scores=files.read_csv(folder / "scores.csv"),
+        scores=read_csv(folder / "scores.csv"),
         share=share_of_specialised_heads(statistics),
         table=table,
         hours=hours_of_stages(run / "log.csv"),

@@ -21,7 +21,7 @@ import skimage.data
 from PIL import Image
 
 from oasis.benchmark.folder_checks import WORK_ENTRIES
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.data.video.target import write_clip
 from oasis.data.video.tensors import frames_to_tensor
 from oasis.data.weights import WEIGHTS
@@ -88,7 +88,7 @@ def run_tox(folder: Path, mirror: ThreadingHTTPServer, raw_scores: list[float]) 
     assert done.returncode == 0, done.stdout + done.stderr
     assert not (folder / "other-hosts.txt").exists()
     (path,) = (folder / "out" / "results" / "measured").glob(f"{NETWORK}-*.csv")
-    rows = files.read_csv(path)
+    rows = read_csv(path)
     return rows.set_index(rows["measure"].str.partition("@")[0])
 
 

@@ -14,7 +14,7 @@ import pytest
 import worth_of_wins
 from wins import by_clip, claims, errors, picture, printed, spreads
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.score.significance import SPREADS_FILE
 
 REPORTS = Path(__file__).parents[2] / "reports"
@@ -43,18 +43,18 @@ def test_reduced_copies_of_a_network_do_not_count_as_other_methods(tmp_path):
     shutil.copytree(REPORTS / "studies" / "results", tmp_path / "studies" / "results")
     measured = shutil.copytree(REPORTS / "results" / "measured", tmp_path / "results" / "measured")
     for name in ("rlfn-reduced", "rlfn-other"):
-        files.read_csv(measured / "rlfn-vid4-bi.csv").assign(method=name).to_csv(measured / f"{name}.csv", index=False)
+        read_csv(measured / "rlfn-vid4-bi.csv").assign(method=name).to_csv(measured / f"{name}.csv", index=False)
     methods = {method for scores in by_clip.read_measured(tmp_path / "results") for method in scores.values}
     assert methods & {"rlfn", "rlfn-reduced", "rlfn-other"} == {"rlfn", "rlfn-other"}
 
 
 def test_plans_take_the_spreads_of_the_section():
-    pairs = files.read_csv(REPORTS / "studies" / "wins" / "spreads.csv")
+    pairs = read_csv(REPORTS / "studies" / "wins" / "spreads.csv")
     assert SPREADS_FILE.read_text(encoding="utf-8") == spreads.package_file(pairs)
 
 
 def test_the_figure_has_every_lead_on_its_side_of_the_line():
-    leads = files.read_csv(REPORTS / "studies" / "wins" / "leads.csv")
+    leads = read_csv(REPORTS / "studies" / "wins" / "leads.csv")
     figure = picture.draw_leads(leads)
     positions = np.concatenate([dots.get_offsets()[:, 0] for dots in figure.axes[0].collections])
     assert (len(positions), (positions > 1).sum()) == (len(leads), leads["carried"].sum())
@@ -68,7 +68,7 @@ def ratings(shared):
 
 @pytest.mark.slow
 def test_the_stored_spreads_are_those_of_the_ratings(ratings):
-    stored = files.read_csv(REPORTS / "studies" / "wins" / "spreads.csv")
+    stored = read_csv(REPORTS / "studies" / "wins" / "spreads.csv")
     pd.testing.assert_frame_equal(spreads.derive_from_ratings(ratings), stored, rtol=1e-3)
 
 
@@ -117,7 +117,7 @@ def test_the_tables_by_clip_have_the_means_that_their_authors_print():
         for row in read("results/reported/published.csv")
         if row["protocol"] == "PFNL-MATLAB-Y"
     }
-    rows = files.read_csv(REPORTS / "studies" / "wins" / "printed_by_clip.csv").query("dataset == 'UDM10-BDx4'")
+    rows = read_csv(REPORTS / "studies" / "wins" / "printed_by_clip.csv").query("dataset == 'UDM10-BDx4'")
     assert rows.groupby(["metric", "method"])["value"].mean().to_dict() == pytest.approx(means, rel=3e-4)
 
 

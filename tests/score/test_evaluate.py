@@ -17,7 +17,7 @@ from PIL import Image
 import oasis
 from oasis import verification
 from oasis.cli import main
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.data.video.source import frame_arrays
 from oasis.score import evaluation, intervals, registry
 
@@ -54,7 +54,7 @@ def score(*args: object) -> int:
 
 
 def read(path: str) -> pd.DataFrame:
-    return files.read_csv(Path(path), converters={"mean": float, "value": float})
+    return read_csv(Path(path), converters={"mean": float, "value": float})
 
 
 @pytest.mark.slow

@@ -12,8 +12,8 @@ from messages import assert_mentions
 from PIL import Image
 
 from oasis.cli import main
-from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.files.dataframes import read_csv
 from oasis.data import builtin
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
@@ -45,7 +45,7 @@ def score(line: str) -> int:
 
 
 def noise_by_method(table: str) -> dict[str, int]:
-    rows = files.read_csv(Path(table))
+    rows = read_csv(Path(table))
     return dict(zip(rows["method"], (255 / 10 ** (rows["psnr@rgb"] / 20)).round().astype(int), strict=True))
 
 

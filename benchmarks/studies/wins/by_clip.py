@@ -10,7 +10,7 @@ import pandas as pd
 from numpy.typing import NDArray
 from wins import spreads
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 
 METRICS = {"psnr@y": "PSNR", "ssim@y": "SSIM", "lpips@alex": "LPIPS", "dists@pyiqa": "DISTS"}
 """The name that papers use for each metric, regardless of frame subsampling."""
@@ -50,11 +50,11 @@ class Scores(NamedTuple):
 def read_measured(results: Path) -> list[Scores]:
     """Return the per-clip scores measured here: on uniformly degraded real videos, and on the leaderboard."""
     videos = (
-        files.read_csv(results.parent / "studies" / "results" / "films.csv")
+        read_csv(results.parent / "studies" / "results" / "films.csv")
         .query("recipe == 'standard'")
         .assign(dataset=VIDEOS)
     )
-    board = pd.concat(files.read_csv(path) for path in sorted(results.glob("measured/*.csv")))
+    board = pd.concat(read_csv(path) for path in sorted(results.glob("measured/*.csv")))
     board = board[~board["method"].str.endswith("-reduced")]  # nearly copies of their originals
     board["dataset"] = board["dataset"].map(DATASETS)
     rows = pd.concat([videos, board], ignore_index=True)
@@ -64,7 +64,7 @@ def read_measured(results: Path) -> list[Scores]:
 
 def read_reported(path: Path) -> list[Scores]:
     """Return the published tables that give per-clip scores."""
-    rows = files.read_csv(path)
+    rows = read_csv(path)
     rows["metric"] = rows["metric"].str.removesuffix("-Y")
     return list(_split(rows, list(rows["dataset"].unique())))
 

@@ -11,7 +11,7 @@ from jinja2 import Environment, StrictUndefined
 from scipy import stats
 from wins import by_clip, choices, claims, errors, printed, spreads
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.files.markdown import markdown_table
 from oasis.score import significance
 from oasis.score.equivalence import ALPHA
@@ -38,8 +38,8 @@ _table = functools.partial(markdown_table, padded_rule=True)
 def read_rows(reports: Path) -> Rows:
     """Return the rows of a folder like reports/."""
     return Rows(
-        pairs=files.read_csv(reports / "studies" / "wins" / "spreads.csv"),
-        published=printed.with_clips(files.read_csv(reports / "results" / "reported" / "published.csv")),
+        pairs=read_csv(reports / "studies" / "wins" / "spreads.csv"),
+        published=printed.with_clips(read_csv(reports / "results" / "reported" / "published.csv")),
         measured=by_clip.read_measured(reports / "results"),
         reported_by_clip=by_clip.read_reported(reports / "studies" / "wins" / "printed_by_clip.csv"),
     )

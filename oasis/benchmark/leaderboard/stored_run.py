@@ -12,6 +12,7 @@ from oasis.benchmark.leaderboard.reported_rows import ReportedRow
 from oasis.benchmark.leaderboard.rows import Rows
 from oasis.core import files
 from oasis.core.files import records
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages.escaping import escape_markdown
 from oasis.core.pages.html import file_name
 from oasis.errors import errors_as_warnings
@@ -59,7 +60,7 @@ def rewrite_last_run(rows: Rows, folder: Path, reported: Sequence[ReportedRow] =
 
 def _rows_in(rows: Rows, values: Path) -> Rows:
     """Return the rows that a table.csv lists."""
-    table = files.read_csv(values, dtype=str, keep_default_na=False)
+    table = read_csv(values, dtype=str, keep_default_na=False)
     listed, sampled = set(), set()
     for row in table.to_dict("records"):
         key = row["set"], row["input"], row["method"]

@@ -17,6 +17,7 @@ from jinja2 import Environment, StrictUndefined
 
 from oasis.core import files
 from oasis.core.files import records
+from oasis.core.files.dataframes import read_csv
 from oasis.core.files.records import Field
 from oasis.core.pages import plotting
 from oasis.core.pages.html import PACKAGE, file_names, render_template
@@ -258,7 +259,7 @@ def _model(section: Section) -> str:
 def _preview_table(path: Path) -> tuple[list[str], list[list[str]], int]:
     """Return the columns of a table, its first rows as short texts, and the total number of rows."""
     try:
-        frame = files.read_csv(path, dtype=str, keep_default_na=False)
+        frame = read_csv(path, dtype=str, keep_default_na=False)
     except (ValueError, OSError) as error:
         raise UserError(f"{path} is not a valid CSV file: {error}") from error
     rows = [[_shorten_number(cell) for cell in row] for row in frame.head(PREVIEW_ROWS).to_numpy().tolist()]

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.files.dataframes import read_csv
 from oasis.core.files.tables import Ablation, Cost, Score, Timing
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from("=+-@'\\x0\r\udcc6"), max_size=12)
@@ -241,7 +242,7 @@ def test_no_text_is_a_formula_in_any_table(tmp_path: Path, text: str) -> None:
         assert rows[0]["clip"][0] in "'\\"
     assert (rows[0]["value"], rows[0]["frames"], rows[1]["clip"], rows[1]["value"]) == ("-0.5", "-1", "", "")
     assert tables.read_rows(tmp_path / "a.csv", Score)[0][0].clip == text
-    assert files.read_csv(tmp_path / "b.csv")["clip"][0] == text
+    assert read_csv(tmp_path / "b.csv")["clip"][0] == text
 
 
 def test_integers_that_pandas_saved_as_floats_are_integers(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 import keep_pretraining as study
 import torch
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.model.configs import WAN_SMALL
 from oasis.model.loading import build
 from oasis.model.unshuffle import unshuffle
@@ -14,7 +14,7 @@ REPORTS = Path(__file__).parents[3] / "reports"
 
 
 def test_the_pretrained_start_is_near_z_and_ends_ahead_of_a_random_one_with_every_seed() -> None:
-    rows = files.read_csv(REPORTS / "paper-questions" / "pretraining.csv")
+    rows = read_csv(REPORTS / "paper-questions" / "pretraining.csv")
     first = rows[(rows["variant"] == study.DENSE) & (rows["steps"] == 0)]
     assert (first["super-resolution"] < 1.5 * first["z"]).all()
     last = rows[rows["steps"] == 100].pivot_table("super-resolution", "seed", "variant")

@@ -9,8 +9,8 @@ import numpy as np
 import pandas as pd
 from matplotlib.figure import Figure
 
-from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts
 from oasis.core.pages.sections import Section, write_section
 from oasis.heads.studies.frontier.tables import BUDGETS, RANDOM, means_by_arm, paired_differences, prediction_quality
@@ -111,7 +111,7 @@ def _lpips_by_arm(path: Path) -> dict[str, Mean]:
     """Return the mean LPIPS by selection, the dense model first, if it was measured."""
     if not path.exists():
         return {}
-    rows = files.read_csv(path)
+    rows = read_csv(path)
     labels = {"dense": "dense", **_main_arms(rows)}
     return {labels[arm]: mean_over_clips(rows[rows["arm"] == arm], "lpips") for arm in labels}
 

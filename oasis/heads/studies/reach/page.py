@@ -9,7 +9,7 @@ import pandas as pd
 from matplotlib.colors import Normalize
 from matplotlib.figure import Figure
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts
 from oasis.core.pages.sections import Section, write_section
 from oasis.score.intervals import Mean, mean_with_interval
@@ -17,7 +17,7 @@ from oasis.score.intervals import Mean, mean_with_interval
 
 def write_page(folder: Path, record: Mapping[str, Any]) -> Section:
     """Write the report section from reach.csv in `folder`."""
-    rows = files.read_csv(folder / "reach.csv", dtype={"clip": str, "attention": str}, keep_default_na=False)
+    rows = read_csv(folder / "reach.csv", dtype={"clip": str, "attention": str}, keep_default_na=False)
     quality = rows.pivot(index="clip", columns=["quality", "attention"], values="psnr_y")
     losses = pd.concat({kind: quality[kind].rsub(quality[kind]["dense"], axis=0) for kind in ("bad", "good")}, axis=1)
 

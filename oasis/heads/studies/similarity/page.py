@@ -10,7 +10,7 @@ import pandas as pd
 from matplotlib.figure import Figure
 from sklearn.decomposition import PCA
 
-from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages import charts, plotting
 from oasis.core.pages.sections import read_section, write_section
 from oasis.heads.studies.resampling import group_means, mean_over_clips
@@ -50,7 +50,7 @@ PREDICTOR_LABELS = {
 def write_page(folder: Path) -> None:
     """Regenerate the three sections in `folder` from their tables and the adjacent profile folder."""
     rows = {
-        name: files.read_csv(folder / section / f"{name}.csv")
+        name: read_csv(folder / section / f"{name}.csv")
         for section, names in TABLES_OF_SECTION.items()
         for name in names
     }
