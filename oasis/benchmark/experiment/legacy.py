@@ -6,8 +6,8 @@ from pathlib import Path
 from oasis.benchmark.experiment.record import RecordedRow, RunRecord
 from oasis.benchmark.leaderboard import datasets, rows, table_csv
 from oasis.benchmark.leaderboard.cells import REPORTED
-from oasis.core import files
 from oasis.core.files import records
+from oasis.core.files.dataframes import read_csv
 from oasis.core.pages.escaping import escape_markdown
 
 
@@ -18,7 +18,7 @@ def any_record(folder: Path) -> RunRecord | None:
         return record
     if not records.read_text(values).startswith(",".join(table_csv.CSV_COLUMNS[:6])):
         return None
-    listed = files.read_csv(values, dtype=str, keep_default_na=False).to_dict("records")
+    listed = read_csv(values, dtype=str, keep_default_na=False).to_dict("records")
     return _record_of_table(listed, _printed(folder), rows.load(folder / "results", folder / "methods"))
 
 
