@@ -90,6 +90,7 @@ class Planner:
         if frames < FRAMES_FOR_WORKERS and request.engine == "local" and not self._has_workers:
             resources = replace(resources, workers=1)
         settings = plan.Settings(
+            resources=resources,
             device=request.chosen_device,
             workers=round(resources.workers * resources.machines),
             threads=self._threads,
