@@ -30,6 +30,7 @@ from PIL import Image
 from scripts import KEEPING_MEMORY, append_rows, run_script, software_and_cores
 
 from oasis.core import files
+from oasis.core.files.dataframes import read_csv
 from oasis.core.runs.timing.machine import processor_name
 from oasis.data.video.source import frame_arrays
 from oasis.data.weights import find_weights
@@ -108,7 +109,7 @@ def measure(arguments: Sequence[object], folder: Path, variables: dict[str, str]
 
 def largest_differences(folder: Path, of_loop: dict[str, list[float]]) -> dict[str, float]:
     """Return by how much the means of the two sides differ. pyiqa rounds the luma of SSIM."""
-    rows = pd.concat(map(files.read_csv, folder.glob("bench/results/measured/*.csv")))
+    rows = pd.concat(map(read_csv, folder.glob("bench/results/measured/*.csv")))
     ours = rows.pivot_table(index="method", columns="measure", values="value")
     return dict((ours - pd.DataFrame(of_loop, index=METRICS).T).abs().max())
 

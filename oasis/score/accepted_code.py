@@ -3,4 +3,4 @@
 Register a change only if the values that it alters are told apart, such as by the `version` of their metric.
 """
 
-ACCEPTED_CODE = "e6ae4e9529d0"
+ACCEPTED_CODE = "45a60ead1ebc"

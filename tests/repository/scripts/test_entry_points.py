@@ -11,8 +11,8 @@ import pytest
 from messages import assert_mentions
 from mini_models import checkpoint, moving
 
-from oasis.core import files
 from oasis.core.files import tables
+from oasis.core.files.dataframes import read_csv
 from oasis.core.runs.timing.results import TOTAL
 from oasis.data import builtin
 from oasis.data.video.target import write_clip
@@ -170,4 +170,4 @@ def test_the_whole_job_gives_the_values_of_the_loop(tmp_path, monkeypatch, capsy
     assert run(monkeypatch, "profile_whole_job.py", str(clip), "--methods", "2", "--csv", str(out)) == 0
     differences = re.findall(r"@\w+ ([^,\s]+)", capsys.readouterr().out)
     assert len(differences) == 3 and max(map(float, differences)) < 2e-3
-    assert list(files.read_csv(out)["side"]) == ["loop", "bench", "second run"]
+    assert list(read_csv(out)["side"]) == ["loop", "bench", "second run"]
