@@ -17,7 +17,7 @@ WORK_ENTRIES = (
 )
 """Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
 FEATURES = ".oasis-features"
-"""The subfolder of the work folder in which methods share what metrics compute from the ground truth."""
+"""The subfolder of the work folder in which a killed run of 0.6.1 may have left gigabytes of features."""
 _OF_EXPERIMENT = ("experiment.yaml", "routings", "reported.csv")
 """What a folder has if only the experiment was shared. A run keeps any of them that it replaces."""
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
