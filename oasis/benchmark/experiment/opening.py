@@ -9,7 +9,7 @@ from typing import Any
 
 from oasis.benchmark import options
 from oasis.benchmark.entries import MethodEntry
-from oasis.benchmark.experiment import paths, variables
+from oasis.benchmark.experiment import folders, paths, variables
 from oasis.benchmark.experiment.file import NAME, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.request import BenchRequest
@@ -74,14 +74,22 @@ def _overridden(
     if is_elsewhere and (given.methods or not names.isdisjoint(options.kinds_of(BenchRequest))):
         stored = replace(stored, name="")  # it has become another experiment
     to_workdir = paths.between(folder, workdir)
-    stored = paths.moved(stored, lambda text: os.path.expanduser(variables.expanded(to_workdir(text))))
+    stored = paths.moved(stored, lambda text: _expanded(to_workdir(text)))
     if not workdir.samefile(os.curdir):
         given = _seen_from(workdir, given)
     methods = given.methods if replaces_methods else _merged(stored.methods, given.methods)
     overrides = {name: getattr(given, name) for name in {*names, "out"}}
-    lists = {"vary": {**stored.vary, **given.vary}}
+    lists = {name: list(map(folders.restored, values)) for name, values in {**stored.vary, **given.vary}.items()}
     added = 0 if replaces_methods else len(methods) - len(stored.methods)
-    return replace(stored, **overrides | lists, methods=tuple(methods), added_methods=added, workdir=Path()), workdir
+    merged = replace(stored, **overrides | {"vary": lists}, methods=tuple(methods), added_methods=added, workdir=Path())
+    return paths.moved(merged, folders.restored), workdir
+
+
+def _expanded(path: str) -> str:
+    """Return a path with the values of its variables. An unknown folder stays, because an option may replace it."""
+    with contextlib.suppress(UserError):
+        path = folders.restored(path)
+    return path if path.startswith(f"${{{folders.PREFIX}") else os.path.expanduser(variables.expanded(path))
 
 
 def _seen_from(workdir: Path, given: BenchRequest) -> BenchRequest:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from oasis.benchmark.entries import MethodEntry
-from oasis.benchmark.experiment import legacy, paths, variables
+from oasis.benchmark.experiment import folders, legacy, paths, variables
 from oasis.benchmark.experiment.file import NAME, experiment_text, read_experiment
 from oasis.benchmark.experiment.record import RunRecord
 from oasis.benchmark.progress import logger
@@ -39,7 +39,7 @@ class StoredExperiment:
         stored = cls(request, request.out)
         secrets = variables.Secrets()
         methods = tuple(stored._with_copies(_without_secrets(entry, secrets)) for entry in request.methods)
-        lists = {name: list(map(secrets.hidden, values)) for name, values in request.vary.items()}
+        lists = {name: [folders.hidden(secrets.hidden(one)) for one in values] for name, values in request.vary.items()}
         request = replace(request.with_shared(stored._with_copies(request.shared)), methods=methods, vary=lists)
         if request.reported:
             stored.copies[REPORTED] = files.existing_path(request.reported).read_bytes()
@@ -49,12 +49,12 @@ class StoredExperiment:
         return stored
 
     def _portable(self, path: str) -> str:
-        """Return a path as seen from the file. An absolute one outside the project does not move with it, and stays."""
+        """Return a path as seen from the file. An absolute one outside the project does not move with it."""
         out = Path(os.path.abspath(self.out))
         common = Path(os.path.commonpath([out, Path.cwd()]))
         if not os.path.isabs(path) or Path(path).is_relative_to(common if common.name else out.parent):
             return os.path.relpath(path, out)
-        return re.sub(rf"^{re.escape(os.path.expanduser('~'))}(?=/)", "~", path)
+        return folders.hidden_path(re.sub(rf"^{re.escape(os.path.expanduser('~'))}(?=/)", "~", path))
 
     def _with_copies(self, entry: MethodEntry) -> MethodEntry:
         routings: list[RoutingTable | str] = []
@@ -106,7 +106,7 @@ class StoredExperiment:
             text = experiment_text(self.request)
             if earlier is None or experiment_text(earlier) != text:  # otherwise the user's comments stay
                 files.write_text(self.out / NAME, text)
-        if needed := sorted(set(variables.variables_in(text)) - {"PWD", *os.environ}):
+        if needed := sorted(set(variables.variables_in(text)) - set(variables.known())):
             logger.info(f"{self.out / NAME} holds no secret; to run it, set {', '.join(needed)}")
 
     def _earlier_request(self) -> BenchRequest | None:
@@ -149,7 +149,8 @@ def _without_secrets(entry: MethodEntry, secrets: variables.Secrets) -> MethodEn
     """Return an entry that can be written. Of an object in memory, only the name remains."""
     if entry.kind == "object":
         return replace(entry, source=getattr(entry.source, "__name__", type(entry.source).__name__))
-    return replace(entry, source=secrets.hidden(entry.source, is_command=entry.is_command))
+    hidden = secrets.hidden_command if entry.is_command else secrets.hidden
+    return replace(entry, source=hidden(entry.source))
 
 
 def write_if_changed(path: Path, content: bytes) -> None:

@@ -175,3 +175,45 @@ def test_secrets_and_folders_become_variables_that_give_the_same_arguments(proje
     assert [shlex.split(variables.expanded(one, is_command=True)) for one in sources] == list(
         map(shlex.split, commands)
     )
+
+
+@pytest.fixture
+def outside(project, tmp_path_factory, monkeypatch):
+    """Return a folder outside the project, with clips, outputs and a script."""
+    monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path_factory.mktemp("cache")))
+    return Path(shutil.copytree(project, tmp_path_factory.mktemp("private") / "my files"))
+
+
+def test_folders_outside_the_project_are_not_in_the_file_but_this_machine_remembers_them(outside, monkeypatch):
+    script = shlex.quote(f"{outside}/mine.py")
+    command = f"PYTHONPATH=.:{outside.parent}/lib /usr/bin/env python {script} {{input}} {{output}} --cache={script}"
+    words = ["--data", f"{outside}/clips", "--method", f"A={outside}/{{KIND}}", "--vary", "KIND=soft,sharp"]
+    words += ["--method", f"B={command}", "--method", "C={WHERE}", "--vary", f"WHERE={outside}/soft,{outside}/sharp"]
+    first, _ = request_of(words, monkeypatch)
+    text = Path("runs/bench/experiment.yaml").read_text()
+    assert "private" not in text and "my files" not in text and "/usr/bin/env" in text
+    second, _ = request_of(["--config", "runs/bench/experiment.yaml"], monkeypatch)
+    assert (second.data, second.vary, second.methods[0]) == (first.data, first.vary, first.methods[0])
+    assert shlex.split(variables.expanded(second.methods[1].source, is_command=True)) == shlex.split(command)
+    assert Path("runs/bench/experiment.yaml").read_text() == text
+
+
+def test_another_machine_needs_the_variable_of_a_folder_or_an_option_in_its_place(outside, monkeypatch, capsys):
+    request_of(["--data", f"{outside}/clips", "--method", "bicubic"], monkeypatch)
+    text = Path("runs/bench/experiment.yaml").read_text()
+    (name,) = variables.variables_in(text)
+    shutil.rmtree(os.environ["OASIS_WEIGHTS"])
+    config = ["--config", "runs/bench/experiment.yaml"]
+    assert main(["bench", *config]) == 2
+    assert_mentions(capsys.readouterr().err, f"clips {name}")
+    assert request_of([*config, "--data", "clips", "--out", "other"], monkeypatch)[0].data == Path("clips")
+    theirs = outside.rename(outside.with_name("theirs"))
+    monkeypatch.setenv(name, str(theirs))
+    assert request_of(config, monkeypatch)[0].data == theirs / "clips"
+    assert Path("runs/bench/experiment.yaml").read_text() == text
+
+
+def test_the_value_of_a_variable_is_hidden_unless_it_cannot_be_a_secret(project):
+    plain = "STEPS=4 CUDA_VISIBLE_DEVICES=0,1 PYTORCH_ALLOC_CONF=a:True FILE=mine.py MODE={M}"
+    hidden = variables.Secrets().hidden_command(f"{plain} ACCESS=abcdef python mine.py")
+    assert hidden == f"{plain} ACCESS=${{ACCESS}} python mine.py"
