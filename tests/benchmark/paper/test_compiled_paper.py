@@ -114,7 +114,6 @@ def test_the_paper_compiles_with_legible_and_whole_labels(folder, names, unclipp
     subprocess.run(["pdflatex", "-halt-on-error", "table.tex"], cwd=result.out, check=True, capture_output=True)
 
 
-@pytest.mark.exhaustive
 def test_one_experiment_gives_the_main_table_the_costs_the_ablation_and_all_figures(folder, unclipped, monkeypatch):
     monkeypatch.chdir(folder)
     mini_models.checkpoint(Path("little"))
