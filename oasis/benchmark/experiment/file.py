@@ -63,17 +63,19 @@ class _Reader:
         return BenchRequest(methods=tuple(methods), **self._values(pairs, kinds))
 
     def _pairs(self, node: yaml.Node, name: str, keys: Collection[str]) -> _Pairs:
-        """Return the entries of a mapping that have a value."""
+        """Return the entries of a mapping."""
         with self._at(node):
             if not isinstance(node, yaml.MappingNode):
                 raise UserError(f"{name} is {_plain(node)!r:.80}; it must be a mapping of {', '.join(keys)}")
         yaml.SafeLoader("").flatten_mapping(node)
-        for key, _ in node.value:
+        for key, value in node.value:
             with self._at(key):
                 if key.value not in keys:
                     suggestion = suggest_word(key.value, keys)
                     raise UserError(f"{name} has no key {key.value!r}{suggestion}; its keys are {', '.join(keys)}")
-        return {key.value: (key, value) for key, value in node.value if not _is_empty(value)}
+                if _is_empty(value):
+                    raise UserError(f"{key.value} has no value; enter one, or remove the key to get its default")
+        return {key.value: (key, value) for key, value in node.value}
 
     def _values(self, pairs: _Pairs, kinds: Mapping[str, Kind]) -> dict[str, Any]:
         values = {}
@@ -139,7 +141,7 @@ def as_yaml(value: Any) -> Any:
     if is_dataclass(value):
         return as_yaml(given_options(value))
     if isinstance(value, Mapping):
-        return {name: as_yaml(item) for name, item in value.items()}
+        return {name: as_yaml(item) for name, item in value.items() if item is not None}
     if isinstance(value, tuple):
         return list(map(as_yaml, value))
     return str(value) if isinstance(value, Path) else value

@@ -54,6 +54,7 @@ def test_values_are_read_as_they_were_typed(project):
         ("version: 1\nmethods: {A: tiny}", "line 2 list"),
         ("version: 1\nmethods: [{model: tiny, cite: 'a}\\input{x'}]", "line 2 cite BibTeX"),
         ("version: 1\ntables: {main: {label: 'a b'}}", "line 2 label"),
+        ("version: 1\ndata:\nseed: 1", "line 2 data value remove"),
         ("version: 1\ndata: a\ndata: b", "data twice"),
         ("version: 2\nnew: 1", "line 1 version '2' update"),
         ("data: clips", "version missing"),
