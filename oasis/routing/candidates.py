@@ -18,14 +18,15 @@ from oasis.core import files
 from oasis.core.files import records
 from oasis.errors import UserError, prefixed
 from oasis.routing import Pattern, RoutingTable, decide
-from oasis.routing.heads import ColumnForm, check_complete, mean_by_head, parse_column
+from oasis.routing.heads import THUMBNAILS, ColumnForm, check_complete, mean_by_head, parse_column
 from oasis.routing.layers import LAYER_COLUMNS, check_layers, has_names
 from oasis.routing.rules import Choices, Rule
 
 ROUTING_FILE = "routing-summaries.json"
 CANDIDATES_FILE = "summaries.csv"
 COLUMNS = ("model", "weights_sha256", "clip", "T", "H", "W", "layer", "head", "pattern", "statistic", "error", "time")
-_TEXT_COLUMNS = ("model", "weights_sha256", "clip", "pattern", "statistic", "part", "module")
+_TEXT_COLUMNS = ("model", "weights_sha256", "clip", "pattern", "statistic", "part", "module", THUMBNAILS)
+_OPTIONAL_COLUMNS = (*LAYER_COLUMNS, THUMBNAILS)
 _CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "statistic")
 MAX_COST = 0.6
 """The largest share of dense FLOPs at which a summary is tried; above it, overhead takes most of the saving."""
@@ -131,8 +132,8 @@ def is_candidates_file(path: Path) -> bool:
 
 
 def _read_texts(path: Path) -> records.TextTable:
-    numbers = {name: name not in _TEXT_COLUMNS for name in (*COLUMNS, *LAYER_COLUMNS)}
-    return records.read_csv_texts(Path(path), numbers, optional=LAYER_COLUMNS)
+    numbers = {name: name not in _TEXT_COLUMNS for name in (*COLUMNS, *_OPTIONAL_COLUMNS)}
+    return records.read_csv_texts(Path(path), numbers, optional=_OPTIONAL_COLUMNS)
 
 
 @dataclass(frozen=True, eq=False)
@@ -206,7 +207,7 @@ class Candidates:
             path: The output file. Its folder is created if needed.
         """
         Path(path).parent.mkdir(parents=True, exist_ok=True)
-        files.write_csv(Path(path), self.rows.filter([*COLUMNS, *LAYER_COLUMNS]), digits=None)
+        files.write_csv(Path(path), self.rows.filter([*COLUMNS, *_OPTIONAL_COLUMNS]), digits=None)
 
     @classmethod
     def load(cls, path: Path) -> "Candidates":

@@ -29,7 +29,7 @@ WRONG = {
     | {"modules": [["tail"]], "pattern": [4], "out": [3]},
     "bench": dict.fromkeys(["workers", "clips", "limit"], COUNTS)
     | dict.fromkeys(["cache", "timing", "fetch"], SWITCHES)
-    | {"device": ["gpu", "CPU"], "sets": [4], "align": [["common"]], "metrics": [5], "data": [CLIP], "out": [None]},
+    | {"device": ["gpu", "CPU"], "sets": [4], "align": [["common"]], "metrics": [5], "data": [CLIP], "out": [3]},
     "evaluate": dict.fromkeys(["workers", "limit"], COUNTS)
     | dict.fromkeys(["strict", "opencv", "fetch"], SWITCHES)
     | {"per": ["clips", None], "mean": ["frame"], "align": [True], "baselines": [[CLIP]], "method": [1], "names": [1]}

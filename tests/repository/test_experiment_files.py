@@ -39,7 +39,7 @@ def test_one_command_adds_a_column_to_the_papers_table(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "none")
     for name in ("UDM10", "SPMCS"):
-        frames = mini_models.moving(2, 64, 64)
+        frames = mini_models.moving(2, 256, 256)
         for role, step in (("GT", 1), ("LQ", 4)):
             Path("data", name, role).mkdir(parents=True)
             write_clip(Path("data", name, role, "000"), F.avg_pool2d(frames.float(), step).byte(), 25)

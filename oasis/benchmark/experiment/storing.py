@@ -120,7 +120,9 @@ class StoredExperiment:
             return not legacy.shows_reported_values(self.out) or bool(self.request.reported)
         default, now = BenchRequest(), self.request
         has_cites = {entry.cite for entry in earlier.methods} <= {"", *(entry.cite for entry in now.methods)}
-        has_style = earlier.tables in (default.tables, now.tables) and earlier.figures in (default.figures, now.figures)
+        without_added = replace(now.tables.main, methods=now.tables.main.methods[: len(earlier.tables.main.methods)])
+        kept_tables = (default.tables, now.tables, replace(now.tables, main=without_added))
+        has_style = earlier.tables in kept_tables and earlier.figures in (default.figures, now.figures)
         return has_cites and has_style and bool(now.reported or not earlier.reported)
 
     def _set_aside(self, earlier: BenchRequest | None, backup: Path) -> None:

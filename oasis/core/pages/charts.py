@@ -293,6 +293,7 @@ def labelled_points(
     axes.set_title(title, size=SMALL, loc="right")
     axes.margins(x=0.2, y=0.12)
     axes.yaxis.set_inverted(is_inverted)
+    axes.locator_params(axis="y", nbins=6)  # ticks that follow the axes' height can get wider after the layout
     _label_log_axis(axes)
     points = rows.assign(size=rows.get("size", 0))[["series", "x", "value", "size"]].sort_values("value")
     if not label_points(axes, points.itertuples(index=False)):

@@ -4,7 +4,6 @@ import json
 import time
 import warnings
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -69,8 +68,7 @@ def write_profile(profiler: Profiler, out: Path) -> RoutingTable:
         files.check_overwrite([out / storage.FOLDER])
     with replacing_results(out, "profile", *optional_files) as folder:
         tables = profiler.measure()
-        if (thumbnails := clip_names(tables.heads).map(profiler.thumbnails)).notna().all():
-            tables.heads[THUMBNAILS] = thumbnails
+        _add_thumbnails(tables.heads, profiler)
         for name, rows in tables._asdict().items():
             if len(rows):  # there is no text.csv without text tokens
                 files.write_csv(folder / f"{name}.csv", rows, 9)
@@ -95,16 +93,20 @@ def write_profile(profiler: Profiler, out: Path) -> RoutingTable:
     return routings[answer.ROUTED]
 
 
+def _add_thumbnails(rows: pd.DataFrame, profiler: Profiler) -> None:
+    if (thumbnails := clip_names(rows).map(profiler.thumbnails)).notna().all():
+        rows[THUMBNAILS] = thumbnails
+
+
 def _write_routings(profiler: Profiler, choices: Choices, rule: Rule, folder: Path) -> dict[str, RoutingTable]:
     table = decide.route(choices, rule)
     table.save(folder / answer.FILES[answer.ROUTED])
     routings = {answer.ROUTED: table, answer.RANDOM: decide.random_of_equal_cost(choices, table, seed=0)}
     if profiler.request.summaries:
         tried = profiler.try_summaries()
+        _add_thumbnails(tried.rows, profiler)
         tried.save(folder / candidates.CANDIDATES_FILE)
-        summarised = tried.route(candidates.budget_of(rule))
-        clips = {THUMBNAILS: table.probe[THUMBNAILS]} if THUMBNAILS in table.probe else {}
-        routings[answer.SUMMARIES] = replace(summarised, probe={**summarised.probe, **clips})
+        routings[answer.SUMMARIES] = tried.route(candidates.budget_of(rule))
         routings[answer.SUMMARIES].save(folder / answer.FILES[answer.SUMMARIES])
     return routings
 

@@ -90,11 +90,10 @@ def test_an_added_method_joins_the_chosen_methods_of_the_main_table():
     run(f"{BENCH} {TWO}")
     edit("methods:", "tables: {main: {methods: [Soft]}}\nmethods:")
     run("report --folder runs/bench")
-    earlier = list(Path("runs/bench").glob("replaced-*"))
     for _ in range(2):
         run(f"bench --config {CONFIG} --workers 1 --method blurry")
         assert list(lines()) == ["Soft", "blurry"]
-    assert list(Path("runs/bench").glob("replaced-*")) == earlier
+    assert [path.name for path in Path("runs/bench").glob("replaced-*/*")] == ["experiment.yaml"]  # as it was edited
 
 
 def test_another_experiment_sets_the_first_aside_and_says_how_to_add_to_it(capsys):

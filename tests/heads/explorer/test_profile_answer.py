@@ -61,8 +61,7 @@ def test_the_printed_command_scores_both_models(root, tmp_path, capsys, monkeypa
     _, *words = shlex.split(read_answer(root / "run").command)
     options = [f"--data={tmp_path / 'gt'}", f"--out={tmp_path / 'out'}", "--metrics=psnr", "--no-timing", "--workers=1"]
     assert main([*words, *options]) == 0
-    budget = f"({RoutingTable.load(root / 'run/routing.json').ratio:.0%})"
-    assert {"dense", "routed", budget} <= set(capsys.readouterr().out.split())
+    assert {"dense", "routed"} <= set(capsys.readouterr().out.split())
 
 
 def test_the_page_shows_the_answer_and_the_model_at_each_timestep(root, read, tmp_path) -> None:

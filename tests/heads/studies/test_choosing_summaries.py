@@ -111,6 +111,7 @@ def test_the_command_writes_a_routing_that_route_reproduces(tmp_path: Path, monk
     table = RoutingTable.load(Path("out/routing-summaries.json"))
     assert table.ratio <= 0.5 and table.probe["statistic"] == "importance"
     assert list(table.probe["grid"]) == [2, 16, 24]
+    assert table.probe["thumbnails"] == RoutingTable.load(Path("out/routing.json")).probe["thumbnails"]
     assert "summary" not in Path("out/routing.json").read_text()
     assert main(["route", "out/summaries.csv", "--out", "again.json"]) == 0
     assert RoutingTable.load(Path("again.json")) == table
