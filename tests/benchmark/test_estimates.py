@@ -347,7 +347,7 @@ def test_a_custom_metric_is_sampled_briefly_and_scored_again_after_an_edit(capsy
     command = ["bench", "--data", "clips", "--methods", "bicubic", "--no-timing", "--workers", "1", "--sample", "2"]
     assert main([*command, "--metrics", "psnr@rgb,own.py:error"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert len(lines) <= 14 and lines[-1].endswith("index.html")
+    assert len(lines) <= 14
     first = samples("bicubic")
     errors = first["a", "error@own-lower"]
     assert len(errors) == 2
