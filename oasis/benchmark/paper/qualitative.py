@@ -104,7 +104,7 @@ def comparison(scene: Scene) -> Block:
 
 def temporal_profile(scene: Scene) -> Block:
     """Lay out the frame with a line on the left, and that line over time for each method on the right."""
-    names = [plotting.wrap(name, _LABELS - 2 * _GAP) for name, _ in scene.panels]
+    names = [plotting.wrap(name, _LABELS - 3 * _GAP) for name, _ in scene.panels]
     title = plotting.wrap(scene.title, _OVERVIEW)
     strip = max(_height_of(*names), min(0.3, 3 / len(names)))
     height = len(names) * (strip + _GAP / 2) - _GAP / 2

@@ -211,7 +211,8 @@ WITHOUT_EFFECT = {
     ScriptRecipe: "title repository commit weight_files scale harmless_error caveat swallowed_error optional_files "
     "downloads",
     BenchRequest: "sets clips metrics fetch timing cache reported figures tables engine delete_outputs keep_versions "
-    "sample budget seed model functions name workdir study_heads vary controls out work workers timeout",
+    "sample budget seed model functions name workdir study_heads vary controls out work workers timeout "
+    "added_methods",
 }
 """The options that change no pixel of an output. `model`, `vary` and `controls` only say which methods run."""
 

@@ -13,7 +13,6 @@ import pandas as pd
 import pytest
 from PIL import Image
 
-from oasis.benchmark.methods.routing_notes import warn_of_profiled_clips
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.profiling.gpu.devices import load_gpu
@@ -71,7 +70,8 @@ def test_the_table_has_every_layer_with_its_name_and_flops(profiled: Path) -> No
     assert layers[["head", "T", "H", "W"]].to_numpy().tolist() == [*[[1, 1, 10, 12], [4, 1, 5, 6]] * 2, [2, 4, 1, 1]]
     assert heads["dense_flops"].sum() == DENSE_FLOPS
     assert RoutingTable.load(profiled / "routing-summaries.json").layer_names == LAYERS
-    assert warn_of_profiled_clips("mine", RoutingTable.load(profiled / "routing.json"), ["street"])
+    for name in ("routing.json", "routing-summaries.json"):  # by which the benchmark recognises the clip
+        assert len(RoutingTable.load(profiled / name).probe["thumbnails"]) == 1
 
 
 def test_the_routing_keeps_its_share_of_the_flops_and_equals_plain_masks(
