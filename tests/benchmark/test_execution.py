@@ -113,7 +113,8 @@ def two_nodes(ray_without_token, warm_ray_workers, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("engine", "kills_run"), [("local", True), ("ray", False), pytest.param("ray", True, marks=pytest.mark.exhaustive)]
+    ("engine", "kills_run"),
+    [("ray", False), *(pytest.param(engine, True, marks=pytest.mark.exhaustive) for engine in ("local", "ray"))],
 )
 @pytest.mark.usefixtures("default_allocator", "only_tables")
 def test_workers_give_equal_scores_after_a_killed_run_and_a_killed_worker(engine, kills_run, request, capsys):

@@ -76,6 +76,7 @@ def test_a_common_name_alone_does_not_mark_a_result_folder(tmp_path: Path, names
 @pytest.mark.parametrize(
     "again", ["bench --methods bicubic --clips 1 --limit 2 --metrics psnr --no-timing --out", "report --folder"]
 )
+@pytest.mark.sampled(2)
 def test_an_edited_table_is_kept_when_it_is_written_again(tmp_path, again, undrawn, capsys):
     out = tmp_path / "out"
     oasis.bench(["bicubic"], clips=1, limit=2, metrics="psnr", timing=False, out=out)

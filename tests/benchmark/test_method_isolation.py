@@ -169,6 +169,7 @@ class Net(torch.nn.Module):
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[BenchClip]) -> None:
     gain, lq = torch.tensor([0.03, -0.02, 0.01])[:, None, None], read_clip(clips[0].lq).frames / 255
     gt = F.interpolate(lq, scale_factor=4, mode="bilinear").mul(255).round()

@@ -28,6 +28,7 @@ def reds4(folder, frames, inputs="bi"):
 @pytest.mark.parametrize("matrix", [601, 709])
 @pytest.mark.parametrize("limit", [None, 2])
 @pytest.mark.parametrize("inputs", ["bi", "real"])
+@pytest.mark.sampled(3)
 def test_generated_input_follows_the_stated_colour_matrix(inputs, limit, matrix, tmp_path):
     untagged = reds4(tmp_path, 3, inputs)
     frames = frame_arrays(untagged.gt_paths["011"], untagged=MATRICES[matrix])

@@ -62,6 +62,7 @@ REGROUPED = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "clips", "gt_pattern", "lq_pattern"), REGROUPED)
+@pytest.mark.sampled(2)
 def test_a_regrouped_dataset_is_found_with_its_input_by_every_command(
     tmp_path: Path, name: str, clips: Sequence[str], gt_pattern: str, lq_pattern: str
 ) -> None:

@@ -70,9 +70,9 @@ def test_the_answer_of_a_run_has_those_digits(tmp_path, spread: float | None, ce
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(2)
 @pytest.mark.usefixtures("quick", "undrawn")
 @pytest.mark.parametrize(("data", "columns"), [("builtin", 16), ("builtin-test", 32)])
+@pytest.mark.exhaustive
 def test_a_cpu_compares_fewer_columns_only_of_the_default_clips(tmp_path, monkeypatch, data, columns) -> None:
     monkeypatch.setattr("oasis.heads.profile.measure.BUILTIN_SAMPLE_WIDTH", 16)
     options = ["--frames", "5", "--crop", "16x32", "--rounds", "1", "--explorer-detail", "0", "--device", "cpu"]

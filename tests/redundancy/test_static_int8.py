@@ -93,6 +93,7 @@ def test_the_symmetric_file_meets_the_rules_of_tensorrt_and_computes_its_module(
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_real_esrgan_with_the_noise_filter_keeps_a_sky_smooth(published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     monkeypatch.setattr(generated_clips, "MAX_CARDS", 1)

@@ -156,6 +156,7 @@ def test_the_gate_runs_on_what_the_light_package_brings(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_heads_route_and_recall_need_torch_beside_it_and_no_more(tmp_path: Path) -> None:
     python(WITHOUT + HEADS, *PACKAGES_OF_MODULES.keys() - {"torch", "jinja2"}, folder=tmp_path)
     assert (tmp_path / "routing.json").exists() and (tmp_path / "runs" / "recall" / "density.csv").exists()

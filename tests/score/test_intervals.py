@@ -40,6 +40,7 @@ def _plain(estimate, resampled, clips):
 
 @pytest.mark.parametrize("clips", [4, 10, 20])
 @pytest.mark.parametrize("kind", ["normal", "gamma"])
+@pytest.mark.sampled(2)
 def test_intervals_of_means_hold_95_percent(clips: int, kind: str) -> None:
     generator = np.random.default_rng([clips, len(kind)])
     draw, gt = {

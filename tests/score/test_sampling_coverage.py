@@ -35,6 +35,7 @@ def test_bounds_of_two_frames_cover_the_full_score_as_reported(scores, metric, c
 
 @pytest.mark.parametrize("kind", ["networks", "differences"])
 @pytest.mark.parametrize("design", [(4, 3, 4), (8, 5, 8), (8, 2, 6), (50, 2, 6)])
+@pytest.mark.sampled(4)
 def test_bounds_hold_for_odd_sizes_and_unscored_clips(scores, kind, design):
     measured = draws.measure_coverage(draws.populations(scores, "niqe")[kind], "niqe", *design)
     assert measured.coverage >= 0.93

@@ -64,6 +64,7 @@ def noise_by_method(table: str) -> dict[str, int]:
     ],
 )
 @pytest.mark.parametrize("methods", [("good", "poor"), ("good",)])
+@pytest.mark.sampled(2)
 def test_the_ground_truth_among_the_outputs_is_no_method(
     gt_frames: np.ndarray, paths: list[str], line: str, methods: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:

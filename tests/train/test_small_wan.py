@@ -107,6 +107,7 @@ def test_a_trial_leaves_the_weights_as_they_were(
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_a_trial_stops_what_would_waste_hours(workspace: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model, run = run_of(workspace, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
@@ -169,6 +170,7 @@ def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_pretraining_that_is_stopped_resumes_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()

@@ -45,6 +45,7 @@ def edit(old, new, path=CONFIG):
 @pytest.mark.parametrize(
     "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(3, 12))]
 )
+@pytest.mark.sampled(3)
 def test_a_copy_of_the_file_at_another_path_gives_the_same_tables(project, seed):
     draw = random.Random(seed)
     Path("theirs.csv").write_text("method,psnr\nTheirs,31.40\n")
@@ -110,6 +111,7 @@ def test_another_experiment_sets_the_first_aside_and_says_how_to_add_to_it(capsy
 @pytest.mark.parametrize(
     "more", [f"{TWO} --method Blurry=blurry", f"{TWO} --metrics psnr,ssim", "--method B=soft --method A=sharp"]
 )
+@pytest.mark.sampled(3)
 def test_a_run_that_has_all_of_the_last_one_sets_nothing_aside(more):
     run(f"{BENCH} {TWO}")
     run(f"{BENCH} {more}")
@@ -235,6 +237,7 @@ def test_two_runs_join_in_one_table_with_one_row_for_what_reproduced(capsys):
 @pytest.mark.parametrize(
     "cause", ["data", "weights", *(pytest.param(one, marks=pytest.mark.exhaustive) for one in ("code", "settings"))]
 )
+@pytest.mark.sampled(9)
 def test_a_score_that_did_not_reproduce_gets_its_cause(cause, capsys, warm_processes):
     Path("net.py").write_text(
         "import torch\nclass Net(torch.nn.Module):\n    def __init__(self):\n        super().__init__()\n"
@@ -270,6 +273,7 @@ def test_a_run_is_submitted_to_a_leaderboard_by_joining_them():
 
 
 @pytest.mark.parametrize("change", ["output", "ground truth", "table", "option", "new clip"])
+@pytest.mark.sampled(3)
 def test_a_repeated_run_on_outputs_is_answered_at_once_until_anything_changes(change, capsys):
     def is_answered(line):
         capsys.readouterr()

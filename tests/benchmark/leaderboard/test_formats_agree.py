@@ -81,6 +81,7 @@ def test_no_two_metrics_share_a_heading_and_none_is_an_internal_name():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.sampled(9)
 def test_every_requested_cell_has_the_same_value_in_every_format(tmp_path, seed):
     metrics = [*random.Random(0).sample(METRICS, len(METRICS))[seed::2], "dists@pyiqa", "dists@pyiqa-every10"]
     means = write_folder(tmp_path, list(dict.fromkeys(metrics)), seed)

@@ -187,6 +187,7 @@ def test_its_folder_is_a_model_of_the_command(folder: Path, tmp_path: Path) -> N
     assert record["model"] == "dove" and len(record["weights_sha256"]) == 64
 
 
+@pytest.mark.exhaustive
 def test_its_benchmark_results_follow_its_routing_vae_and_prompt(tmp_path: Path) -> None:
     folder = mini_dove.folder(tmp_path)
 

@@ -73,6 +73,7 @@ def test_only_the_modules_with_a_fallback_use_such_calls():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_upscaling_timing_and_writing_shards_work(tmp_path):
     (tmp_path / "gt" / "clip").mkdir(parents=True)
     for number, frame in enumerate(np.random.default_rng(0).integers(0, 256, (2, 64, 64, 3), np.uint8)):

@@ -121,6 +121,7 @@ def colours(image):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["standard", "inconsistent", "bd"])
+@pytest.mark.sampled(3)
 def test_the_sheet_is_an_image(tmp_path, capsys, name):
     assert run(write(tmp_path / "a.mkv"), tmp_path / "lq.mkv", "--recipe", name, "--sheet", tmp_path / "s.png") == 0
     assert str(tmp_path / "s.png") in capsys.readouterr().out

@@ -71,6 +71,7 @@ def test_an_output_is_cut_to_the_pixels_of_the_ground_truth(
     assert message in cropped.origin and cropped.seconds is None
 
 
+@pytest.mark.exhaustive
 def test_the_page_scores_it_and_says_what_it_cost(gt_frames: np.ndarray, tmp_path: Path, capsys) -> None:
     gt_frames = gt_frames[:17]  # so short that one moment of it is looked at
     video_file = write(tmp_path / "film.mkv", resized(gt_frames, 52, 40))

@@ -80,6 +80,7 @@ def test_loading_with_key_frames_needs_no_calibration():
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_real_esrgan_stays_sharp_on_real_footage(shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
     lq = to_network(read_clip(shared("data/testsets/videolq/033.mp4"), 9).frames)

@@ -287,7 +287,7 @@ def test_gradients_and_recurrent_networks_get_every_frame():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("model", ["bicubic", f"{__file__}:Convolution", f"{__file__}:Window"])
-@pytest.mark.sampled(3)
+@pytest.mark.exhaustive
 def test_a_resumed_upscale_gives_the_same_bytes_and_names_the_share(model, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     torch.save({} if "Window" in model else Convolution().state_dict(), "net.pth")
@@ -324,8 +324,8 @@ def test_the_transfer_runs_on_cuda():
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("name", ["test/fixed_camera_360p.mp4", "testsets/vid4/city.mkv"])
+@pytest.mark.exhaustive
 def test_span_transfers_frames_of_real_video_and_loses_little(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("span-48")))
     gt = to_network(read_clip(shared(f"data/{name}"), 17).frames[:, :, 52:308, 160:480])

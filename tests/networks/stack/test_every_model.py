@@ -206,6 +206,7 @@ def test_key_frames_are_those_of_the_network_and_the_others_are_close(kind, mode
 @pytest.mark.slow
 @pytest.mark.parametrize("wrapper", WRAPPERS)
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sampled(3)
 def test_calls_of_one_stack_may_overlap(kind, wrapper, models):
     stream, videos = stack(models(kind), wrapper), (clip()[-17:], clip()[:5].flip(3))
     if (kind, wrapper) == ("stateful", "none"):

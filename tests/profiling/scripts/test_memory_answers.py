@@ -83,6 +83,7 @@ def test_a_verdict_names_only_the_edits_that_it_needs_and_they_give_its_peak(siz
     assert re.search(rf"(?s)holds {promised[1]}.*fits as it is", memory(EDITS.format(4, "del first", size, edit)))
 
 
+@pytest.mark.exhaustive
 def test_the_limit_is_said_of_the_peak_that_edits_leave_and_the_range_is_shown(memory):
     answer = memory(EDITS.format(4, "", 3, ""), "--out", "out")
     for text in (answer, Path("out/index.html").read_text()):

@@ -88,6 +88,7 @@ def test_a_stream_is_measured_by_chunk_and_gains_nothing(warm_script_python: str
     assert all(layer["saves_nothing"] for layer in layers)
 
 
+@pytest.mark.exhaustive
 def test_a_stream_is_timed_and_split_by_kind_without_its_pauses(
     warm_script_python: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

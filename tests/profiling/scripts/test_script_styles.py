@@ -24,7 +24,7 @@ CLIPS = 2
 
 @pytest.mark.parametrize("draw", [0, *(pytest.param(n, marks=pytest.mark.exhaustive) for n in (1, 2))])
 @pytest.mark.parametrize("style", STYLES)
-@pytest.mark.sampled(18)
+@pytest.mark.sampled(50)
 def test_costs_do_not_depend_on_the_style(style, draw, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     seed = draw * len(STYLES) + STYLES.index(style)

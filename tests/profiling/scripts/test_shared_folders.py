@@ -25,7 +25,7 @@ from torch import nn
 class Net(nn.Module):
     def __init__(self):
         super().__init__()
-        self.head, self.tail = nn.Conv2d(3, 16, 4, 4), nn.ConvTranspose2d(16, 3, 16, 16)
+        self.head, self.tail = nn.Conv2d(3, 16, 8, 8), nn.ConvTranspose2d(16, 3, 32, 32)
         self.layer = nn.TransformerEncoderLayer(16, 4, 32, 0.0, batch_first=True)
 
     def forward(self, x):
@@ -67,8 +67,8 @@ def contents(path):
 
 
 @pytest.mark.slow
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", COMMANDS)
+@pytest.mark.sampled(6)
 def test_planted_secrets_and_paths_stay_in_the_cache(name, tmp_path, monkeypatch, warm_python):
     generator = random.Random(name)
     planted = []

@@ -163,6 +163,7 @@ def test_scoring_is_measured_over_all_frames(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.exhaustive
 def test_the_whole_job_gives_the_values_of_the_loop(tmp_path, monkeypatch, capsys, published) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("alexnet")))
     clip, out = tmp_path / "clip.mkv", tmp_path / "rows.csv"

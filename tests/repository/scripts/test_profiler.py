@@ -35,6 +35,7 @@ def allocating(mib: int) -> object:
 
 
 @pytest.mark.usefixtures("default_allocator")
+@pytest.mark.exhaustive
 def test_peak_memory_is_what_a_call_adds() -> None:
     assert profiler.peak_memory_mib(allocating, 256) == pytest.approx(
         256, abs=24

@@ -156,6 +156,7 @@ def test_without_weights_a_metric_says_what_brings_them(weight, folder):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
+@pytest.mark.sampled(2)
 def test_other_files_are_rejected_as_weights(weight, folder):
     other = io.BytesIO()
     torch.save({"weight": torch.zeros(1)}, other)
