@@ -51,7 +51,32 @@ def head_by_head(attend, *qkv):
     return torch.stack([attend(*(x[:, head] for x in qkv)) for head in range(HEADS)], 1)
 
 
+def weights_of(attend, q, k):
+    return attend(q, k, torch.eye(k.shape[-2]).expand(*q.shape[:-2], -1, -1))
+
+
+def maps_before(attend, q, k, v):
+    weights_of(attend, q, k)
+    return attend(q, k, v)
+
+
+def maps_after(attend, q, k, v):
+    mixed = attend(q, k, v)
+    weights_of(written_out, q.detach().clone(), k.double().float())
+    return mixed
+
+
+def twice(attend, q, k, v):
+    F.scaled_dot_product_attention(q, k, v)
+    return F.scaled_dot_product_attention(q, k, v)
+
+
 FORMS = {
+    "its own maps first": maps_before,
+    "its own maps afterwards": maps_after,
+    "its own maps, which it uses": lambda attend, q, k, v: weights_of(attend, q, k) @ v,
+    "its own maps of each slice": lambda attend, *qkv: in_slices(50)(lambda *x: maps_before(attend, *x), *qkv),
+    "an unused copy": twice,
     "uneven slices": in_slices(36, 72),
     "frames": in_slices(24, 48, 72),
     "rows": in_slices(*range(6, 96, 6)),
@@ -124,6 +149,17 @@ def test_all_parts_of_a_layer_are_measured_and_routed(form, attend, text):
     with torch.no_grad(), heads.watch(net, heads.change({(0, 1): "frame", (1, 1): "frame"})):
         routed = net(VIDEO)
     torch.testing.assert_close(routed, Net(None, 1, text)(VIDEO), atol=1e-4, rtol=0)
+
+
+@pytest.mark.parametrize("form", [maps_before, maps_after, twice])
+@torch.no_grad()
+def test_a_call_that_only_looks_changes_no_column(form):
+    tables = []
+    for net in (Net(one, F.scaled_dot_product_attention) for one in (form, lambda attend, *qkv: attend(*qkv))):
+        tables.append(heads.HeadTable(net, "frame"))
+        with heads.watch(net, tables[-1]):
+            net(VIDEO)
+    pd.testing.assert_frame_equal(*(table.dataframe() for table in tables))
 
 
 def test_heads_that_attend_one_by_one_are_measured_but_not_routed():

@@ -37,6 +37,7 @@ from .layouts import SLICES, UNKNOWN_HEADS, BatchedHeads, CallFields, by_head, h
 from .numbering import TIMES, LayerNumbers, StepCounter, layer_names
 from .omissions import NOT_NAMED, Omissions
 from .query_slices import INCOMPLETE, join_slices
+from .repeats import SeenCall
 from .wrappers import unwrap
 
 logger = logging.getLogger("oasis")
@@ -110,6 +111,7 @@ class Layer:
         next_slice: The first query and the number of keys of the slice that would continue it.
         digests: Those of the locations of its calls.
         has_gaps: Whether some of its calls attend over the video, but could not be located.
+        latest: Its last call, unless that only repeated another.
     """
 
     running: RunningModule
@@ -122,6 +124,7 @@ class Layer:
     next_slice: tuple[int, int] | None = None
     digests: set[int] = field(default_factory=set)
     has_gaps: bool = False
+    latest: SeenCall | None = None
 
 
 class Watcher:
@@ -331,30 +334,60 @@ class Watcher:
             self._enter_block(self.arguments)
         running = self.running[-1]
         traced = self.locator.locate(running.path, query, key, value)
-        shape = math.prod(query.shape[: -2 if query.ndim < 4 else -3]), query.shape[-2], value.shape[-2]
-        layer = self._layer_of(traced, shape[2])
         is_packed = fields.pop("is_packed", False)
         fields |= {"query": query, "key": key, "value": value, "compute": compute, "clip": self.locator.clip}
+        seen = SeenCall(fields, traced)
         batched = BatchedHeads.of(query, traced, heads_of(running.module))
         with observing():
-            location = self._declared(layer, traced, shape)
             fields = batched.split(fields) if batched else fields
-            fields |= self._classify(layer, batched.of_items(location) if batched else location, shape, is_packed)
-        if fields["layer"] is not None:
-            self._check_heads(layer, fields["query"], traced)
-        layer.calls += 1
-        layer.digests.add(traced.digest)
-        if fields["layer"] is None:
-            self.leave_out(fields["left_out"])
-            layer.has_gaps |= fields["left_out"] in (IRREGULAR, OTHER_KEYS, UNTRACED)
-        elif self._takes_whole_layers:
-            layer.parts += [] if is_recomputed else [_buffered(fields) | {"digest": traced.digest}]
+        layer = self._repeated_layer(seen)
+        if layer is None:
+            shape = math.prod(query.shape[: -2 if query.ndim < 4 else -3]), query.shape[-2], value.shape[-2]
+            layer = self._add_call(seen, fields["query"], shape, batched, is_packed)
+        fields |= seen.layer_fields
+        if fields["layer"] is not None and self._takes_whole_layers:
+            if layer.latest is seen and not is_recomputed:
+                layer.parts.append(_buffered(fields) | {"digest": traced.digest})
             return None
         output = self.observe(self._make_call(layer, fields))
         if output is None:
             return None
         self.before_changes.update(running.called)
         return batched.merge(output) if batched else output
+
+    def _repeated_layer(self, seen: SeenCall) -> Layer | None:
+        """Return the layer whose last call this one repeats. It keeps the one with the model's values."""
+        layer = self.last
+        if layer is None or layer.latest is None or layer.running is not self.running[-1]:
+            return None
+        if not seen.repeats(layer.latest):
+            return None
+        seen.layer_fields = layer.latest.layer_fields
+        if not seen.location.has_constant_values:
+            layer.latest = seen
+            del layer.parts[-1:]
+        return layer
+
+    def _add_call(
+        self, seen: SeenCall, query: Tensor, shape: tuple[int, int, int], batched: BatchedHeads | None, is_packed: bool
+    ) -> Layer:
+        """Return the layer that a call begins or continues, and note in `seen` which that is."""
+        traced = seen.location
+        layer = self._layer_of(traced, shape[2])
+        with observing():
+            location = self._declared(layer, traced, shape)
+            seen.layer_fields = self._classify(
+                layer, batched.of_items(location) if batched else location, shape, is_packed
+            )
+        if seen.layer_fields["layer"] is None:
+            self.leave_out(seen.layer_fields["left_out"])
+            layer.has_gaps |= seen.layer_fields["left_out"] in (IRREGULAR, OTHER_KEYS, UNTRACED)
+        else:
+            self._check_heads(layer, query, traced)
+        layer.calls += 1
+        layer.digests.add(traced.digest)
+        layer.latest = seen if seen.layer_fields["layer"] is not None else None
+        return layer
 
     @property
     def _takes_whole_layers(self) -> bool:

@@ -46,6 +46,7 @@ class Location(NamedTuple):
         heads: How many of the sequences have the same tokens, as the heads in a batch axis do; 0 if that is unknown.
         heads_first: Whether those sequences are ordered by head, and not by batch item.
         digest: A checksum of which tokens the queries and the keys are; 0 if that is unknown.
+        has_constant_values: Whether its values come from no input, as the identity matrix that returns the weights.
     """
 
     tokens: Tokens | None = None
@@ -57,6 +58,7 @@ class Location(NamedTuple):
     heads: int = 0
     heads_first: bool = False
     digest: int = 0
+    has_constant_values: bool = False
 
     @property
     def is_rearranged(self) -> bool:

@@ -243,7 +243,8 @@ class Locator:
         current.calls[path] += 1
         if current.is_traced:
             with self.tracer.unobserved(), torch.inference_mode(False):
-                current.record[site] = self._location_of(current, self._trace(current, query, key, value))
+                location = self._location_of(current, self._trace(current, query, key, value))
+                current.record[site] = location._replace(has_constant_values=_is_constant(self.tracer.tokens(value)))
         current.is_stale |= site not in current.record
         location = self._latest[site] = current.record.get(site, Location(reason=CHANGED))
         return location
