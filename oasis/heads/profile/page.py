@@ -30,6 +30,7 @@ from oasis.routing.needs import TAU, Needs
 
 MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "dist_t", "dist_xy"]
 HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer", "width": plotting.COLUMN_WIDTH}
+DIGITS = 4
 MAX_KL = 3.0
 """The top of the colour scale of KL divergences."""
 _KINDS = {"most global": "global", "most intra-frame": "frame", "most local": "window"}
@@ -106,7 +107,8 @@ def write_page(folder: Path) -> Section:
         folder,
         "profile",
         tables={"means": means, "clips": by_clip},
-        digits=4,
+        digits=DIGITS,
+        means_csv=files.csv_of_dataframe(means, DIGITS),
         figures=figures,
         record=record,
         page_template="heads/profile/profile.html.j2",

@@ -6,6 +6,7 @@ import shlex
 import shutil
 from pathlib import Path
 
+import pandas as pd
 import pytest
 import torch
 from explorer_pages import assert_rounded
@@ -96,6 +97,12 @@ def test_all_text_follows_the_slider_also_after_back(root, read) -> None:
     assert "keeps all" in reader.text("#query-summary") and not (reader.pixels() == (0x5D, 0xFF, 0x8F)).all(-1).any()
     chosen = reader.find("table:has(th:text-is('chosen')) td:nth-child(3)")
     assert set(chosen.all_inner_texts()) == {"global"}
+    shown, stored = (
+        pd.read_csv(reader.download("summary a:text-matches('^means')")),
+        pd.read_csv(root / "run/means.csv"),
+    )
+    assert set(stored["chosen"]) != {"global"}
+    pd.testing.assert_frame_equal(shown, stored.assign(chosen="global"))
     with reader.tab.expect_download() as download:
         reader.find("#save-routing").click()
     *words, scored = shlex.split(reader.text("pre:visible"))

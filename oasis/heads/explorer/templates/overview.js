@@ -145,12 +145,36 @@ function describeRouting(view) {
   for (const target of document.querySelectorAll("[data-routing]")) {
     target.textContent = routing.texts[target.getAttribute("data-routing") ?? ""] ?? "";
   }
+  describeMeans(view, routing !== routings[initialRouting]);
+}
+
+/**
+ * Put the slider's routing into the table of means, and into the file that its link downloads.
+ * @param {View} view
+ * @param {boolean} isOtherRouting
+ */
+function describeMeans(view, isOtherRouting) {
   const means = [...document.querySelectorAll("table")].find(({ rows }) => rows[0]?.cells[2]?.textContent === "chosen");
-  for (const { cells } of means?.tBodies[0].rows ?? []) {
-    const [layer, head] = [cells[0], cells[1]].map(({ textContent }) => Number(textContent));
+  const link = means?.closest("details")?.querySelector("a");
+  if (!means || !link) return;
+  /** @type {(layer: number, head: number) => string} */
+  const patternOf = (layer, head) => {
     const grid = data.groups.findIndex(({ numbers }) => numbers.includes(layer));
-    cells[2].textContent = routedPattern({ ...view, grid, layer: data.groups[grid].numbers.indexOf(layer), head });
+    return routedPattern({ ...view, grid, layer: data.groups[grid].numbers.indexOf(layer), head });
+  };
+  for (const { cells } of means.tBodies[0].rows) {
+    cells[2].textContent = patternOf(Number(cells[0].textContent), Number(cells[1].textContent));
   }
+  const fileName = routingOf(view).fileName.replace("routing", "means").replace(".json", ".csv");
+  link.textContent = isOtherRouting ? fileName : "means.csv";
+  link.onclick = (event) => {
+    if (!isOtherRouting) return;
+    event.preventDefault();
+    /** @type {string} */
+    const stored = JSON.parse(byId("means-data").textContent ?? "");
+    const text = stored.replace(/^(\d+),(\d+),[^,]*/gm, (_, layer, head) => `${layer},${head},${patternOf(+layer, +head)}`);
+    download(fileName, new Blob([text], { type: "text/csv" }));
+  };
 }
 
 /** @param {View} view */
